@@ -22,6 +22,7 @@ from pfspark.config.resources import installed_version
 COMMAND_MODULES = {
     "demo": ("demo",),
     "directory": ("init", "store", "link"),
+    "hosts": ("host",),
     "organizations": ("apply", "show", "suspend", "resume", "org"),
     "folders": ("folder", "replica"),
     "items": ("post", "modify", "delete", "resolve", "import"),

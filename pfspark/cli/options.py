@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import logging
 import re
 import tomllib
 import warnings
@@ -33,6 +34,7 @@ ALLOW_AHEAD = ContextVar("ALLOW_AHEAD", default=False)
 """Whether `--ahead` was passed to allow times far in the future."""
 FormatOption = Annotated[Format | None, typer.Option("--format", help="Print JSON Lines, CSV or Parquet instead of a table.")]
 CommandT = TypeVar("CommandT", bound=Callable[..., object])
+Host = Annotated[str | None, typer.Option("--host", help="Which of the hosts in the organization file this lake is.")]
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")]
 LakeName = Annotated[
     str | None, typer.Option("--lake", envvar="PFSPARK_LAKE", help="Lake directory or CATALOG.SCHEMA.", metavar="DIR")
@@ -108,7 +110,7 @@ def open_lake(lake: str | None, activity: str = "reading", *, examine: bool = Fa
 
 @contextmanager
 def printing_warnings() -> Iterator[None]:
-    """Print every NameWarning as a plain line on stderr, even if this process has issued it before."""
+    """Print warnings about hosts and every NameWarning as plain lines on stderr, even if this process issued them before."""
     show_default = warnings.showwarning
 
     def show(message: Warning | str, category: type[Warning], *args: Any, **kwargs: Any) -> None:
@@ -119,7 +121,18 @@ def printing_warnings() -> Iterator[None]:
 
     with warnings.catch_warnings(action="always", category=NameWarning):
         warnings.showwarning = show
-        yield
+        logger, handler = logging.getLogger("pfspark"), _HostWarnings(logging.WARNING)
+        logger.addHandler(handler)
+        try:
+            yield
+        finally:
+            logger.removeHandler(handler)
+
+
+class _HostWarnings(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        if "hosts" in record.name.split("."):
+            screen.note((f"Warning: {record.getMessage()}", "yellow"))
 
 
 def start_session(where: str) -> SparkSession:

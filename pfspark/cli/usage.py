@@ -13,6 +13,7 @@ EXAMPLES = {
     "store add": "PFS1 --site Redmond",
     "store set": "PFS1 --interval 5m",
     "link set": "Redmond Paris --cost 10 --delay 5m",
+    "host list": "--json",
     "apply": "org.toml --dry-run",
     "show": "--lake lake",
     "suspend": "--org main",

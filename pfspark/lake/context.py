@@ -18,6 +18,7 @@ from pfspark.model.units import MAX_AHEAD, TICK, check_not_ahead, did_you_mean, 
 from pfspark.query import folder_refs, pending
 from pfspark.query.lookup import Lookup
 from pfspark.replication.directory import DIRECTORY, entry_errors, latest
+from pfspark.replication.hosts.topology import Hosts, hosts_of
 from pfspark.replication.loading import load_state
 from pfspark.replication.runner import Runner
 from pfspark.replication.state import ReplicationState
@@ -202,6 +203,21 @@ class LakeContext:
                 command = f"`pfspark store set {store} --not-retired`"
                 raise RefusedError(f"Store {store} is retired. Use another store, or reactivate it with {command}.")
 
+    def _hosts(self, org: str) -> Hosts | None:
+        """Return the hosts of an organization, or None if it runs in one lake or does not exist."""
+        entry = self._directory("organizations").get((org,))
+        return hosts_of(entry, self._directory("stores").values()) if entry else None
+
+    def _check_local(self, org: str, store: str) -> None:
+        """Raise RefusedError if another host runs the store, so that this lake has neither its data nor its edits."""
+        hosts = self._hosts(org)
+        if hosts and (host := hosts.stores.get(store, hosts.local)) != hosts.local:
+            local = ", ".join(hosts.stores_of(hosts.local)) or "none"
+            raise RefusedError(
+                f"Store {store} belongs to host {host}, and this lake is host {hosts.local}. Use the lake of {host} at "
+                f"{hosts.lakes[host]}, or a local store ({local})."
+            )
+
     def _checked_time(self, value: When) -> datetime | None:
         """Parse a time argument, and reject one in the far future unless the lake was opened with `ahead`."""
         at = time_of(value)
@@ -209,6 +225,7 @@ class LakeContext:
 
     def _folder(self, org: str, store: str, folder: str) -> str:
         """Resolve a folder path at a store (R149) to its ID, or to `@EDIT_ID` if its creation is pending."""
+        self._check_local(org, store)
         [found] = folder_refs.resolve_folders(self._current(), org, store, folder)
         return found
 

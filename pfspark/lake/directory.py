@@ -12,9 +12,10 @@ from pfspark.config.files.properties import STORE_DEFAULTS, encode_schedule
 from pfspark.config.policy import DEFAULT_ORG, DEFAULT_PROFILE, differences_text, load_profile, override, positive_duration
 from pfspark.config.resources import conf_folder
 from pfspark.errors import UsageError
-from pfspark.lake import name_warnings
+from pfspark.lake import host_planning, name_warnings
 from pfspark.lake.context import LakeContext, When, time_of
 from pfspark.model.output_schemas import JsonRecord
+from pfspark.model.schemas import ADDED_COLUMNS
 from pfspark.model.units import did_you_mean, parse_size, parse_wait
 
 
@@ -52,9 +53,10 @@ class Directory(LakeContext):
         now = datetime.now(UTC)
         start_time = time_of(start) or (existing and existing["start"]) or now.replace(hour=0, minute=0, second=0, microsecond=0)
         options_text = differences_text(policy, defaults)
+        hosting = {name: existing[name] for name in ADDED_COLUMNS["organizations"]} if existing else {}
         self._write_directory(
             "organizations",
-            {"org": org, "profile": profile, "options": options_text, "start": start_time, "suspended": suspended},
+            {**hosting, "org": org, "profile": profile, "options": options_text, "start": start_time, "suspended": suspended},
         )
 
     def suspend(self, org: str | None = None, suspended: bool = True) -> None:
@@ -83,6 +85,7 @@ class Directory(LakeContext):
         size_limit: str | int | None = None,
         schedule: str | None = None,
         retired: bool | None = None,
+        host: str | None = None,
     ) -> None:
         """Add or update a store.
 
@@ -98,6 +101,7 @@ class Directory(LakeContext):
             size_limit: Replication message size limit, in bytes or as a string with a unit.
             schedule: Replication schedule, in the syntax of scenario files.
             retired: Whether the store is out of service. Check `needed` before retiring it.
+            host: Host that runs the store. Required for a new store if the organization has hosts, and cannot be changed.
 
         Raises:
             UsageError: If a name is unknown or a value is invalid.
@@ -120,8 +124,10 @@ class Directory(LakeContext):
             "interval_s": None if period is None else int(period.total_seconds()),
             "size_limit": None if size_limit is None else parse_size(size_limit),
             "retired": retired,
+            "host": host,
         }
         existing = self._directory("stores").get((org, name))
+        host_planning.check_store(name, host, self._hosts(org), is_new=existing is None)
         if existing is None and site is None:
             raise UsageError(f"New store {name!r} has no site. Specify its site.")
         before = existing or {**STORE_DEFAULTS, "retired": False}

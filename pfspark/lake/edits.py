@@ -69,6 +69,7 @@ class Edits(DataFrameQueries):
         edit_id: str | None = None,
     ) -> str:
         org = self._org(org, store)
+        self._check_local(org, store)
         if edit_id:
             edit_ids.check_unreserved(edit_id)
         target = None if folder is None else self._folder(org, store, folder)
@@ -102,7 +103,8 @@ class Edits(DataFrameQueries):
         return str(row["edit_id"])
 
     def _batch(self, org: str, store: str, roots: Sequence[str] = (ROOT,)) -> FolderBatch:
-        """Start a batch of edits in the subtrees of `roots`. Raise RefusedError if the store is retired."""
+        """Start a batch of edits in the subtrees of `roots`. Raise RefusedError if the store is retired or not local."""
+        self._check_local(org, store)
         self._check_not_retired(org, store)
         return FolderBatch(self._current(), org, store, roots)
 
@@ -124,6 +126,7 @@ class Edits(DataFrameQueries):
     def _check(self, row: JsonRecord, label: str) -> None:
         """Raise RefusedError if the store would refuse an edit in its current state (see `edit_validation`)."""
         org, store, folder = str(row["org"]), str(row["store"]), row["folder"]
+        self._check_local(org, store)
         self._check_not_retired(org, store)
 
         def nearest_store() -> str:

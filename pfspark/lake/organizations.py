@@ -19,13 +19,14 @@ from pfspark.config.files.documents import Document, organization_document
 from pfspark.config.policy import DEFAULT_ORG, differences, differences_text, expand_groups, load_profile, override
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake import name_warnings, planning
+from pfspark.lake import host_planning, name_warnings, planning
 from pfspark.lake.context import When
 from pfspark.lake.directory import Directory
 from pfspark.lake.folders import Folders
+from pfspark.lake.hosts import HostQueries
 from pfspark.lake.planning import OrganizationState, Plan
 from pfspark.lake.replicas import Replicas
-from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, ReplicaStatus
+from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, Action, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, unknown_name
 from pfspark.query import drain, folder_refs
@@ -33,16 +34,25 @@ from pfspark.query.json_records import format_time
 from pfspark.query.lookup import Lookup
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView, converged_view, properties_of
+from pfspark.replication.hosts.topology import hosts_of
 from pfspark.replication.state import organizations
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.dag import rule
 
 
-class Organizations(Directory, Folders, Replicas):
+class Organizations(Directory, Folders, Replicas, HostQueries):
     """The `Lake` methods that manage an organization through a declaration: an organization file or equivalent mapping."""
 
     def apply(
-        self, said: Document, *, store: str | None = None, prune: bool = False, org: str | None = None, at: When = None
+        self,
+        said: Document,
+        *,
+        store: str | None = None,
+        prune: bool = False,
+        org: str | None = None,
+        at: When = None,
+        host: str | None = None,
+        rejoin: bool = False,
     ) -> Plan:
         """Update an organization to match a declaration. Equivalent to `plan` followed by `carry_out`.
 
@@ -53,6 +63,9 @@ class Organizations(Directory, Folders, Replicas):
             org: Organization to create or update. Defaults to the declared `name`, then to the only organization, or to
                 `main` in an empty lake.
             at: Time of the edit. Defaults to the system time.
+            host: Which of the declared hosts this lake is. Defaults to the name that it already has, then to the host whose
+                `lake` is this location.
+            rejoin: Replace the lost lake of that host. No folders are created; the replicas fill by backfill.
 
         Returns:
             The applied plan.
@@ -62,7 +75,7 @@ class Organizations(Directory, Folders, Replicas):
             UsageError: If `store` is unknown, or `prune` is set and no stores are declared.
             RefusedError: If the store would refuse a change.
         """
-        plan = self.plan(said, store=store, prune=prune, org=org, at=at)
+        plan = self.plan(said, store=store, prune=prune, org=org, at=at, host=host, rejoin=rejoin)
         self.carry_out(plan)
         return plan
 
@@ -75,8 +88,10 @@ class Organizations(Directory, Folders, Replicas):
         prune: bool = False,
         org: str | None = None,
         at: When = None,
+        host: str | None = None,
+        rejoin: bool = False,
     ) -> Plan:
-        """Compare an organization's profile, policy, stores, links and folders with a declaration.
+        """Compare an organization's profile, policy, hosts, stores, links and folders with a declaration.
 
         Args:
             said: Path of an organization file, or a mapping with the same structure.
@@ -86,6 +101,9 @@ class Organizations(Directory, Folders, Replicas):
             org: Organization to create or update. Defaults to the declared `name`, then to the only organization, or to
                 `main` in an empty lake.
             at: Time of the edit. Defaults to the system time.
+            host: Which of the declared hosts this lake is. Defaults to the name that it already has, then to the host whose
+                `lake` is this location.
+            rejoin: Replace the lost lake of that host. No folders are created; the replicas fill by backfill.
 
         Returns:
             The required changes. Pass them to `carry_out` to apply them.
@@ -110,17 +128,30 @@ class Organizations(Directory, Folders, Replicas):
         retiring, retired = (
             {each for each, row in rows.items() if row.get("retired")} for rows in (declaration.stores, existing)
         )
-        editor = _editing_store(
-            self._current(), name, store, [*(each for each in declaration.stores if each not in retiring | retired), *stores]
+        entry = self._directory("organizations").get((name,))
+        hosting = host_planning.plan(
+            declaration,
+            entry,
+            existing,
+            where=self.where,
+            directory=host_planning.directory_of(said, file),
+            host=host,
+            rejoin=rejoin,
+            prune=prune,
         )
+        candidates = [*(each for each in declaration.stores if each not in retiring | retired), *stores]
+        hosting = self._check_peers(name, hosting.editing_at(store, candidates), is_new=entry is None)
+        editor = _editing_store(self._current(), name, store, [each for each in candidates if hosting.is_local(each)])
         versions = self._edit_versions()
         plan = planning.plan(
             declaration,
-            self._organization_state(name, editor, prune=prune),
+            replace(self._organization_state(name, editor, prune=prune), hosting=hosting),
             prune=prune,
             at=self._checked_time(at) or datetime.now(UTC),
             place=time.time_ns(),
         )
+        if entry is not None and any(row["action"] != Action.SET_FOLDER for row in plan.rows["edits"]):
+            self._check_hierarchy_is_current(name, hosting)
         name_warnings.check_stores(plan.rows["stores"], existing.values())
         # Also compare with folders that will be pruned: a misspelled path would replace a folder with an empty one.
         name_warnings.check_folders(declaration.folders, plan.paths)
@@ -200,6 +231,7 @@ class Organizations(Directory, Folders, Replicas):
             "suspended": bool(declaration.get("suspended")),
             "options": planning.as_strings(declaration["policy"]),
             **formatted,
+            **({"hosts": {name: each["lake"] for name, each in declaration["hosts"].items()}} if "hosts" in declaration else {}),
             "links": [planning.as_strings(each) for each in declaration["links"]],
         }
 
@@ -295,7 +327,10 @@ class Organizations(Directory, Folders, Replicas):
             {tuple(each[key] for key in keys): each for each in lookup.records(name, org=org)}
             for name, keys in (("stores", ("store",)), ("links", ("from_site", "to_site")))
         )
-        names = [name for (name,), each in sorted(stores.items()) if not each["retired"]]
+        hosts = hosts_of(row, stores.values())
+        stores = {key: {**each, "host": hosts and hosts.stores[each["store"]]} for key, each in stores.items()}
+        local = hosts.stores_of(hosts.local) if hosts else [name for (name,) in sorted(stores)]
+        names = [name for name in local if not stores[name,]["retired"]]
         sites = {each["site"] for each in stores.values()}  # links to sites without stores are omitted
         editor = _editing_store(lookup, org, store, names)
         view = _view(lookup, org, editor)
@@ -305,6 +340,7 @@ class Organizations(Directory, Folders, Replicas):
             "start": row["start"].astimezone(UTC),
             **({"suspended": True} if row["suspended"] else {}),
             "policy": differences(policy, load_profile(row["profile"], conf_folder())),
+            **({"hosts": {name: {"lake": lake} for name, lake in hosts.lakes.items()}} if hosts else {}),
             "stores": {name: planning.format_store(each) for (name,), each in sorted(stores.items())},
             "links": planning.format_links({pair: row for pair, row in links.items() if {*pair} <= sites}),
             "folders": {

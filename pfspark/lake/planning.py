@@ -33,6 +33,7 @@ from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.copying import edit_row
 from pfspark.lake.edit_validation import validate
+from pfspark.lake.host_planning import Hosting
 from pfspark.model.constants import NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing, PlanAction
 from pfspark.query.store_view import Folder, StoreView
 from pfspark.replication.directory import policy_of
@@ -45,7 +46,7 @@ Row = Mapping[str, Any]
 
 @dataclass(frozen=True)
 class Change:
-    """A planned change to an organization, option, store, link or folder, with values in configuration syntax."""
+    """A planned change to an organization, option, host, store, link or folder, with values in configuration syntax."""
 
     what: PlanAction
     of: str
@@ -71,6 +72,8 @@ class OrganizationState:
     """Returns the stores that should not be retired yet, each with the reason. This may start Spark."""
     converged_view: Callable[[], StoreView]
     """Returns the hierarchy after all stores have ingested their pending edits and exchanged their changes."""
+    hosting: Hosting = field(default_factory=Hosting)
+    """The hosts that the organization will have."""
 
 
 @dataclass(frozen=True)
@@ -118,6 +121,7 @@ def plan(declared: OrganizationSpec, existing: OrganizationState, *, prune: bool
 
     Raise UsageError for an unknown profile or option, and RefusedError for an edit that the store would refuse.
     """
+    declared = replace(declared, stores=existing.hosting.with_hosts(declared.stores))
     changes, entry = _plan_organization(declared, existing, prune, at.replace(hour=0, minute=0, second=0, microsecond=0))
     store_changes, stores = _plan_stores(declared, existing, prune)
     link_changes, links = _plan_links(declared, existing, prune)
@@ -126,12 +130,15 @@ def plan(declared: OrganizationSpec, existing: OrganizationState, *, prune: bool
         name for name, row in all_stores.items() if not row["retired"] and (name in declared.stores or not declared.stores)
     ]
     folders, paths = _FolderPlanner(existing, at, place), [*existing.view.paths()]
-    folders.declare(declared, default_replicas, {name for name, row in all_stores.items() if row["retired"]}, prune)
+    if reason := existing.hosting.skips_folders:
+        folders.changes += (_kept("folder", path, {}, reason) for path in declared.folders)
+    else:
+        folders.declare(declared, default_replicas, {name for name, row in all_stores.items() if row["retired"]}, prune)
     all_links = {**existing.links, **{(row["from_site"], row["to_site"]): row for row in links}}
     return Plan(
         org=existing.name,
         store=existing.view.store or None,
-        changes=(*changes, *store_changes, *link_changes, *folders.changes),
+        changes=(*changes, *_plan_hosts(declared, existing), *store_changes, *link_changes, *folders.changes),
         rows={"organizations": entry, "stores": stores, "links": links, "edits": folders.rows},
         unlinked=unlinked(all_stores.values(), (pair for pair, row in all_links.items() if row["cost"] is not None)),
         paths=paths,
@@ -139,11 +146,11 @@ def plan(declared: OrganizationSpec, existing: OrganizationState, *, prune: bool
     )
 
 
-def validate_new(declared: OrganizationSpec, name: str) -> None:
+def validate_new(declared: OrganizationSpec, name: str, hosting: Hosting | None = None) -> None:
     """Raise the errors that `plan` would raise for a new organization, without needing a lake."""
     view = StoreView({}, next(iter(declared.stores), ""))
     empty = OrganizationState(name, entry=None, stores={}, links={}, view=view, needed=dict, converged_view=lambda: view)
-    plan(declared, empty, prune=False, at=datetime.now(UTC), place=0)
+    plan(declared, replace(empty, hosting=hosting or Hosting()), prune=False, at=datetime.now(UTC), place=0)
 
 
 def unlinked(stores: Iterable[Row], links: Iterable[tuple[str, str]]) -> tuple[str, ...]:
@@ -183,9 +190,22 @@ def _plan_organization(
             old_values, new_values = ({"value": each[name]} if name in each else {} for each in (old_texts, new_texts))
             changes.append(_change("option", name, old_values, new_values, is_new=not old_values))
     row = {**(entry or {}), "org": existing.name, **settings, "options": differences_text(policy, defaults)}
-    if is_valid and (before, overrides) == (settings, options):
+    hosts = existing.hosting.columns()
+    if is_valid and (before, overrides) == (settings, options) and hosts.items() <= row.items():
         return changes, []
-    return changes, [row]
+    return changes, [row | hosts]
+
+
+def _plan_hosts(declared: OrganizationSpec, existing: OrganizationState) -> Iterator[Change]:
+    before, after = existing.hosting.before, existing.hosting.lakes
+    for name in {**after, **before}:
+        old_values, new_values = ({"lake": lakes[name]} if name in lakes else {} for lakes in (before, after))
+        if name not in after:
+            yield Change(PlanAction.REMOVE, "host", name, old_values)
+        elif name in declared.hosts:
+            yield _change("host", name, old_values, new_values, is_new=name not in before)
+        else:
+            yield _kept("host", name, old_values, "a store refers to it" if name in existing.hosting.stores.values() else None)
 
 
 def _plan_stores(
@@ -230,7 +250,7 @@ def format_store(row: Row) -> dict[str, Any]:
         for name in ("interval_s", "size_limit", "schedule")
         if row.get(name) is not None
     }
-    return {name: row[name] for name in ("site", "version", "preferred", "retired") if row.get(name)} | optional
+    return {name: row[name] for name in ("site", "host", "version", "preferred", "retired") if row.get(name)} | optional
 
 
 def _plan_links(

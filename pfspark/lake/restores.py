@@ -37,6 +37,7 @@ class Restores(DataFrameQueries):
             RefusedError: If the store is retired.
         """
         org = self._org(org, store)
+        self._check_local(org, store)
         self._check_not_retired(org, store)
         return RestorePlan(self._state(), self._state(self._restore_point(to, org).row.round), org, store).losses()
 
@@ -76,6 +77,7 @@ class Restores(DataFrameQueries):
         from pfspark.maintenance import repair
 
         org = self._org(org, store)
+        self._check_local(org, store)
         self._check_not_retired(org, store)
         number = self._restore_point(to, org).row.round
         repair.recover_bodies(self.answers(number, org), self._tables.snapshot(), store, datetime.now(UTC))

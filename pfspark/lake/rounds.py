@@ -25,7 +25,7 @@ class Rounds(DataFrameQueries):
         """Run one replication round for all organizations that have work due.
 
         An idle round commits nothing. An organization whose clock is ahead of `now` runs at its next due time (see
-        `ahead`).
+        `ahead`). A host first pulls from its peers, and logs a warning for each one that it cannot read.
 
         Args:
             now: Time of the round. Defaults to the system time.
@@ -83,7 +83,7 @@ class Rounds(DataFrameQueries):
             until: Run without waiting up to a time, for a timedelta after the last round, or through all work due by
                 `"now"`.
             until_quiet: Run without waiting until no work is pending. May advance the organization's clock past the system
-                time.
+                time. A host stops earlier if only timeouts remain and a peer is unreachable or has not pulled its messages.
             progress: Called with the result of each round.
             cut: Stores that are disconnected, and so neither send nor receive.
             resting: Called with each organization's next due time when waiting in real time.
@@ -174,7 +174,8 @@ class Rounds(DataFrameQueries):
 
         Returns:
             A dictionary with the keys `lake`, `round`, `at`, `next_due`, `converged`, `missing`, `edits` and `in_flight`.
-            `converged` is false while edits are pending or an organization has not run or is in `unfit`.
+            `converged` is false while edits are pending or an organization has not run or is in `unfit`. At a host, it is
+            also false unless every peer can be read and has equal replicas; the other values describe this lake.
 
         Raises:
             UsageError: If the named organization is unknown or its policy is invalid.
@@ -185,6 +186,7 @@ class Rounds(DataFrameQueries):
         due = {name: json_records.format_time(due) for name, due in reader.next_due.items() if name in reader.views}
         has_invalid = any(org in (None, name) for name in self.unfit)
         converged = all(row["converged"] for row in summaries) and not waiting and all(reader.played.values()) and not has_invalid
+        converged = converged and all(map(reader.equal_everywhere, reader.hosts))
         return {
             "lake": self.where, "round": reader.snapshot.row.round,
             "at": {name: json_records.format_time(at) for name, at in reader.at.items()}, "next_due": due,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -18,7 +18,9 @@ from pfspark.query.folder_names import FolderNames
 from pfspark.query.json_records import RecordFilter
 from pfspark.query.lookup import Lookup
 from pfspark.query.reader import SnapshotReader
-from pfspark.replication.directory import policy_of
+from pfspark.replication.directory import directory, policy_of
+from pfspark.replication.hosts import topology
+from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.loading import load_state
 from pfspark.replication.round_times import last_round_times
 from pfspark.storage.snapshot import Snapshot
@@ -95,6 +97,12 @@ class Snapshots(LakeContext):
                     raise
                 del orgs[name]  # skip an invalid organization (see `unfit`), so that the others can still be queried
         last = last_round_times(snapshot)
+        entries = directory(snapshot) if any(row["hosts"] for row in orgs.values()) else {}
+        hosts = {name: each for name, each in topology.by_organization(entries).items() if name in orgs} if entries else {}
+
+        def read_peers() -> Sequence[Peer]:
+            return self._runner.exchange.reader.read(hosts, snapshot.row.cursors, entries) if as_of is None else ()
+
         return SnapshotReader(
             snapshot,
             state,
@@ -104,6 +112,8 @@ class Snapshots(LakeContext):
             policies=policies,
             organizations=orgs,
             load_next_due=partial(self._next_due, snapshot, is_current=as_of is None and not as_found),
+            hosts=hosts,
+            read_peers=read_peers,
         )
 
     def _next_due(self, snapshot: Snapshot, *, is_current: bool) -> Mapping[str, datetime]:

@@ -79,7 +79,7 @@ def _initial_state(reader: SnapshotReader, baseline: Baseline, *, head: Head | N
     org = baseline.scenario.name
     state = reader.replication.restricted(organizations([org]))
     if head:
-        state.replace("taken", head.duplicates())
+        state.replace("taken", head.duplicates(head.state, {}))
     if head and org in head.reconfigured:
         next_round = RoundGrid(baseline.scenario.start, baseline.scenario.interval).next_round(
             reader.at[org], baseline.last_round_at

@@ -16,14 +16,12 @@ from pfspark.replication.restore_history import undone
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations
 from pfspark.replication.state_rebuild import creation_rounds, delivered, without_undone
 from pfspark.rules import history_invariants, invariants, items, state
+from pfspark.rules.transfer import INTACT
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
-
-INTACT = "sha2(body, 256) = hash AND octet_length(body) = size"
-"""The SQL condition for a row of `content` whose body matches its hash and size."""
 
 Frames = Mapping[str, DataFrame]
 

@@ -13,13 +13,14 @@ from pfspark.model.constants import RoundKind
 from pfspark.query.paging import ALL_ROUNDS, paged
 from pfspark.replication.loading import scan
 from pfspark.rules.dataframe_ops import union_all
+from pfspark.rules.history_invariants import withdrawals
 from pfspark.spark import limits
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage import legacy_digests
 from pfspark.storage.digests import EMPTY_DIGEST, digests, row_hashes
-from pfspark.storage.ledger import COMPACTED_TABLES, LEDGER, ROUND_TABLES
+from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import TableIO
 
@@ -49,7 +50,7 @@ def mismatches(snapshot: Snapshot, evaluator: Evaluator) -> list[Mismatch]:
     found = _verify_digests(snapshot, evaluator, names)
     if snapshot.as_found:
         # If maintenance is running or was killed, the ledger still describes the version before its rewrite.
-        suspects = {each.table for each in found} & {*COMPACTED_TABLES}
+        suspects = {each.table for each in found} & {*REWRITTEN_TABLES}
         if pending := sorted(name for name in suspects if tables.was_rewritten(name, snapshot.row.versions[name])):
             found = [each for each in found if each.table not in pending]
             found += _verify_digests(replace(snapshot, as_found=False), evaluator, pending)
@@ -117,7 +118,8 @@ def _per_table(rounds: DataFrame) -> DataFrame:
 
 @rule(TABLE_ROUND)
 def _last_rewrites(ledger: DataFrame) -> DataFrame:
-    return _recorded(ledger.where(F.col("kind") == RoundKind.MAINTAINED)).groupBy("table").agg(F.max("round").alias("round"))
+    maintained = _recorded(ledger.where(F.col("kind") == RoundKind.MAINTAINED)).select("table", "round")
+    return maintained.unionByName(withdrawals(ledger)).groupBy("table").agg(F.max("round").alias("round"))
 
 
 @rule("round bigint, facts map<string,string>")

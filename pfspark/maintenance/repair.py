@@ -19,14 +19,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.errors import LakeError
 from pfspark.maintenance.audit import summaries
-from pfspark.maintenance.audit_invariants import (
-    CHANGES_RETAINED,
-    INTACT,
-    REPLICAS_EQUAL,
-    AuditInputs,
-    corrupt_bodies,
-    missing_bodies,
-)
+from pfspark.maintenance.audit_invariants import CHANGES_RETAINED, REPLICAS_EQUAL, AuditInputs, corrupt_bodies, missing_bodies
 from pfspark.maintenance.compaction import rewrite
 from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tables
 from pfspark.maintenance.retention import hashes_except
@@ -38,6 +31,7 @@ from pfspark.replication.head import Head
 from pfspark.replication.loading import load_state, scan
 from pfspark.rules import invariants
 from pfspark.rules.dataframe_ops import union_all
+from pfspark.rules.transfer import INTACT
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator

@@ -45,7 +45,7 @@ def run_restore_round(
         recovery.restore_store(head.state, org, store, backup, at)
         if org in head.policies:
             recovery.follow_merge_policy(head.state, {org: head.policies[org].policy.hierarchy_merge})
-        outputs = recovery.restored_rows(head.state, org, store, at)
+        outputs = recovery.restored_rows(head.state, org, [store], at)
         return runner.record(head, writer, {org: at}, outputs, started, (RestoredStore(org, store, to),))
 
 

@@ -145,6 +145,20 @@ class Reason(StrEnum):
     """The edit is malformed, for example by a non-numeric value for a number, an unknown action or an out-of-range time."""
     TOO_DEEP = "too_deep"
     """The folder or one of its descendants would be deeper than `MAX_FOLDER_DEPTH`."""
+    WRONG_HOST = "wrong_host"
+    """The lake that has the edit, or from which the message was pulled, does not run the store that made it."""
+    DAMAGED_BODY = "damaged_body"
+    """The sender's copy of a body does not match its hash or cannot be read."""
+    MISSING_BODY = "missing_body"
+    """The sender's lake no longer has a body, and no later version of the item hides it."""
+    MISSING_CHANGE = "missing_change"
+    """The sender's lake has no row for a change number in the message."""
+    ROLLED_BACK = "rolled_back"
+    """The message was in flight when changes were withdrawn after a rollback."""
+
+
+TRANSFER_REFUSALS = (Reason.WRONG_HOST, Reason.NO_REPLICA_HERE, Reason.DAMAGED_BODY, Reason.MISSING_BODY, Reason.MISSING_CHANGE)
+"""The reasons for which a host refuses a message while pulling it. They are stored in the recipient's `lost` field."""
 
 
 class Cause(StrEnum):

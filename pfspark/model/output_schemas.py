@@ -172,6 +172,7 @@ options | map<string,string> | options that differ from the profile
 stores | map<string,map<string,string>> | settings of each store
 links | array<map<string,string>> | site links; an entry with `sites` applies in both directions
 folders | map<string,map<string,string>> | properties and replicas of each folder, by path
+hosts? | map<string,string> | location of each host's lake; absent if the organization runs in one lake
 """),
         _record(
             "option", "a policy option and its effective value", "org show", f"""
@@ -309,12 +310,34 @@ lost_now | array<struct<folder:string,numbers:string>> | changes that no other s
 replicas | bigint | number of replicas
 played | boolean | whether the organization has run a round; configuration and edits are pending until it has
 suspended | boolean | whether replication of content is suspended for the whole organization
-equal | boolean | whether the active replicas of every folder are in sync
+equal | boolean | whether the active replicas of every folder are in sync; at a host, only if `equal_everywhere` is true
 waiting | bigint | number of edits waiting to be ingested
 missing | bigint | number of missing changes that a peer reports having
 lost | bigint | number of missing changes that no peer still reports having
 due | time? | when work is next due; null if none is pending
 ahead | string? | how far the organization's clock is ahead of the system time; null if it is not ahead
+host? | string | name of this lake; present if the organization has hosts. The counts then describe this lake only
+equal_locally? | boolean | whether the replicas in this lake are in sync with each other
+equal_everywhere? | boolean? | whether the replicas of all hosts are in sync, as just read from their lakes; null if unknown
+peers? | array<struct<host:string,reachable:boolean?,read_until:time?,lag_rounds:bigint?,lag_s:bigint?,awaited:boolean?,\
+error:string?>> | the other hosts, as in `host` records
+"""),
+        _record(
+            "host", "a lake that runs some of an organization's stores", "host list", """
+org | string | organization name
+host | string | host name
+lake | string | location at which other hosts read its lake
+local | boolean | whether the host is this lake
+stores | array<string> | its stores, including retired ones
+reachable | boolean? | whether its ledger could be read just now; null if it was not tried, as when all its stores are retired
+round | bigint? | its last round; null if unknown
+round_read | bigint? | its last round that this lake has read; null if none
+read_until | time? | when that round ended, by its system clock
+lag_rounds | bigint? | number of its rounds with messages that this lake has not pulled; null if unknown
+lag_s | bigint? | age in seconds of the first such round; 0 if there is none, and null if unknown
+awaited | boolean? | whether this lake has messages that the host is not known to have pulled
+differences | array<string> | options, stores and links that it has configured differently
+error | string? | why the last attempt to read it failed or its messages are refused, with the next step
 """),
         _record(
             "replica", "the status of a replica, comparing reported and actual state", "status", f"""
@@ -369,7 +392,7 @@ preferred | boolean | whether the store is a preferred backfill source
 interval_s | bigint? | replication interval in seconds; null to use the policy default
 size_limit | bigint? | message size limit in bytes; null to use the policy default
 schedule | string? | minutes of the week when content may be sent; null for always
-host | string? | lake that hosts the store; null for this lake
+host | string? | host that runs the store; null if the organization runs in one lake
 retired | boolean | whether the store has been retired from the organization
 """),
         _record(

@@ -24,6 +24,7 @@ class RoundInputs:
 
     `mail` has the in-flight messages and `letters` their status parts. `array` has the backfill arrays, `agenda` the scheduled
     tasks, and `lives` the peers' known incarnations. `taken` has the IDs of pending edits that were already ingested.
+    `remote`, `confirmed` and `floors` concern only organizations with several hosts, and may be omitted.
     """
 
     stores: DataFrame
@@ -44,6 +45,9 @@ class RoundInputs:
     agenda: DataFrame
     contacts: DataFrame
     lives: DataFrame
+    remote: DataFrame | None = None
+    confirmed: DataFrame | None = None
+    floors: DataFrame | None = None
 
     @property
     def trees(self) -> Hierarchy:

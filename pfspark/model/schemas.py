@@ -45,6 +45,9 @@ options | string | options that differ from the profile, as JSON
 start | timestamp | time from which replication cycles are counted
 suspended | boolean | whether content replication is suspended for the whole organization (F69)
 at | timestamp | time of the configuration change
+host | string | name of this lake among the organization's hosts; null if the organization runs in one lake
+hosts | string | location of each host's lake, as JSON; null if the organization runs in one lake
+rejoined | boolean | whether this lake replaces a lost lake of the same host
 """),
             "administrators",
         ),
@@ -61,7 +64,7 @@ preferred | boolean | whether the store is a preferred backfill source (R99)
 interval_s | bigint | replication interval in seconds; null to use the policy default
 size_limit | bigint | message size limit in bytes; null to use the policy default
 schedule | string | times when content may be sent; null for always
-host | string | lake that hosts the store; null for this lake
+host | string | host that runs the store; null for this lake
 retired | boolean | whether the store has been retired from the organization
 at | timestamp | time of the configuration change
 """),
@@ -150,7 +153,7 @@ folder | string | folder ID; each message covers one folder (R52)
 carries | array<{RANGE}> | change numbers included in the message
 asks | array<{RANGE}> | change numbers requested by the message
 status | array<{STATUS_RANGE}> | the sender's CNSet and the peer state reported to the sender (R48)
-recipients | array<{RECIPIENT}> | each recipient, its delivery time and, if the delivery is lost in transit, the reason
+recipients | array<{RECIPIENT}> | each recipient, its delivery time and, if the delivery is lost or refused in transit, the reason
 responders | array<string> | stores that must respond to a status request (R120)
 flags | array<string> | {one_of(Flag)} (F62)
 bytes | bigint | total size of the included bodies in bytes
@@ -255,8 +258,8 @@ turns | array<struct<org:string,now:timestamp>> | organizations in the round, ea
 began | timestamp | system time when the round started
 ended | timestamp | system time when the round ended
 versions | map<string,bigint> | Delta version of each table as of this round
-cursors | map<string,bigint> | position up to which edits have been ingested
-counts | map<string,bigint> | number of rows written to each table
+cursors | map<string,bigint> | position up to which edits have been ingested and, at a host, each peer has been read
+counts | map<string,bigint> | number of rows written to each table; negative for changes withdrawn after a rollback
 next_due | map<string,timestamp> | when work is next due for each organization; omits those with no pending work
 restored | array<struct<org:string,store:string,to:bigint>> | stores restored in this round, each to its state as of round `to`
 digest | string | SHA-256 of this row and the previous digest
@@ -268,8 +271,8 @@ facts | map<string,string> | SHA-256 of this round's rows in each table, or of a
     ]
 )
 
-ADDED_COLUMNS = {"rounds": ("facts",), "receipts": ("counts",)}
-"""The columns introduced by lake formats 2 and 3 (`ledger.FORMAT`).
+ADDED_COLUMNS = {"rounds": ("facts",), "receipts": ("counts",), "organizations": ("host", "hosts", "rejoined")}
+"""The columns introduced by lake formats 2, 3 and 4 (`ledger.FORMAT`).
 
 An older table gains them with its next write, and they are null in its earlier rows.
 """

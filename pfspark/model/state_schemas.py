@@ -67,6 +67,41 @@ seed | bigint | random seed for the faults of each delivery
             "runner",
         ),
         Table(
+            "remote",
+            "a store that another host runs; an organization in one lake has none",
+            ("org", "store"),
+            columns("""
+org | string | organization name
+store | string | store name
+host | string | host that runs the store
+"""),
+            "runner",
+        ),
+        Table(
+            "confirmed",
+            "a range that a live replica of another host holds, read from its lake when a local replica is due to be erased",
+            ("org", "store", "folder", "origin", "cn_min"),
+            columns("""
+org | string | organization name
+store | string | store of the other host
+folder | string | folder ID
+origin | string | label of the replica that assigned the change numbers
+cn_min | bigint | first number
+cn_max | bigint | last number
+"""),
+            "runner",
+        ),
+        Table(
+            "floors",
+            "the highest incarnation that a lost or rolled-back copy of this lake may have used; new replicas start above it",
+            ("org",),
+            columns("""
+org | string | organization name
+life | bigint | incarnation
+"""),
+            "runner",
+        ),
+        Table(
             "mail",
             "a message in flight to one recipient",
             ("org", "message_id", "recipient"),

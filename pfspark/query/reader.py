@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import cached_property
 from itertools import islice
@@ -19,16 +19,21 @@ from pfspark.config.resources import conf_folder
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import time_before
-from pfspark.query import edits, gaps, json_records, records, status, store_state
+from pfspark.query import edits, gaps, hosts, json_records, records, status, store_state
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.paging import history, paged
 from pfspark.replication.directory import clock_columns
+from pfspark.replication.hosts.peers import Peer
+from pfspark.replication.hosts.topology import Hosts
 from pfspark.replication.loading import scan
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.spark.conversion import rows_of, schema_of
 from pfspark.spark.relation import Relation
 from pfspark.storage.ledger import LedgerRow
 from pfspark.storage.snapshot import Snapshot
+
+PEER_SUMMARY = ("host", "reachable", "read_until", "lag_rounds", "lag_s", "awaited", "error")
+"""The keys of a `host` record that a `status` record repeats."""
 
 
 @dataclass(frozen=True)
@@ -48,6 +53,23 @@ class SnapshotReader:
     organizations: Mapping[str, JsonRecord]
     """The directory row of each organization."""
     load_next_due: Callable[[], Mapping[str, datetime]]
+    hosts: Mapping[str, Hosts] = field(default_factory=dict)
+    """The hosts of each selected organization that has several."""
+    read_peers: Callable[[], Sequence[Peer]] = tuple
+
+    @cached_property
+    def peers(self) -> Sequence[Peer]:
+        """The other hosts, as their lakes are now. They are not read for a past round."""
+        return self.read_peers()
+
+    def host_records(self, org: str | None = None) -> Iterator[JsonRecord]:
+        """Yield a record for each host of one organization or of all."""
+        for name in sorted(self.hosts) if org is None else {org} & self.hosts.keys():
+            yield from hosts.records(name, self.hosts[name], self.snapshot, self.peers)
+
+    def equal_everywhere(self, org: str) -> bool | None:
+        """Return whether the replicas of an organization's hosts are in sync, or None if a peer cannot be read."""
+        return hosts.equal_everywhere(self.replication, org, self.hosts[org], self.peers)
 
     @cached_property
     def next_due(self) -> Mapping[str, datetime]:
@@ -116,10 +138,18 @@ class SnapshotReader:
     def status(self, now: datetime | None) -> Iterator[JsonRecord]:
         """Yield the status of each organization. With the system time `now`, it includes how far the clock is ahead."""
         for org, totals in self._by_organization(store_state.totals(self.selected)).items():
-            yield status.organization(
+            record = status.organization(
                 totals, org, self.at[org], has_run=self.played[org], suspended=bool(self.organizations[org]["suspended"]),
                 due=self._next_round_time(org), now=now,
             )  # fmt: skip
+            if org in self.hosts:
+                everywhere = record["equal"] and self.equal_everywhere(org)
+                peers = [each for each in self.host_records(org) if not each["local"]]
+                record |= {
+                    "host": self.hosts[org].local, "equal_locally": record["equal"], "equal_everywhere": everywhere,
+                    "equal": bool(everywhere), "peers": [{key: each[key] for key in PEER_SUMMARY} for each in peers],
+                }  # fmt: skip
+            yield record
 
     def due(self, org: str) -> datetime | None:
         """Return when a task, message or pending edit is next due, or None if there is none."""

@@ -135,7 +135,7 @@ def _last_writer_only(methods: DataFrame, defaults: DataFrame, *, folders: DataF
 
 def out_of_sync(state: ReplicationState) -> DataFrame:
     """Return the active replicas of each folder whose active replicas have different CNSets."""
-    return _diverging(held(state), replicas=replicas(state), by=("origin", "cn_min", "cn_max"))
+    return diverging(held(state), replicas=replicas(state), by=("origin", "cn_min", "cn_max"))
 
 
 def totals(state: ReplicationState) -> DataFrame:
@@ -151,13 +151,13 @@ def summary(state: ReplicationState) -> DataFrame:
     content has equal winners, so items are compared only where one replica has expired a change that another still holds.
     """
     present = replicas(state)
-    suspects = _diverging(_content_of(state.node("state"), present), replicas=present, by=("origin", "cn_min", "cn_max"))
-    winners = _diverging(visible_items(state, suspects), replicas=present, by=("object", "version"))
+    suspects = diverging(_content_of(state.node("state"), present), replicas=present, by=("origin", "cn_min", "cn_max"))
+    winners = diverging(visible_items(state, suspects), replicas=present, by=("object", "version"))
     return _with_convergence(totals(state), winners=winners, tree=state.node("tree"), stores=state.node("stores"))
 
 
 @rule("keys")
-def _diverging(rows: DataFrame, *, replicas: DataFrame, by: tuple[str, ...]) -> DataFrame:
+def diverging(rows: DataFrame, *, replicas: DataFrame, by: tuple[str, ...]) -> DataFrame:
     """Return the active replicas of each folder whose replicas disagree on `rows`, compared by the columns `by`."""
     active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY)
     having = in_folders(rows, active).groupBy(*FOLDER_KEY, *by).count()

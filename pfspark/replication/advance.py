@@ -11,7 +11,7 @@ from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication import pipeline, tree_rebuild
 from pfspark.replication.recovery import follow_merge_policy
 from pfspark.replication.state import BY_FOLDER, SCHEMAS, Clocks, ReplicationState, organizations
-from pfspark.rules import intake, receiving, scope, transitions
+from pfspark.rules import intake, receiving, scope, transfer, transitions
 from pfspark.rules.dataframe_ops import in_folders, in_ranges, union_all
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import phase, source
@@ -111,6 +111,8 @@ def update_state() -> dict[str, DataFrame]:
         "lives": (source("lives"), results.lives),
         "deferred": (source("deferred"), remaining),
     }
+    # A message to another host is never in flight here: that host pulls it from `messages`.
+    in_flight = transitions.of_in_flight(results.messages, results.receipts)
     return {
         **{name: getattr(results, name) for name in ("changes", "tree", "folders", "replicas", "contacts")},
         **{
@@ -118,7 +120,7 @@ def update_state() -> dict[str, DataFrame]:
         },
         "state": transitions.of_state(results.state, results.replicas, before=source("state")),
         "agenda": transitions.of_agenda(results.agenda),
-        "mail": transitions.of_in_flight(results.messages, results.receipts),
+        "mail": transfer.local_only(in_flight, remote=source("remote"), column="recipient"),
         "edits": remaining,
     }
 

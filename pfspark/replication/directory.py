@@ -22,6 +22,7 @@ from pfspark.config.schedules import is_maintenance_due
 from pfspark.errors import UsageError
 from pfspark.model.constants import BIGINT_LIMIT, MAX_DURATION_S, MAX_TIME, MIN_TIME, SCHEDULE_PATTERN
 from pfspark.model.keys import STORE_KEY
+from pfspark.replication.hosts.topology import hosts_of
 from pfspark.spark.arrow_keys import TablesByName
 from pfspark.storage.snapshot import Snapshot
 
@@ -144,6 +145,11 @@ def policies_of(
             policies[row["org"]] = OrganizationConfig(row, policy_of(row))
         except UsageError as error:
             errors[row["org"]] = str(error)
+        try:
+            if row.get("host") or row.get("hosts"):
+                hosts_of(row, stores.to_pylist())
+        except UsageError as error:
+            errors.setdefault(row["org"], str(_config_error(row, str(error), "apply")))
     for name, table in (("stores", stores), ("links", links)):
         for row in table.to_pylist():
             for problem in entry_errors(name, row):

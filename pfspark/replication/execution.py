@@ -37,12 +37,13 @@ def execute_round(
         if not (violations := outputs["violations"]).is_empty:
             raise _violation_error(next(state.evaluator.records(violations, violations.columns.names)), violations.largest)
     state.replace("conditions", ())  # a disconnection lasts for one round
+    state.replace("confirmed", ())
     return outputs | {"replicas": combined(state.evaluator, admitted, outputs["replicas"].select(admitted.columns), REPLICA_KEY)}
 
 
 def prepare(head: Head, state: ReplicationState, round_times: Mapping[str, datetime], disconnected: Iterable[str]) -> Relation:
     """Mark duplicate edits and disconnected stores, and admit new stores. Return the new hierarchy replicas."""
-    state.replace("taken", head.duplicates())
+    state.replace("taken", head.duplicates(state, round_times))
     state.replace(
         "conditions", [{"org": org, "store": name, "cut": True, "down": False} for org in round_times for name in disconnected]
     )

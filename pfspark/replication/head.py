@@ -5,7 +5,7 @@ A head that was updated in memory always equals one freshly loaded from the tabl
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -15,14 +15,19 @@ from pfspark.config.schedules import RoundGrid
 from pfspark.model.constants import MIN_TIME
 from pfspark.model.units import time_before
 from pfspark.replication.directory import DIRECTORY, changed_organizations, clock_columns, directory, policies_of
+from pfspark.replication.hosts import topology
 from pfspark.replication.loading import COMMITTED, Loader, load_state, scan, submitted_edits
 from pfspark.replication.round_times import last_round_times, reconfigured_since_last_round
-from pfspark.replication.state import SCHEMAS, Work, times
-from pfspark.rules import scheduling
+from pfspark.replication.state import SCHEMAS, ReplicationState, Work, times
+from pfspark.rules import scheduling, transfer
 from pfspark.spark.checkpoint import Materializer
+from pfspark.spark.conversion import struct
 from pfspark.spark.relation import Relation
 from pfspark.storage.ledger import LedgerRow
 from pfspark.storage.snapshot import Snapshot
+
+INGESTED = struct("org string, edit_id string, at timestamp")
+"""The columns of a receipt or a change that show when an edit was ingested."""
 
 
 class Head:
@@ -34,6 +39,8 @@ class Head:
         last: The time of each organization's last round.
         policies: The directory entry and policy of each organization that can run.
         config_errors: The configuration error of each organization that cannot run.
+        entries: The directory.
+        hosts: The hosts of each organization that has several.
         reconfigured: The organizations whose directory entries changed after their last round, each with the stores that
             returned from retirement.
     """
@@ -46,7 +53,7 @@ class Head:
         self._work: dict[str, Work] | None = None
         self._next_edits: dict[str, datetime] | None = None
         self._read_directory()
-        self.reconfigured = reconfigured_since_last_round(self.snapshot, self.policies, self._entries)
+        self.reconfigured = reconfigured_since_last_round(self.snapshot, self.policies, self.entries)
         unchanged = self.policies.keys() - self.reconfigured.keys()
         self.state.merge_policies = {org: self.policies[org].policy.hierarchy_merge for org in unchanged}
 
@@ -68,9 +75,9 @@ class Head:
         """
         previous, self.snapshot = self.snapshot.people, replace(self.snapshot, people=versions)
         if any(versions[name] != previous[name] for name in DIRECTORY):
-            entries = self._entries
+            entries = self.entries
             self._read_directory()
-            for org, stores in changed_organizations(entries, self._entries).items():
+            for org, stores in changed_organizations(entries, self.entries).items():
                 self.reconfigured.setdefault(org, set()).update(stores)
             self._work = self._next_edits = None
         if versions["edits"] > previous["edits"]:
@@ -93,10 +100,12 @@ class Head:
         loader = Loader(self.snapshot, self.state.evaluator)
         for name in (*COMMITTED, "edits"):
             self.state.reload_from(name, partial(loader.load, name))
+        self.state.replace("floors", loader.load("floors"))
 
-    def due_times(self) -> dict[str, datetime]:
-        """Return when work is next due, for each organization that has any."""
-        due = {org: work.due for org, work in self._pending_work().items() if work.due and org in self.policies}
+    def due_times(self, without_timeouts: Collection[str] = ()) -> dict[str, datetime]:
+        """Return when work is next due, for each organization that has any. Timeouts are ignored in the given organizations."""
+        work = {org: each.prompt if org in without_timeouts else each.due for org, each in self._pending_work().items()}
+        due = {org: at for org, at in work.items() if at and org in self.policies}
         due |= {org: min(at, due.get(org, at)) for org, at in self._pending_edits().items()}
         return due | {org: now for org, now in self._times().items() if org in self.reconfigured}
 
@@ -110,16 +119,31 @@ class Head:
         work = self._pending_work().get(org)
         return not (org in self.reconfigured or org in self._pending_edits() or (work and work.busy))
 
+    def is_erasing(self, org: str, now: datetime) -> bool:
+        """Return whether a replica is due to be erased by `now`."""
+        work = self._pending_work().get(org)
+        return work is not None and work.erase is not None and work.erase <= now
+
+    def time_of(self, org: str) -> datetime:
+        """Return the time of the organization's last round, or its start time if it has had none."""
+        return self.last.get(org) or self.policies[org].row["start"]
+
     def clocks_at(self, round_times: Mapping[str, datetime]) -> dict[str, dict[str, Any]]:
         """Return the `clock` columns of each organization in a round."""
         return {org: clock_columns(*self.policies[org], now, self.last.get(org)) for org, now in round_times.items()}
 
-    def duplicates(self) -> Relation:
-        """Return the IDs of pending edits that were already ingested within their organization's `edit_memory`."""
-        evaluator, ids = self.state.evaluator, self.state.relation("edits").select(SCHEMAS["taken"])
+    def duplicates(self, state: ReplicationState, round_times: Mapping[str, datetime]) -> Relation:
+        """Return the IDs of pending edits that were already ingested within their organization's `edit_memory`.
+
+        An edit that another host ingested has no receipt here. It is recognized once `state` has its change.
+        """
+        evaluator, ids = state.evaluator, state.relation("edits").select(SCHEMAS["taken"])
         if ids.is_empty:
             return ids
-        receipts = evaluator.matching(scan(self.snapshot, "receipts"), ids)
+        receipts = evaluator.matching(scan(self.snapshot, "receipts").select(INGESTED), ids)
+        if hosted := {org: now for org, now in round_times.items() if org in self.hosts}:
+            due = evaluator.run(transfer.due_edit_ids(state.node("edits"), clocks=times(hosted).node))
+            receipts = receipts.union(evaluator.matching(state.relation("changes").select(INGESTED), due))
         memory = Relation.of(self.edit_memory(), "org string, since timestamp")
         return evaluator.run(scheduling.remembered(receipts.node, memory=memory.node))
 
@@ -129,7 +153,7 @@ class Head:
             yield {"org": org, "since": time_before(self.last.get(org, MIN_TIME), policy.edit_memory)}
 
     def _times(self) -> dict[str, datetime]:
-        return {org: self.last.get(org, row["start"]) for org, (row, _) in self.policies.items()}
+        return {org: self.time_of(org) for org in self.policies}
 
     def _pending_work(self) -> dict[str, Work]:
         if self._work is None:
@@ -143,7 +167,9 @@ class Head:
         return self._next_edits
 
     def _read_directory(self) -> None:
-        self._entries = directory(self.snapshot)
-        self.policies, self.config_errors = policies_of(**self._entries)
+        self.entries = directory(self.snapshot)
+        self.policies, self.config_errors = policies_of(**self.entries)
         for name in ("stores", "links"):
-            self.state.replace(name, Relation.of(self._entries[name], SCHEMAS[name]))
+            self.state.replace(name, Relation.of(self.entries[name], SCHEMAS[name]))
+        self.hosts = topology.by_organization(self.entries)
+        self.state.replace("remote", topology.remote_stores(self.hosts))

@@ -19,6 +19,7 @@ from pfspark.model.schemas import STORED_AS
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication import state_rebuild
 from pfspark.replication.directory import DIRECTORY, directory, object_merge_organizations
+from pfspark.replication.hosts import topology
 from pfspark.replication.restore_history import last_restores, undone
 from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.replication.state_table import current_rows
@@ -31,13 +32,13 @@ from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.spark.traversal import steps
-from pfspark.storage import delta_rs
+from pfspark.storage import cursors, delta_rs
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)
 
-COMMITTED = (*STORED_AS, "changes", "state", "replicas", "agenda", "letters")
+COMMITTED = (*STORED_AS, "changes", "state", "replicas", "agenda", "letters", "floors")
 """The tables of the state that only rounds change."""
 
 COMPRESSION = 4
@@ -55,7 +56,7 @@ def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: 
     """
     state = ReplicationState(snapshot.tables.session, materializer=materializer)
     loader = Loader(snapshot, state.evaluator, from_history=from_history)
-    for name in (*COMMITTED, "edits", "stores", "links"):
+    for name in (*COMMITTED, "edits", "stores", "links", "remote"):
         state.load_from(name, partial(loader.load, name))
     return state
 
@@ -80,6 +81,7 @@ def rebuild(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) ->
     inputs = {
         "stores": Relation.of(entries["stores"], SCHEMAS["stores"]),
         "whole": Relation.of(object_merge_organizations(entries["organizations"]), "org string"),
+        "remote": Relation.of(topology.remote_stores(topology.by_organization(entries)), SCHEMAS["remote"]),
         "restored": last_restores(snapshot),
         "undone": undone(snapshot),
     }
@@ -155,6 +157,12 @@ class Loader:
         match name:
             case "edits":
                 return self._pending_edits()
+            case "remote":
+                entries = directory(self._snapshot, ["organizations", "stores"])
+                return Relation.of(topology.remote_stores(topology.by_organization(entries)), SCHEMAS[name])
+            case "floors":
+                floors = cursors.by_organization(self._snapshot.row.cursors, cursors.LIFE_FLOOR)
+                return Relation.of(({"org": org, "life": life} for org, life in floors.items()), SCHEMAS[name])
             case "letters":
                 return self._in_flight_statuses()
             case "replicas":  # a restore writes a new row for each replica of its store

@@ -79,11 +79,13 @@ def new_ids(changes: DataFrame, *, receipts: DataFrame) -> DataFrame:
 
 
 @rule(like="edits", needs=("changes",))
-def resubmitted(edits: DataFrame, *, changes: DataFrame, ids: DataFrame, restored: DataFrame, clocks: DataFrame) -> DataFrame:
+def resubmitted(
+    edits: DataFrame, *, changes: DataFrame, ids: DataFrame, clocks: DataFrame, restored: DataFrame | None = None
+) -> DataFrame:
     """Return the edits of lost `changes` as new edits, in their original order.
 
-    They are made at the `restored` store, because their original store may no longer have a replica. Of several rows with one
-    ID, the one that matches the change is used; the others were rejected as duplicates.
+    If one store is `restored`, they are made there, because their original store may no longer have a replica. Of several rows
+    with one ID, the one that matches the change is used; the others were rejected as duplicates.
 
     Source: R132, F8.
     """
@@ -108,7 +110,8 @@ def resubmitted(edits: DataFrame, *, changes: DataFrame, ids: DataFrame, restore
         lambda name, value: F.when(name == PARENT, F.col("parent")).otherwise(value),
     )
     replaced = {"edit_id": F.col("new_id"), "at": F.col("now"), "written": F.col("now"), "properties": properties}
-    return rows.drop("store").join(restored, "org").join(clocks, "org").withColumns(replaced).select(*edits.columns)
+    placed = rows if restored is None else rows.drop("store").join(restored, "org")
+    return placed.join(clocks, "org").withColumns(replaced).select(*edits.columns)
 
 
 def is_creation() -> Column:

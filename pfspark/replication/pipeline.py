@@ -47,7 +47,7 @@ def build_round(inputs: RoundInputs, clock: DataFrame) -> RoundOutputs:
     inbox = validate_messages(inputs, delivery, merged)
     lifecycle = advance_replicas(inputs, merged, inbox, clock)
     hierarchy_edits = ingest_folder_edits(inputs, merged, lifecycle, clock)
-    replica_updates = apply_replica_lists(due, merged, inbox, lifecycle, hierarchy_edits, clock)
+    replica_updates = apply_replica_lists(inputs, due, merged, inbox, lifecycle, hierarchy_edits, clock)
     edits = ingest_item_edits(inputs, merged, inbox, lifecycle, hierarchy_edits, replica_updates)
     dirty = select_dirty_replicas(due, merged, inbox, edits)
     knowledge = compare_cnsets(inputs, inbox, lifecycle, edits, dirty)

@@ -8,11 +8,13 @@ from datetime import datetime
 from pyspark.sql import DataFrame
 
 from pfspark.model.constants import HIERARCHY
+from pfspark.model.keys import STORE_KEY
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication import tree_rebuild
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
-from pfspark.rules import restore, startup, transitions
+from pfspark.rules import restore, startup, transfer, transitions
 from pfspark.rules.dataframe_ops import union_all
+from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
 
@@ -31,10 +33,12 @@ def admit(state: ReplicationState, round_times: Mapping[str, datetime], reconfig
     clocks, stores = times(changed).node, state.restricted(organizations(changed)).node("stores")
     keys = Relation.of(({"org": org, "folder": HIERARCHY} for org in changed), "org string, folder string")
     hierarchies, lists = (state.table(name).in_folders(keys).node for name in ("replicas", "lists"))
+    remote, returned = state.node("remote"), store_keys(reconfigured).node
+    local = transfer.local_only(stores, remote=remote)
     updates = state.evaluator.run_all(
         {
-            "replicas": startup.admitted(stores, hierarchies=hierarchies, clocks=clocks),
-            "agenda": startup.joining(stores, hierarchies=hierarchies, returned=store_keys(reconfigured).node, clocks=clocks),
+            "replicas": startup.admitted(local, hierarchies=hierarchies, floors=state.node("floors"), clocks=clocks),
+            "agenda": startup.joining(local, hierarchies=hierarchies, remote=remote, returned=returned, clocks=clocks),
             "lists": transitions.difference(lists, startup.hierarchy_lists(stores), key=REPLACEMENT_KEYS["lists"]),
         }
     )
@@ -73,9 +77,9 @@ def restore_store(state: ReplicationState, org: str, store: str, backup: Replica
     state.merge_policies.pop(org, None)  # the backup may predate a change of the policy
 
 
-def restored_rows(state: ReplicationState, org: str, store: str, now: datetime) -> dict[str, Relation]:
-    """Return the rows that record a restore in a lake. They supersede all earlier rows of the store in the history tables."""
-    own, clocks = state.restricted(store_keys({org: [store]})), times({org: now}).node
+def restored_rows(state: ReplicationState, org: str, stores: Iterable[str], now: datetime) -> dict[str, Relation]:
+    """Return the rows that record a restore in a lake. They supersede all earlier rows of the stores in the history tables."""
+    own, clocks = state.restricted(store_keys({org: stores})), times({org: now}).node
     history = {
         **{name: restore.stamped(own.node(name), clocks=clocks) for name in ("state", "agenda")},
         "replicas": own.node("replicas"),
@@ -105,6 +109,12 @@ def follow_merge_policy(state: ReplicationState, policies: Mapping[str, str]) ->
 def store_keys(stores: Mapping[str, Iterable[str]]) -> Relation:
     """Return the stores of each organization as a relation (org, store)."""
     return Relation.of(({"org": org, "store": each} for org in stores for each in stores[org]), "org string, store string")
+
+
+@rule("org string, store string")
+def stores_with_replicas(replicas: DataFrame) -> DataFrame:
+    """Return the stores that have, or once had, a replica."""
+    return replicas.select(*STORE_KEY).distinct()
 
 
 def _rewrite(state: ReplicationState, part: ReplicationState, rows: Mapping[str, DataFrame]) -> None:

@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from typing import TypeVar
 
 from pfspark.model.constants import MAX_TIME, RoundKind
+from pfspark.model.units import TICK
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.execution import execute_round, prepare, reporting_failures
 from pfspark.replication.head import Head
+from pfspark.replication.hosts import exchange, rejoining
+from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.migration import migrate
 from pfspark.replication.round_result import RoundResult
-from pfspark.replication.scheduling import round_times_at, round_times_on_grid
+from pfspark.replication.scheduling import PeerWork, round_times_at, round_times_on_grid
 from pfspark.replication.state import Clocks, ReplicationState
 from pfspark.spark import labels
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.requirements import validate_session
+from pfspark.storage import cursors
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.ledger import ROUND_TABLES, LedgerRow, RestoredStore
 from pfspark.storage.round_commit import LedgerWriter
@@ -37,7 +42,7 @@ VERSION_REFRESH_ROUNDS = 100
 
 LakeVersions = tuple[Snapshot, Mapping[str, int]]
 """The snapshot of a lake's last round, and the current versions of the tables that users write."""
-RoundSelector = Callable[[Head], dict[str, datetime]]
+RoundSelector = Callable[[Head, PeerWork], dict[str, datetime]]
 """Selects the organizations of the next round, and returns their round times."""
 T = TypeVar("T")
 
@@ -49,6 +54,7 @@ class Runner:
         """Create a runner. It reads and locks nothing until a round is requested."""
         self.tables = tables
         self._scratch = Scratch(tables)
+        self.exchange = exchange.Exchange(tables)
         self._writer: LedgerWriter | None = None
         self._head: Head | None = None
         """The cached head, if it is loaded."""
@@ -62,21 +68,24 @@ class Runner:
 
         An organization's clock always advances. If its last round is not before `now`, it runs at its next due cycle instead,
         or is idle if only recurring tasks remain. An idle round writes nothing. A dry run uses a copy of the state and writes
-        nothing.
+        nothing. A host first pulls from its peers; one that cannot be read is logged as a warning.
 
         Raises:
             OtherWriterError: If another process is running rounds.
             LakeError: If the round cannot be written. It is then not committed.
         """
+        self.exchange.reset()
         return self._round(now or datetime.now(UTC), dry_run, ahead=True)
 
     def preview(self, now: datetime | None, disconnected: frozenset[str], inspect: Callable[[ReplicationState, Clocks], T]) -> T:
         """Call `inspect` with a copy of the state and the clocks of the round that would run at `now`."""
         with self._scratch:
             head = self._refresh()
-            round_times = round_times_at(head, now or datetime.now(UTC), ahead=True)
+            peers = self.exchange.peers(head)
+            round_times = round_times_at(head, exchange.peer_work(head, peers), now or datetime.now(UTC), ahead=True)
             self._validate_session()
             state = head.state.copy()
+            self.exchange.pull(head, state, peers, round_times, dry_run=True)
             prepare(head, state, round_times, disconnected)
             return inspect(state, head.clocks_at(round_times))
 
@@ -95,18 +104,18 @@ class Runner:
 
         Args:
             until: Stop at this time.
-            until_quiet: Stop when only recurring tasks remain.
+            until_quiet: Stop when only recurring tasks remain, or only timeouts while a peer may still reply.
             by_now: Stop when all work due by the system time is done. Work due since the last cycle runs in a round at that time.
             on_idle: In real time, called with each organization's next due time whenever those times change.
         """
+        self.exchange.reset()
         deadlines: dict[str, datetime] = {}
         now = datetime.now(UTC) if by_now else None
         if until or until_quiet or now:
             if self._writer is None and self._is_idle_until(now or until or MAX_TIME):
                 return
-            while (
-                result := self._run_selected(lambda head: round_times_on_grid(head, until, until_quiet, now, deadlines))
-            ).turns:
+            on_grid = partial(round_times_on_grid, until=until, until_quiet=until_quiet, now=now, deadlines=deadlines)
+            while (result := self._run_selected(on_grid)).turns:
                 yield result
             return
         reported: Mapping[str, datetime] | None = None
@@ -166,7 +175,11 @@ class Runner:
         """Return whether the ledger alone shows that no round is due by `end`, so that Spark need not be started."""
         head = self._refresh()
         snapshot = head.snapshot
-        return head.is_recorded and (not snapshot.row.next_due or self._is_idle(snapshot, snapshot.people, end))
+        is_idle = head.is_recorded and (not snapshot.row.next_due or self._is_idle(snapshot, snapshot.people, end))
+        return is_idle and not self._has_unread(head)
+
+    def _has_unread(self, head: Head) -> bool:
+        return bool(exchange.peer_work(head, self.exchange.peers(head)).unread)
 
     def _user_versions(self) -> dict[str, int]:
         edits = self.tables.version("edits")  # read first, so that the directory has every store that an edit names
@@ -208,10 +221,11 @@ class Runner:
         prefetched = None
         if self._head is None:
             prefetched = self.tables.snapshot(), self._user_versions()
-            if self._is_idle(*prefetched, at):
+            is_host = cursors.has_peers(prefetched[0].row.cursors)
+            if self._is_idle(*prefetched, at) and not (is_host and self._has_unread(self._refresh(prefetched))):
                 return RoundResult()
         execute = self._dry_run if dry_run else self._run_selected
-        return execute(lambda head: round_times_at(head, at, ahead), prefetched)
+        return execute(partial(round_times_at, now=at, ahead=ahead), prefetched)
 
     @contextmanager
     def _writing(self) -> Iterator[LedgerWriter]:
@@ -230,24 +244,56 @@ class Runner:
         began = datetime.now(UTC)
         select = reporting_failures()(select)  # scheduling runs on Spark too
         with self._scratch:
-            head = self._refresh(prefetched) if self._writer is None else None
-            if head and not select(head):  # idle: take no lock and keep the cached head
+            seen = self._refresh(prefetched) if self._writer is None else None
+            peers = self.exchange.peers(seen) if seen else []
+            if seen and not select(seen, exchange.peer_work(seen, peers)):  # idle: take no lock and keep the cached head
                 return RoundResult()
             with self._writing() as writer:
-                head = self._take_over(head or self._refresh(), writer)
-                round_times = select(head)
-                return self._commit(head, writer, round_times, began) if round_times else RoundResult()
+                head = self._take_over(seen or self._refresh(), writer)
+                peers = peers if head is seen else self.exchange.peers(head)
+                round_times = select(head, exchange.peer_work(head, peers))
+                if self._recover(head, writer, peers, round_times):
+                    head = self._refresh()
+                    peers = self.exchange.peers(head)
+                    round_times = {org: max(at, head.time_of(org) + TICK) for org, at in round_times.items()}
+                return self._commit(head, writer, peers, round_times, began) if round_times else RoundResult()
+
+    def _recover(self, head: Head, writer: LedgerWriter, peers: list[Peer], round_times: Mapping[str, datetime]) -> bool:
+        """Commit a recovery round for each host that has lost rounds or holds withdrawn changes. Return whether there was one."""
+        has_recovered = False
+        for org in sorted(round_times.keys() & head.hosts.keys()):
+            began = datetime.now(UTC)
+            with reporting_failures():
+                own, findings = self.exchange.examine(head, org, [peer for peer in peers if peer.org == org])
+                peers[:] = [*(peer for peer in peers if peer.org != org), *own]
+                recovery = findings and rejoining.recover(head, org, own, findings, round_times[org])
+            if recovery:
+                self.record(
+                    head,
+                    writer,
+                    {org: round_times[org]},
+                    recovery.outputs,
+                    began,
+                    recovery.restored,
+                    recovery.cursors,
+                    recovery.rewritten,
+                )
+                has_recovered = True
+        return has_recovered
 
     def _dry_run(self, select: RoundSelector, prefetched: LakeVersions | None = None) -> RoundResult:
         """Compute a round on a copy of the state, without writing anything."""
         with self._scratch:
             head = self._refresh(prefetched)
-            round_times = select(head)
+            peers = self.exchange.peers(head)
+            round_times = select(head, exchange.peer_work(head, peers))
             if not round_times:
                 return RoundResult()
             self._validate_session()
             trial = head.state.copy()
-            return RoundResult.of(None, round_times, execute_round(head, trial, round_times, self.disconnected), trial)
+            incoming = self.exchange.pull(head, trial, peers, round_times, dry_run=True)
+            outputs = incoming.added_to(execute_round(head, trial, round_times, self.disconnected))
+            return RoundResult.of(None, round_times, outputs, trial)
 
     def _take_over(self, head: Head, writer: LedgerWriter) -> Head:
         """Before the first write, fence out other writers and migrate an older format. Return the updated head."""
@@ -263,13 +309,18 @@ class Runner:
             head.committed(migrate(head, writer))
         return head
 
-    def _commit(self, head: Head, writer: LedgerWriter, round_times: Mapping[str, datetime], began: datetime) -> RoundResult:
+    def _commit(
+        self, head: Head, writer: LedgerWriter, peers: Sequence[Peer], round_times: Mapping[str, datetime], began: datetime
+    ) -> RoundResult:
         self._validate_session()
         self.tables.compact_small_files()
         with labels.in_round(head.snapshot.row.round + 1):
+            incoming = self.exchange.pull(head, head.state, peers, round_times, dry_run=False)
             outputs = execute_round(head, head.state, round_times, self.disconnected)
             head.reconfigured = {org: stores for org, stores in head.reconfigured.items() if org not in round_times}
-            return self.record(head, writer, round_times, outputs, began)
+            with reporting_failures():
+                positions = exchange.cursors_after(head, incoming, outputs["messages"], round_times)
+            return self.record(head, writer, round_times, incoming.added_to(outputs), began, positions=positions)
 
     def _validate_session(self) -> None:
         """Validate the session if it has started. Otherwise it is validated when it starts."""
@@ -284,8 +335,15 @@ class Runner:
         outputs: Mapping[str, Relation],
         began: datetime,
         restored: tuple[RestoredStore, ...] = (),
+        positions: cursors.Cursors | None = None,
+        rewritten: Mapping[str, tuple[int, str]] | None = None,
     ) -> RoundResult:
-        """Append the outputs to their tables, and then the ledger row that commits them."""
+        """Append the outputs to their tables, and then the ledger row that commits them.
+
+        `positions` replaces the ledger's `cursors`. `rewritten` has the number of removed rows and the digest of each table that
+        the caller has rewritten.
+        """
+        removals = rewritten or {}
         tables, before, user_versions = self.tables, head.snapshot.row, head.snapshot.people
         number = before.round + 1
         head.advanced(round_times)
@@ -294,7 +352,9 @@ class Runner:
             appended = append_round(tables, head.state.evaluator, number, outputs)
         # A catalog needs one query per table, so refresh all versions only periodically. The refresh is still needed, because
         # external maintenance removes the files of old versions.
-        changing = ROUND_TABLES if tables.folder is not None or number % VERSION_REFRESH_ROUNDS == 0 else appended.digests
+        digests = appended.digests | {name: digest for name, (_, digest) in removals.items()}
+        changing = ROUND_TABLES if tables.folder is not None or number % VERSION_REFRESH_ROUNDS == 0 else digests
+        ingested = {} if restored else {"edits": user_versions["edits"]}  # a restore ingests nothing
         row = LedgerRow(
             round=number,
             kind=RoundKind.RESTORED if restored else RoundKind.PLAYED,
@@ -303,13 +363,11 @@ class Runner:
             began=began,
             versions={**before.versions, **tables.versions([*changing, "content"]), **user_versions},
             ended=datetime.now(UTC),
-            cursors=before.cursors
-            if restored
-            else {**before.cursors, "edits": user_versions["edits"]},  # a restore ingests nothing
-            counts=appended.counts,
+            cursors={**(positions or before.cursors), **ingested},
+            counts=appended.counts | {name: -rows for name, (rows, _) in removals.items()},
             next_due=next_due,
             restored=restored,
-            facts=appended.digests,
+            facts=digests,
         )
         head.committed(writer.record(row))
         stored = {name: _read_back(head.snapshot, name, outputs[name]) for name in appended.digests}

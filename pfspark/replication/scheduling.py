@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from pfspark.model.constants import MAX_TIME
 from pfspark.replication.head import Head
@@ -11,15 +13,27 @@ QUIET_HORIZON = timedelta(days=90)
 """How far ahead `run` goes when no end time is given. It exceeds every timeout, including retries."""
 
 
-def round_times_at(head: Head, now: datetime, ahead: bool) -> dict[str, datetime]:
-    """Return the round time of each organization that has work due by `now`.
+class PeerWork(NamedTuple):
+    """What the peers of a host mean for its schedule.
+
+    Attributes:
+        unread: The organizations that have something to pull, each with the preferred time of the round.
+        waiting: The organizations in which a peer is unreachable or has not pulled all messages.
+    """
+
+    unread: Mapping[str, datetime]
+    waiting: frozenset[str]
+
+
+def round_times_at(head: Head, peers: PeerWork, now: datetime, ahead: bool) -> dict[str, datetime]:
+    """Return the round time of each organization that has work due by `now`, or something to pull.
 
     With `ahead`, an organization whose clock has already reached `now` also advances to its next due cycle, unless only the
     nightly expiry is pending.
     """
     round_times = {}
-    for org, due in head.due_times().items():
-        is_due = due <= now or org in head.reconfigured
+    for org, due in (head.due_times() | {org: head.time_of(org) for org in peers.unread}).items():
+        is_due = due <= now or org in head.reconfigured or org in peers.unread
         if org not in head.last or head.last[org] < now:
             if is_due:
                 round_times[org] = now
@@ -29,15 +43,20 @@ def round_times_at(head: Head, now: datetime, ahead: bool) -> dict[str, datetime
 
 
 def round_times_on_grid(
-    head: Head, until: datetime | None, until_quiet: bool, now: datetime | None, deadlines: dict[str, datetime]
+    head: Head, peers: PeerWork, until: datetime | None, until_quiet: bool, now: datetime | None, deadlines: dict[str, datetime]
 ) -> dict[str, datetime]:
     """Return each organization's next round time: the first cycle after its last round at which it has work due.
 
     With `now`, work that is due by then runs no later than `now`. `deadlines` keeps each organization's end time across calls.
+    With `until_quiet`, no timeout expires while a peer may still reply: it would request again what is only on its way.
     """
+    due_times = head.due_times(peers.waiting if until_quiet else ())
+    for org, preferred in peers.unread.items():
+        end = now or (until and until - head.policies[org].policy.interval)
+        due_times[org] = min(each for each in (preferred, due_times.get(org), end) if each)
     round_times = {}
-    for org, due in head.due_times().items():
-        if until_quiet and head.is_quiet(org):
+    for org, due in due_times.items():
+        if until_quiet and head.is_quiet(org) and org not in peers.unread:
             continue
         at, last = head.cycle(org, due), head.last.get(org)
         if now:  # an organization whose clock has reached `now` may run one more cycle, for the work that is already due

@@ -60,6 +60,8 @@ class Work(NamedTuple):
 
     due: datetime | None
     busy: bool
+    prompt: datetime | None = None
+    erase: datetime | None = None
 
 
 class ReplicationState:
@@ -171,7 +173,7 @@ class ReplicationState:
             conditions=self.node("conditions"),
             suspended=organizations(suspended).node,
         )
-        return {row["org"]: Work(row["due"], row["busy"]) for row in self.evaluator.collect(work).to_pylist()}
+        return {row.pop("org"): Work(**row) for row in self.evaluator.collect(work).to_pylist()}
 
     def play(self, turns: Clocks) -> ArrowTables:
         """Run one round and apply it. Return its outputs (`round_data.RoundOutputs`) and the new rows of the state tables."""

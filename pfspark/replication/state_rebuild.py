@@ -13,7 +13,7 @@ from pfspark.model.constants import CHANGE_MESSAGE_TYPES, BackfillStep, Entry, O
 from pfspark.model.keys import MESSAGE_KEY, PEER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY, TASK_KEY
 from pfspark.replication import tree_rebuild
 from pfspark.replication.directory import newest
-from pfspark.rules import backfill, hierarchy, intake, state, transitions
+from pfspark.rules import backfill, hierarchy, intake, state, transfer, transitions
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule, source
 from pfspark.spark.relation import Relation
@@ -164,8 +164,9 @@ def graph() -> dict[str, DataFrame]:
     table, replicas = state.compacted(own["state"]), _newest(own["replicas"], key=REPLICA_KEY)
     accepted = delivered(without_undone(source("receipts"), undone=source("undone")), messages=source("messages"))
     trees = tree_rebuild.rebuild(source("changes"), table=table, replicas=replicas, by_object=source("whole"))
+    unreceived = in_flight(source("messages"), receipts=source("receipts"))
     return {
-        "mail": in_flight(source("messages"), receipts=source("receipts")),
+        "mail": transfer.local_only(unreceived, remote=source("remote"), column="recipient"),
         "contacts": contacts(source("receipts"), own["backfill"]),
         "lives": state.peer_incarnations(
             accepted, statuses=source("messages"), incarnations=Relation.empty(schema_of("lives")).node

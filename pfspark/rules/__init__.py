@@ -28,6 +28,8 @@ folders. Ids such as R88 cite the Exchange behaviour that a rule implements; `pf
 | `transitions` | Updates that apply a round's results to the replication state |
 | `startup` | New and restarted stores, and configuration changes |
 | `restore` | The state of a store that is restored from a backup |
+| `transfer` | The messages, change rows and bodies that a host takes from the lake of a peer |
+| `rollback` | Recovery of a host whose whole lake was rolled back or replaced |
 | `round_invariants` | Invariants that every round checks before it commits |
 | `invariants` | Invariants of the state between rounds |
 | `history_invariants` | Invariants of all committed changes, messages and receipts |

@@ -243,7 +243,12 @@ def hierarchy_list(stores: DataFrame) -> DataFrame:
 
 @rule("moves", drives=("folders",), inline=True)
 def replica_transitions(
-    replicas: DataFrame, *, lists: DataFrame, folders: DataFrame, membership: DataFrame | None = None
+    replicas: DataFrame,
+    *,
+    lists: DataFrame,
+    folders: DataFrame,
+    membership: DataFrame | None = None,
+    floors: DataFrame | None = None,
 ) -> DataFrame:
     """Return the new incarnation (`life`) and status (`standing`) of each replica whose list entry has changed.
 
@@ -258,6 +263,8 @@ def replica_transitions(
     store that was added and then removed is delete pending, in a new incarnation if it had no replica. A store that was removed
     and then added stays active in the same incarnation, and requests status as after any change of its entry.
 
+    A new incarnation is also above the organization's row in `floors`, because a lost copy of the lake may have had the replica.
+
     Source: R3, R87, R139, D2, R140; F8 for the new incarnation.
     """
     own = lists.where(F.col("peer") == F.col("store")).select(*REPLICA_KEY, "listing")
@@ -266,6 +273,9 @@ def replica_transitions(
         .join(own, list(REPLICA_KEY), "left")
         .join(replicas.select(*REPLICA_KEY, "life", "standing"), list(REPLICA_KEY), "left")
     )
+    previous = F.coalesce("life", F.lit(0))
+    if floors is not None:
+        current, previous = current.join(floors.withColumnRenamed("life", "floor"), "org", "left"), F.greatest(previous, "floor")
     was_listed = relisted = F.lit(False)
     if membership is not None:
         current = current.join(_membership_summary(membership), list(REPLICA_KEY), "left")
@@ -278,7 +288,7 @@ def replica_transitions(
         .when(listed & (~active | relisted), ReplicaStatus.ACTIVE)
         .when(~listed & (active | was_listed), ReplicaStatus.DELETE_PENDING)
     )
-    incarnation = F.when(absent, F.coalesce("life", F.lit(0)) + 1).otherwise(F.col("life"))
+    incarnation = F.when(absent, previous + 1).otherwise(F.col("life"))
     return current.select(*REPLICA_KEY, incarnation.cast("bigint").alias("life"), after.alias("standing")).where(
         "standing is not null"
     )

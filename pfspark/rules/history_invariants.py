@@ -69,10 +69,16 @@ def size_mismatches(changes: DataFrame, *, content: DataFrame) -> DataFrame:
     return recorded.join(bodies, "hash").where("size != bytes")
 
 
+def withdrawals(rounds: DataFrame) -> DataFrame:
+    """Return the rounds (table, round) that removed rows from an append-only table. The ledger has a negative count for them."""
+    return rounds.select("round", F.explode("counts").alias("table", "counted")).where("counted < 0").select("table", "round")
+
+
 def count_mismatches(rounds: DataFrame, **tables: DataFrame) -> DataFrame:
     """Return each round and table whose number of `rows` differs from the number `counted` in the ledger (I17).
 
-    `tables` are those in `APPEND_ONLY_TABLES`, by name.
+    `tables` are those in `APPEND_ONLY_TABLES`, by name. The rounds up to a table's last withdrawal are skipped; the digest of
+    that round covers their rows.
     """
     written = [
         rows.groupBy("round").agg(F.count(F.lit(1)).alias("rows")).withColumn("table", F.lit(name))
@@ -81,4 +87,9 @@ def count_mismatches(rounds: DataFrame, **tables: DataFrame) -> DataFrame:
     actual = reduce(DataFrame.unionByName, written)
     expected = rounds.select("round", F.explode("counts").alias("table", "counted")).where(F.col("table").isin(*tables))
     both = expected.join(actual, ["round", "table"], "full").fillna(0, ["rows", "counted"])
-    return both.where("rows != counted").select("round", "table", "rows", "counted")
+    since = withdrawals(rounds).groupBy("table").agg(F.max("round").alias("since"))
+    return (
+        both.join(since, "table", "left")
+        .where("rows != counted and round > coalesce(since, 0)")
+        .select("round", "table", "rows", "counted")
+    )

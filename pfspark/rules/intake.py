@@ -67,12 +67,13 @@ def receive(
     replicas: DataFrame,
     conditions: DataFrame,
     clock: DataFrame,
+    remote: DataFrame | None = None,
 ) -> DataFrame:
     """Return the due edits with their position (`nth`), and a `reason` for those that are refused immediately.
 
     `nth` orders the edits of a store by time, then `place`, then ID. Edits at a store that is down wait. An edit is refused if
 
-    - its store does not exist;
+    - its store does not exist, or belongs to another host (`remote`);
     - its ID was ingested before, or belongs to an earlier edit in this round;
     - a restore resubmitted it, but the replica has no new incarnation: the restore did not happen, so nothing was lost;
     - it is invalid (see `_is_invalid`).
@@ -84,12 +85,17 @@ def receive(
     due = edits.join(clock.select("org", "now"), "org").where(is_due())
     runnable = due.join(conditions.where("down").select(*STORE_KEY), list(STORE_KEY), "left_anti")
     known_stores = stores.select(*STORE_KEY, F.lit(True).alias("known"))
+    if remote is not None:
+        known_stores = known_stores.join(remote, list(STORE_KEY), "left").select(
+            *STORE_KEY, F.col("host").isNull().alias("known")
+        )
     before = ingested.select("org", "edit_id", F.lit(True).alias("before")).distinct()
     order = Window.partitionBy(*STORE_KEY).orderBy("at", "place", "edit_id")
     stale = _stale_resubmissions(runnable, replicas).withColumn("undone", F.lit(True))
     is_duplicate = F.coalesce("before", F.lit(False)) | F.col("later") | F.col("undone").isNotNull()
     reason = (
         F.when(F.col("known").isNull(), Reason.UNKNOWN_STORE)
+        .when(~F.col("known"), Reason.WRONG_HOST)
         .when(is_duplicate, Reason.ALREADY_TAKEN_IN)
         .when(_is_invalid(), Reason.BAD_VALUE)
     )

@@ -6,7 +6,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import CHANGE_MESSAGE_TYPES, LIVE, MessageType, Outcome, Reason
+from pfspark.model.constants import CHANGE_MESSAGE_TYPES, LIVE, TRANSFER_REFUSALS, MessageType, Outcome, Reason
 from pfspark.model.keys import REPLICA_ORIGIN_KEY
 from pfspark.model.table import CHANGE_COUNTS
 from pfspark.spark.dag import rule
@@ -130,7 +130,8 @@ def receipts(validated: DataFrame, *, new: DataFrame) -> DataFrame:
     sizes = F.transform("carries", lambda each: each["cn_max"] - each["cn_min"] + 1)
     carried = F.aggregate(sizes, F.lit(0).cast("bigint"), lambda sum, size: sum + size)
     outcome = (
-        F.when(F.col("lost").isNotNull(), Outcome.LOST)
+        F.when(F.col("lost").isin(*TRANSFER_REFUSALS), Outcome.REFUSED)
+        .when(F.col("lost").isNotNull(), Outcome.LOST)
         .when(F.col("reason").isNotNull() & carries, Outcome.REFUSED)
         .when(F.col("new").isNotNull(), Outcome.APPLIED)
         .otherwise(Outcome.NOTHING_NEW)

@@ -145,20 +145,20 @@ def _announcements(listing: Listing, replicas: DataFrame, clock: DataFrame, *, a
 
 
 @rule("moves", needs=("due",), inline=True)
-def erase(replicas: DataFrame, *, due: DataFrame, applied: DataFrame, empty: DataFrame) -> DataFrame:
+def erase(
+    replicas: DataFrame, *, due: DataFrame, applied: DataFrame, empty: DataFrame, confirmed: DataFrame | None = None
+) -> DataFrame:
     """Erase the replicas in status delete now whose erase task is `due`, and return these transitions (D8).
 
     As a safeguard, this rule reads the `applied` and `empty` ranges of all stores, which no real store can do. A replica waits
     for another night while it holds content that no remaining replica has, for example because a store was restored after it sent
-    its acknowledgement.
+    its acknowledgement. Replicas of other hosts count only with the ranges just read from their lakes (`confirmed`).
     """
     candidates = replicas.where(F.col("standing") == ReplicaStatus.DELETE_NOW).join(due, list(REPLICA_KEY), "left_semi")
     remaining = replicas.where(F.col("standing").isin(*LIVE)).select(*REPLICA_KEY)
-    held_elsewhere = (
-        applied.join(remaining, list(REPLICA_KEY), "left_semi")
-        .drop("store")
-        .join(candidates.select(*REPLICA_KEY), list(FOLDER_KEY))
-    )
+    local = applied.join(remaining, list(REPLICA_KEY), "left_semi")
+    copies = local if confirmed is None else local.unionByName(confirmed)
+    held_elsewhere = copies.drop("store").join(candidates.select(*REPLICA_KEY), list(FOLDER_KEY))
     safe = held_elsewhere.unionByName(empty.join(candidates, list(REPLICA_KEY), "left_semi").select(*held_elsewhere.columns))
     last_copies = cnset.subtract(applied.join(candidates, list(REPLICA_KEY), "left_semi"), safe, REPLICA_ORIGIN_KEY)
     erased = candidates.join(last_copies, list(REPLICA_KEY), "left_anti")

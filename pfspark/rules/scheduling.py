@@ -10,13 +10,17 @@ from pfspark.model.keys import EDIT_KEY, STORE_KEY
 from pfspark.rules.suspension import content_waits
 from pfspark.spark.dag import rule
 
+PROMPT_TASKS = (TaskKind.SEND, TaskKind.ASK, TaskKind.NEWS)
+"""The tasks that are not timeouts: no reply from a peer can make them unnecessary."""
 
-@rule("org string, due timestamp, busy boolean")
+
+@rule("org string, due timestamp, busy boolean, prompt timestamp, erase timestamp")
 def next_work(in_flight: DataFrame, agenda: DataFrame, *, conditions: DataFrame, suspended: DataFrame) -> DataFrame:
     """Return when a message or task is next due, and whether anything but the nightly expiry is pending (`busy`).
 
     Tasks of a store that is down wait, and so does the content of a `suspended` organization (F69). A backfill request to a
-    store that is down or disconnected does not wait: it is lost when it is due.
+    store that is down or disconnected does not wait: it is lost when it is due. `prompt` is like `due`, but considers only
+    messages and `PROMPT_TASKS`. `erase` is when a replica is next due to be erased.
     """
     deliveries = in_flight.select("org", F.col("recipient").alias("store"), "folder", "due", "type")
     work = (
@@ -29,7 +33,13 @@ def next_work(in_flight: DataFrame, agenda: DataFrame, *, conditions: DataFrame,
     task_waits = F.col("down") | (content_waits() & F.col("why").isin(TaskKind.BACKFILL, TaskKind.SEND))
     waits = F.when(F.col("why").isNull(), message_waits).otherwise(task_waits)
     busy = ~F.col("why").eqNullSafe(TaskKind.EXPIRE)
-    return work.groupBy("org").agg(F.min(F.when(~waits, F.col("due"))).alias("due"), F.max(busy).alias("busy"))
+    kinds = {
+        "due": F.lit(True),
+        "prompt": F.col("why").isNull() | F.col("why").isin(*PROMPT_TASKS),
+        "erase": F.col("why") == TaskKind.ERASE,
+    }
+    firsts = (F.min(F.when(~waits & is_kind, F.col("due"))).alias(name) for name, is_kind in kinds.items())
+    return work.groupBy("org").agg(*firsts, F.max(busy).alias("busy"))
 
 
 @rule("org string, due timestamp")

@@ -17,6 +17,7 @@ from pfspark.model.constants import (
     MAX_RESPONDERS,
     REPLICA_PREFIX,
     SORTS_LAST,
+    TRANSFER_REFUSALS,
     BackfillStep,
     Entry,
 )
@@ -271,7 +272,7 @@ def record_senders(contacts: DataFrame, *, delivered: DataFrame) -> DataFrame:
     """
     sent = F.when(F.col("type").isin(*CHANGE_MESSAGE_TYPES), F.col("now"))
     updates = (
-        delivered.where("lost is null")
+        delivered.where(F.col("lost").isNull() | F.col("lost").isin(*TRANSFER_REFUSALS))
         .groupBy("org", F.col("recipient").alias("store"), F.col("store").alias("peer"))
         .agg(F.max("now").alias("new_heard"), F.max(sent).alias("new_sent"))
     )

@@ -12,21 +12,22 @@ from pfspark.spark.dag import rule
 
 
 @rule("steps")
-def admitted(stores: DataFrame, *, hierarchies: DataFrame, clocks: DataFrame) -> DataFrame:
-    """Return a new hierarchy replica for each store that has none (R86)."""
-    new = _members(stores, clocks).join(hierarchies.select(*STORE_KEY), list(STORE_KEY), "left_anti")
-    first = F.lit(1).cast("bigint").alias("life")
+def admitted(stores: DataFrame, *, hierarchies: DataFrame, floors: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Return a new hierarchy replica for each store that has none, in the first incarnation above `floors` (R86)."""
+    unknown = _members(stores, clocks).join(hierarchies.select(*STORE_KEY), list(STORE_KEY), "left_anti")
+    new, first = unknown.join(floors, "org", "left"), (F.coalesce("life", F.lit(0)) + 1).alias("life")
     return new.select(*REPLICA_KEY, first, F.lit(str(ReplicaStatus.ACTIVE)).alias("standing"), F.col("now").alias("at"))
 
 
-@rule("entries", needs=("hierarchies",))
-def joining(stores: DataFrame, *, hierarchies: DataFrame, returned: DataFrame, clocks: DataFrame) -> DataFrame:
+@rule("entries", drives=("hierarchies", "remote"))
+def joining(stores: DataFrame, *, hierarchies: DataFrame, remote: DataFrame, returned: DataFrame, clocks: DataFrame) -> DataFrame:
     """Schedule a hierarchy status request at each store that is new or has `returned` from retirement (R131).
 
-    The first stores of an organization send none, because there is no hierarchy to catch up with.
+    The first stores of an organization send none, because there is no hierarchy to catch up with. A store of another host
+    (`remote`) may always have one.
     """
     settled = hierarchies.select(*STORE_KEY).join(returned, list(STORE_KEY), "left_anti")
-    members = _members(stores, clocks).join(hierarchies.select("org"), "org", "left_semi")
+    members = _members(stores, clocks).join(hierarchies.select("org").union(remote.select("org")), "org", "left_semi")
     return _tasks(members.join(settled, list(STORE_KEY), "left_anti"), TaskKind.ASK, since=F.lit(None))
 
 

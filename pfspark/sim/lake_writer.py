@@ -80,7 +80,7 @@ class LakeWriter:
         """Write a restore round that replaces the state of the restored store."""
         number = max(number for number, turns in self._rounds if not turns or turns.get(org, now) <= to)
         restores = (RestoredStore(org, store, number),)
-        self._write(recovery.restored_rows(world, org, store, now), {org: now}, {}, restores)
+        self._write(recovery.restored_rows(world, org, [store], now), {org: now}, {}, restores)
 
     def _with_interval(self, store: Mapping[str, Any]) -> Mapping[str, Any]:
         """Set a store's interval explicitly if the policy's interval differs from the scenario's round interval.

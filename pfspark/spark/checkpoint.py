@@ -38,6 +38,15 @@ class Materializer:
     keep: Callable[[DataFrame], Materialized]
     """Materializes a DataFrame. It raises if that is impossible, and never collects instead."""
 
+    def in_session(self, spark: SparkSession, build: Callable[[SparkSession], DataFrame], rows: int) -> DataFrame:
+        """Build a plan that reads the given number of rows, in the session that suits it."""
+        session = self.session_for(spark, rows)
+        frame = build(session)
+        if frame.sparkSession is session:
+            return frame
+        # A plan runs in the session of its first input, so prepend an empty input from `session`. The optimizer removes it.
+        return session.range(0).select().limit(0).unionByName(frame, allowMissingColumns=True)
+
 
 _RELEASED: deque[DataFrame] = deque()
 """Persisted DataFrames that are no longer referenced. A finalizer must not call Spark, because it may interrupt a Py4J call."""

@@ -82,6 +82,10 @@ class Evaluator:
         _PINNED_SCRATCH.update(relation.scratch)
         return relation.frame(self.spark)
 
+    def frame(self, relation: Relation) -> DataFrame:
+        """Return a relation as a DataFrame to be written, in the session that suits its size."""
+        return self.materializer.in_session(self.spark, relation.frame, relation.largest)
+
     def view(self, output: DataFrame) -> Relation:
         """Materialize a node if all its inputs are cached. Otherwise return its plan, into which filters can be pushed."""
         is_small = all(_relation(step).is_cached for step in steps([output]) if step.rule is None)

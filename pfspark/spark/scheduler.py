@@ -232,12 +232,7 @@ class Execution:
         return max((self.results[each].largest for each in inputs), default=0)
 
     def _frame(self, relation: Relation) -> DataFrame:
-        session = self._materializer.session_for(self._session(), relation.largest)
-        frame = relation.frame(session)
-        if frame.sparkSession is session:
-            return frame
-        # A plan runs in the session of its first input, so prepend an empty input from `session`. The optimizer removes it.
-        return session.range(0).select().limit(0).unionByName(frame, allowMissingColumns=True)
+        return self._materializer.in_session(self._session(), relation.frame, relation.largest)
 
     def _session(self) -> SparkSession:
         """Return the session, starting it on first use: a graph whose steps are all skipped needs none."""

@@ -42,6 +42,8 @@ USER_TABLES = tuple(name for name in TABLES if name not in (*ROUND_TABLES, LEDGE
 
 COMPACTED_TABLES = tuple(name for name in ROUND_TABLES if name not in APPEND_ONLY_TABLES)
 """The tables that compaction rewrites with fewer rows."""
+REWRITTEN_TABLES = (*COMPACTED_TABLES, "changes")
+"""The tables that are ever rewritten. `changes` is rewritten only to withdraw changes after a host was rolled back."""
 
 MAP_COLUMNS = ("versions", "cursors", "counts", "next_due", "facts")
 """The columns of the ledger that are maps."""

@@ -16,7 +16,7 @@ from pfspark.model.constants import RoundKind
 from pfspark.spark.conversion import rows_of
 from pfspark.storage.failures import damage_error
 from pfspark.storage.fallback import DeltaRsUnsupportedError
-from pfspark.storage.ledger import COMPACTED_TABLES, LEDGER, LedgerRow
+from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, LedgerRow
 from pfspark.storage.locks import lock, open_lock_file, parse_ledger_version, unlock
 from pfspark.storage.sidecar_files import WRITER_LOCK
 from pfspark.storage.table_io import TXN_APP_ID, TableIO
@@ -75,7 +75,7 @@ class LedgerWriter:
         """Claim the next round number with an `opened` row, and return the resulting snapshot.
 
         An `opened` round is never committed, so rows that another writer wrote under that number stay invisible. A table that was
-        rewritten by an uncommitted compaction is restored, because the ledger has no digest of the rewritten rows.
+        rewritten by an uncommitted round is restored, because the ledger has no digest of the rewritten rows.
         """
         snapshot = self._load_snapshot()
         before = snapshot.row
@@ -89,7 +89,7 @@ class LedgerWriter:
             versions=before.versions, cursors=before.cursors, next_due=before.next_due, format=before.format,
         )  # fmt: skip
         opened = self.record(row)
-        for name in COMPACTED_TABLES:
+        for name in REWRITTEN_TABLES:
             if name in before.versions and self._tables.was_rewritten(name, before.versions[name]):
                 self._tables.restore_version(name, before.versions[name])
         return snapshot.after(opened)

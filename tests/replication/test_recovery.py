@@ -85,6 +85,6 @@ def test_restore_resets_request_times_and_keeps_receive_times(spark):
     recovery.restore_store(state, "o", "A", backup, NOW)
     contacts = values(spark, state.node("contacts"), "peer", "heard", "asked", "silent")
     assert contacts == [("B", NOW, EARLIER, None), ("C", EARLIER, EARLIER, EARLIER)]
-    rows = recovery.restored_rows(state, "o", "A", NOW)
+    rows = recovery.restored_rows(state, "o", ["A"], NOW)
     assert values(spark, rows["peer_contacts"], "peer", "deleted") == [("B", False), ("C", False), ("D", True)]
     assert values(spark, rows["backfill"], "of", "step", "due") == [("B", "named", None), ("C", "named", EARLIER)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -57,6 +58,10 @@ def init(
     option: Annotated[list[str] | None, typer.Option(help="Override a profile option. Repeatable.", metavar="NAME=VALUE")] = None,
     start: Annotated[str | None, typer.Option(help="Start time of the replication cycles.", metavar="TIME")] = None,
     file: Annotated[str | None, typer.Option("--from", help="Organization file in the TOML format of `apply`.")] = None,
+    host: options.Host = None,
+    rejoin: Annotated[
+        bool, typer.Option("--rejoin", help="Replace the lost lake of this host, and fill it by backfill.")
+    ] = False,
     json: options.Json = False,
 ) -> None:
     """Create a lake with an organization, or add an organization to a lake."""
@@ -64,12 +69,15 @@ def init(
     from pfspark.config.policy import load_profile, override
     from pfspark.config.resources import conf_folder
 
-    overrides, start_time, where = options.parse_policy(option or []), options.optional_time(start), options.require_lake(lake)
+    overrides, start_time = options.parse_policy(option or []), options.optional_time(start)
     if file:
         if profile or option or start:
             raise UsageError(f"Cannot combine --from with --profile, --option or --start. Set them in {file}.")
-        _init_from(file, where, org, json=json)
+        _init_from(file, lake, org, host=host, rejoin=rejoin, json=json)
         return
+    if host or rejoin:
+        raise UsageError("--host and --rejoin require an organization file that declares the hosts. Add --from FILE.")
+    where = options.require_lake(lake)
     org = DEFAULT_ORG if org is None else values.organization(org)  # validate before creating anything
     profile = DEFAULT_PROFILE if profile is None else profile
     override(load_profile(profile, conf_folder()), overrides)
@@ -80,18 +88,27 @@ def init(
         screen.note(f"Created organization {org} in {opened.where}. Next: pfspark store add NAME --site SITE")
 
 
-def _init_from(file: str, where: str, org: str | None, *, json: bool) -> None:
+def _init_from(file: str, lake: str | None, org: str | None, *, host: str | None, rejoin: bool, json: bool) -> None:
     from pfspark.config.files import organization, values
     from pfspark.config.files.documents import organization_document
+    from pfspark.lake import host_planning
     from pfspark.lake.planning import validate_new
 
     document, source = organization_document(file)
     declared = organization.read(document, source, {})
     name = (declared.name or DEFAULT_ORG) if org is None else values.organization(org)
-    validate_new(declared, name)  # validate before creating anything
+    directory = host_planning.directory_of(document, source)
+    if host and not lake:
+        if host not in declared.hosts:
+            raise unknown_name("host", host, declared.hosts)
+        lake = host_planning.resolve_location(declared.hosts[host], directory)
+    where = options.require_lake(lake)
+    location = host_planning.resolve_location(where, Path.cwd())
+    hosting = host_planning.plan(declared, None, {}, where=location, directory=directory, host=host, rejoin=rejoin)
+    validate_new(declared, name, hosting)  # validate before creating anything
     with progress.activity("creating the lake"), _open_or_create(where) as opened, options.printing_warnings():
         _expect_new(opened, name)
-        apply_plan(opened, opened.plan(document, called=source, org=name), json=json)
+        apply_plan(opened, opened.plan(document, called=source, org=name, host=host, rejoin=rejoin), json=json)
 
 
 def _expect_new(lake: Lake, org: str) -> None:
@@ -119,14 +136,16 @@ def _open_or_create(where: str) -> Lake:
 @store.command("add")
 def add_store(
     name: Name, site: Site, version: Version = None, preferred: Preferred = None, interval: Interval = None,
-    size_limit: SizeLimit = None, schedule: Schedule = None, lake: options.LakeName = None, org: options.Org = None,
+    size_limit: SizeLimit = None, schedule: Schedule = None,
+    host: Annotated[str | None, typer.Option(help="Host that runs the store, if the organization has hosts.")] = None,
+    lake: options.LakeName = None, org: options.Org = None,
 ) -> None:  # fmt: skip
     """Add a store. It joins replication in the next round."""
     settings = _store_settings(version, preferred, interval, size_limit, schedule)
     with options.open_lake(lake) as opened:
         if name in _store_names(opened, org):
             raise UsageError(f"Store {name!r} already exists. Use `pfspark store set` to update it.")
-        opened.store(name, site, org=org, **settings)
+        opened.store(name, site, org=org, host=host, **settings)
         warn_of_unlinked(opened.unlinked(org=org))
 
 

@@ -23,7 +23,7 @@ commands = typer.Typer()
 org_commands = typer.Typer(help="Show or change an organization's options.")
 commands.add_typer(org_commands, name="org", rich_help_panel=PANEL)
 
-File = Annotated[str, typer.Argument(help="TOML file with the profile, policy, stores, links and folders.")]
+File = Annotated[str, typer.Argument(help="TOML file with the profile, policy, hosts, stores, links and folders.")]
 Editor = Annotated[str | None, typer.Option("--store", help="Store for folder edits. Defaults to the first with the hierarchy.")]
 
 
@@ -32,6 +32,7 @@ def apply(
     file: File, store: Editor = None,
     prune: Annotated[bool, typer.Option("--prune", help="Remove objects that are not in the file.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the plan without applying it.")] = False,
+    host: options.Host = None,
     lake: options.LakeName = None, org: options.Org = None, now: options.Now = None, json: options.Json = False,
 ) -> None:  # fmt: skip
     """Update an organization to match a TOML file, printing the plan first."""
@@ -42,7 +43,7 @@ def apply(
         file
     )  # A pipe can be read only once, and a bad file should fail before the lake opens.
     with options.open_lake(lake, "planning") as opened:
-        plan = opened.plan(document, called=source, store=store, prune=prune, org=org, at=at)
+        plan = opened.plan(document, called=source, store=store, prune=prune, org=org, at=at, host=host)
         apply_plan(opened, plan, json=json, dry_run=dry_run)
 
 

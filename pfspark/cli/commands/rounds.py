@@ -108,6 +108,8 @@ def run(
             _warn_if_clock_ahead(opened)  # a real-time run ends only on Ctrl-C, so warn now
         count = opened.run(end, until_quiet, on_round, resting=_report_next_due)
         screen.note(f"{counted(count, 'round')} completed")
+        if until_quiet:
+            _report_awaited(opened)
         printer.print_refusals()
         _warn_if_clock_ahead(opened)
         _report_invalid(opened)
@@ -117,7 +119,7 @@ def run(
 def wait(at_most: Annotated[str, typer.Option(help="Maximum time to wait.")] = "1h", lake: options.LakeName = None) -> None:
     """Wait until all edits are processed and all replicas are in sync.
 
-    Another process must run the rounds.
+    Another process must run the rounds. At a host, the replicas of all peers must be in sync too.
     """
     seconds = parse_duration(at_most).total_seconds()
     started = time.monotonic()
@@ -154,6 +156,12 @@ def _print_plans(records: list[dict[str, Any]], *, json: bool) -> None:
         for line in record["plan"].splitlines():
             screen.print_line(line)
         screen.print_line()
+
+
+def _report_awaited(lake: Lake) -> None:
+    for record in lake.hosts():
+        if record["awaited"] and not record["error"]:
+            screen.note(f"Host {record['host']} has not pulled all messages yet. Run rounds there, then here again.")
 
 
 def _report_invalid(lake: Lake) -> None:

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from pfspark.model.constants import PlanAction, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import counted, show_duration
+from pfspark.model.units import counted, show_duration, show_span
 
 Part = str | tuple[str, str]
 """A string, or a string and its style."""
@@ -69,8 +69,11 @@ def _end(record: JsonRecord) -> Iterable[Part]:
 
 def _status(record: JsonRecord) -> Iterable[Part]:
     yield short_time(record["at"]), "dim"
-    yield f"  {record['org']}: {counted(record['replicas'], 'replica')}, "
-    if record["played"]:
+    place = f" at host {record['host']}" if "host" in record else ""
+    yield f"  {record['org']}{place}: {counted(record['replicas'], 'replica')}, "
+    if record["played"] and record.get("equal_everywhere", False) is None:
+        yield "sync with other hosts unknown", "yellow"
+    elif record["played"]:
         yield ("in sync", "green") if record["equal"] else ("not in sync", "yellow")
     else:
         yield "no rounds yet", "yellow"
@@ -80,6 +83,26 @@ def _status(record: JsonRecord) -> Iterable[Part]:
     yield f"; next round at {short_time(record['due'])}" if record["due"] else "; nothing due"
     if record["ahead"]:
         yield f"; clock is {record['ahead']} ahead of system time", "yellow"
+    for peer in record.get("peers", ()):
+        text, style = _peer_state(peer)
+        yield f"; {peer['host']}: {text}", style
+
+
+def _peer_state(record: JsonRecord) -> tuple[str, str]:
+    """Describe how far this lake has read a peer."""
+    last_read = f"last read as of {short_time(record['read_until'])}" if record["read_until"] else "never read"
+    if record["lag_rounds"] is None:
+        problem = {False: "unreachable", True: "refused", None: "not contacted"}[record["reachable"]]
+        return f"{problem}, {last_read}", "yellow"
+    lag = f"{counted(record['lag_rounds'], 'round')} unread for {show_span(timedelta(seconds=record['lag_s']))}"
+    parts = [lag] * bool(record["lag_rounds"]) + ["has not pulled from here"] * bool(record["awaited"])
+    return (", ".join(parts), "yellow") if parts else ("no lag", "")
+
+
+def _host(record: JsonRecord) -> Sequence[Part]:
+    state = ("this lake", "dim") if record["local"] else _peer_state(record)
+    rounds = (str(record[name] or "") for name in ("round", "round_read"))
+    return record["host"], record["lake"], join_stores(record["stores"]), *rounds, state, (record["error"] or "", "yellow")
 
 
 def _drain(record: JsonRecord) -> Iterable[Part]:
@@ -270,7 +293,7 @@ def _diff(record: JsonRecord) -> Sequence[Part]:
 def _store(record: JsonRecord) -> Sequence[Part]:
     from pfspark.lake.planning import format_store
 
-    marks = [flag for flag in ("preferred", "retired") if record[flag]]
+    marks = [flag for flag in ("preferred", "retired") if record[flag]] + [f"host {record['host']}"] * bool(record["host"])
     settings = format_store(record)
     overrides = (f"{name} {settings[name]}" for name in ("interval", "size_limit", "schedule") if name in settings)
     return record["store"], record["site"], record["version"], ", ".join(overrides), ", ".join(marks)
@@ -330,6 +353,7 @@ TABLE_LAYOUTS: Mapping[str, tuple[str, Sequence[str], Callable[[JsonRecord], Seq
     "diff": ("differences", ("store", "folder", "", "before", "after"), _diff),
     "referral": ("referrals", ("client at", "folder", "first (cost)", "fallback"), _referral),
     "store": ("stores", ("store", "site", "version", "overrides", ""), _store),
+    "host": ("hosts", ("host", "lake", "stores", "round", "read", "state", "error"), _host),
     "round": ("rounds", ("round", "kind", "round time", "committed at", "rows"), _round),
 }
 """The title, columns and row formatter for each kind of record that is displayed as a table."""

@@ -90,6 +90,7 @@ class Organization(ConfigModel):
     start: Time | None = None
     suspended: Flag | None = None
     policy: dict[str, Any] = Field(default_factory=dict)
+    hosts: dict[str, Any] = Field(default_factory=dict)
     stores: dict[str, Any] = Field(default_factory=dict)
     folders: dict[str, Any] = Field(default_factory=dict)
     links: list[Any] = Field(default_factory=list)
@@ -129,6 +130,13 @@ class DeclaredStore(Store):
     """[stores.NAME] of an organization."""
 
     retired: Flag | None = None
+    host: Text | None = None
+
+
+class Host(ConfigModel):
+    """[hosts.NAME] of an organization."""
+
+    lake: Text
 
 
 class Link(ConfigModel):

@@ -1,4 +1,4 @@
-"""Parse an organization file: profile, policy, stores, links and folders, in the syntax of scenario files.
+"""Parse an organization file: profile, policy, hosts, stores, links and folders, in the syntax of scenario files.
 
 Omitted settings stay unspecified. Applying the file keeps their existing values, or else uses the scenario defaults.
 """
@@ -6,13 +6,13 @@ Omitted settings stay unspecified. Applying the file keeps their existing values
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
 from pfspark.config.files import grammar, values
 from pfspark.config.files.properties import encode_properties, encode_schedule
-from pfspark.config.files.topology import folders_by_path, parse_links, parse_stores
+from pfspark.config.files.topology import folders_by_path, parse_hosts, parse_links, parse_stores
 from pfspark.errors import ProfileError, ScenarioError, UsageError
 
 SCENARIO_KEYS = ("end", "interval", "seed", "faults", "steps")
@@ -49,6 +49,8 @@ class OrganizationSpec:
     """The folders by path, parents first."""
     left_out: tuple[str, ...]
     """The scenario-only keys that were ignored."""
+    hosts: Mapping[str, str] = field(default_factory=dict)
+    """The location of each host's lake, as written."""
 
 
 def read(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> OrganizationSpec:
@@ -83,6 +85,7 @@ def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) ->
         start=top.start,
         suspended=top.suspended,
         stores=declared,
+        hosts=parse_hosts(top.hosts),
         links={(link.from_site, link.to_site): {"cost": link.cost, "delay_s": int(link.delay.total_seconds())} for link in links},
         folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=_depth)},
         left_out=tuple(

@@ -1,7 +1,8 @@
-"""Parse the tables that organization and scenario files share: stores, links and folders."""
+"""Parse the tables that organization and scenario files share (stores, links and folders), and the hosts of an organization."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
@@ -11,6 +12,9 @@ from typing import Any
 from pfspark import cntext
 from pfspark.config.files import grammar, values
 from pfspark.errors import UsageError
+
+_CREDENTIALS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://(?:[^/@:]*:[^@]*@|.*\?)")
+"""Matches a URL with a password or a query, such as a shared access signature."""
 
 
 @dataclass(frozen=True)
@@ -34,6 +38,21 @@ def parse_stores(table: Mapping[str, Any], model: type[grammar.Store]) -> dict[s
                 )
             stores[name] = model.read(data).specified()
     return stores
+
+
+def parse_hosts(table: Mapping[str, Any]) -> dict[str, str]:
+    """Return the location of each host's lake, by host name."""
+    lakes = {}
+    for name, data in table.items():
+        with values.error_context(f"hosts.{name if name.isprintable() else repr(name)}"):
+            if not cntext.is_store_name(name):
+                raise UsageError(
+                    "Invalid host name. Use up to 64 letters, digits, '.', '_' or '-', starting with a letter or digit."
+                )
+            lakes[name] = grammar.Host.read(data).lake
+            if _CREDENTIALS.match(lakes[name]):
+                raise UsageError("The lake's URL contains credentials or a query. Put credentials into the Spark configuration.")
+    return lakes
 
 
 def parse_links(entries: list[Any], sites: list[str]) -> tuple[Link, ...]:

@@ -81,7 +81,8 @@ def receive_hierarchy(inputs: RoundInputs, delivery: Delivery, clock: DataFrame)
     versions = materialized(items.held_versions(in_ranges(inputs.changes, new_ranges), applied=new_ranges))
     trees, changed = merge_hierarchy(inputs.trees, versions, clock)
     transitions = with_round_time(
-        hierarchy.replica_transitions(inputs.replicas, lists=changed.lists, folders=changed.folders), clock=clock
+        hierarchy.replica_transitions(inputs.replicas, lists=changed.lists, folders=changed.folders, floors=inputs.floors),
+        clock=clock,
     )
     replicas = replace_rows("replicas", inputs.replicas, transitions)
     empty = state.ranges_of(own, entry=Entry.EMPTY)

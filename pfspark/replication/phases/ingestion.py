@@ -44,7 +44,7 @@ def ingest_folder_edits(inputs: RoundInputs, merged: MergedHierarchy, lifecycle:
     received = intake.receive(
         inputs.edits,
         duplicates=intake.duplicate_ids(inputs.edits), ingested=inputs.taken, stores=inputs.stores, replicas=inputs.replicas,
-        conditions=inputs.conditions, clock=clock,
+        conditions=inputs.conditions, clock=clock, remote=inputs.remote,
     )  # fmt: skip
     resolved = intake.resolve(received, ids=names)
     edits = union_all(intake.of_folders(resolved), *_automatic_edits(merged, lifecycle, clock))
@@ -71,7 +71,13 @@ class ReplicaUpdates:
 
 @phase
 def apply_replica_lists(
-    tasks: Tasks, merged: MergedHierarchy, inbox: Inbox, lifecycle: Lifecycle, hierarchy_edits: HierarchyEdits, clock: DataFrame
+    inputs: RoundInputs,
+    tasks: Tasks,
+    merged: MergedHierarchy,
+    inbox: Inbox,
+    lifecycle: Lifecycle,
+    hierarchy_edits: HierarchyEdits,
+    clock: DataFrame,
 ) -> ReplicaUpdates:
     """Update each replica's status from its replica list, then erase the removed replicas whose maintenance is due."""
     moves = hierarchy.replica_transitions(
@@ -79,11 +85,13 @@ def apply_replica_lists(
         lists=hierarchy_edits.changed.lists,
         folders=hierarchy_edits.changed.folders,
         membership=hierarchy_edits.entries,
+        floors=inputs.floors,
     )
     last = with_round_time(moves, clock=clock)
     updated = replace_rows("replicas", lifecycle.replicas, last)
     tonight = agenda.of_kind(tasks.due, kind=TaskKind.ERASE)
-    erased = with_round_time(removal.erase(updated, due=tonight, applied=inbox.held, empty=merged.empty), clock=clock)
+    erasable = removal.erase(updated, due=tonight, applied=inbox.held, empty=merged.empty, confirmed=inputs.confirmed)
+    erased = with_round_time(erasable, clock=clock)
     replicas = replace_rows("replicas", updated, erased)
     released = removal.departing(lifecycle.before_release, lifecycle.leaving, replicas=replicas)
     transitions = replace_rows("replicas", merged.transitions, lifecycle.restarted, lifecycle.leaving, last, erased)

@@ -1,0 +1,74 @@
+"""Listing the hosts of an organization, and checking a declaration against the peers."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+from pfspark.errors import RefusedError
+from pfspark.lake.host_planning import Hosting
+from pfspark.lake.queries import DataFrameQueries
+from pfspark.model.output_schemas import JsonRecord
+from pfspark.query import hosts as host_queries
+from pfspark.replication.hosts.peers import READ_ERRORS, Peer, name_in_use
+from pfspark.storage.failures import short_cause
+
+logger = logging.getLogger(__name__)
+
+
+class HostQueries(DataFrameQueries):
+    """The `Lake` methods that read the lakes of other hosts."""
+
+    def hosts(self, *, org: str | None = None) -> list[JsonRecord]:
+        """List the hosts of each organization, reading the ledger of every peer.
+
+        Args:
+            org: Limit the result to this organization.
+
+        Returns:
+            One `host` record per host, including this lake, with whether it is reachable, the last round read from it, the lag
+            and the error, if any. An organization that runs in one lake has none.
+
+        Raises:
+            UsageError: If the organization is unknown.
+        """
+        return list(self.answers(org=org).host_records())
+
+    def _read_peers(self, org: str, hosting: Hosting) -> list[Peer]:
+        return self._runner.exchange.reader.read({org: hosting.hosts}, {}) if hosting.hosts else []
+
+    def _check_peers(self, org: str, hosting: Hosting, *, is_new: bool) -> Hosting:
+        """Check a new host against the reachable peers. If they already have folders, it creates none.
+
+        Raises:
+            RefusedError: If a peer knows another lake under this host's name, and this one does not rejoin.
+        """
+        if not is_new or hosting.local is None or hosting.rejoined:
+            return hosting
+        peers = self._read_peers(org, hosting)
+        for peer in peers:
+            if peer.error == (message := name_in_use(peer.host, hosting.local)):
+                raise RefusedError(message)
+        if not hosting.skips_folders and (peer_name := self._peer_with_unknown_folders(org, peers)):
+            return replace(hosting, skips_folders=f"host {peer_name} already has folders, which arrive by replication")
+        return hosting
+
+    def _check_hierarchy_is_current(self, org: str, hosting: Hosting) -> None:
+        """Raise RefusedError if creating or pruning folders could duplicate or delete folders that have not arrived yet."""
+        peers = self._read_peers(org, hosting)
+        name = self._peer_with_unknown_folders(org, peers)
+        if name is None and hosting.rejoined and not self._current().exists(self._current().where("folders", org=org)):
+            name = next((peer.host for peer in peers if peer.snapshot is None), None)
+        if name is not None:
+            raise RefusedError(
+                f"Host {name} may have folders that have not reached this lake. Run rounds at both hosts, then apply again."
+            )
+
+    def _peer_with_unknown_folders(self, org: str, peers: list[Peer]) -> str | None:
+        for peer in peers:
+            try:
+                if peer.snapshot is not None and host_queries.has_unknown_folders(self._state(), peer.snapshot, org):
+                    return peer.host
+            except READ_ERRORS as error:
+                logger.warning("Cannot compare folders with host %s: %s", peer.host, short_cause(error))
+        return None

@@ -1,0 +1,143 @@
+"""What a host can say about its peers: their lag, and whether their replicas equal its own."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+
+import pyarrow.compute as pc
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.model.constants import HIERARCHY
+from pfspark.model.keys import FOLDER_KEY, STORE_KEY
+from pfspark.model.output_schemas import JsonRecord
+from pfspark.query import store_state
+from pfspark.query.json_records import format_time
+from pfspark.replication.hosts.peers import READ_ERRORS, Peer
+from pfspark.replication.hosts.topology import Hosts
+from pfspark.replication.loading import load_state
+from pfspark.replication.recovery import store_keys
+from pfspark.replication.state import ReplicationState, organizations
+from pfspark.rules.dataframe_ops import union_all
+from pfspark.spark.dag import rule
+from pfspark.storage import cursors
+from pfspark.storage.failures import short_cause
+from pfspark.storage.ledger import LEDGER
+from pfspark.storage.snapshot import Snapshot
+
+logger = logging.getLogger(__name__)
+
+
+def records(org: str, hosts: Hosts, snapshot: Snapshot, peers: Sequence[Peer]) -> Iterator[JsonRecord]:
+    """Yield a `host` record for each host of an organization. A host that is not among the `peers` was not read."""
+    by_name = {peer.host: peer for peer in peers if peer.org == org}
+    for name, lake in sorted(hosts.lakes.items()):
+        peer = by_name.get(name) or Peer(org, name, lake, cursors.peer_record(snapshot.row.cursors, org, name))
+        record = {
+            "org": org, "kind": "host", "host": name, "lake": lake, "local": name == hosts.local, "stores": hosts.stores_of(name),
+            "reachable": None, "round": None, "round_read": None, "read_until": None, "lag_rounds": None, "lag_s": None,
+            "awaited": None, "differences": [], "error": None,
+        }  # fmt: skip
+        if name == hosts.local:
+            yield record | {"reachable": True, "round": snapshot.row.round}
+        else:
+            yield record | _recorded(peer) | (_observed(peer, hosts.local) if name in by_name else {})
+
+
+def _recorded(peer: Peer) -> JsonRecord:
+    if peer.record.cursor is None:
+        return {}
+    ended = cursors.from_micros(peer.record.read_at)
+    return {"round_read": peer.record.cursor.round, "read_until": format_time(ended) if peer.record.read_at else None}
+
+
+def _observed(peer: Peer, local: str) -> JsonRecord:
+    record = {
+        "reachable": peer.snapshot is not None, "awaited": peer.record.sent > peer.acknowledged,
+        "differences": list(peer.differences), "error": peer.error or peer.mismatch,
+    }  # fmt: skip
+    if peer.is_ahead:
+        record["error"] = f"Host {peer.host} has read rounds that this lake has lost. Run a round to start new incarnations."
+    if peer.snapshot is None:
+        return record
+    record["round"] = peer.snapshot.row.round
+    if peer.error is None:
+        try:
+            record |= _lag(peer.snapshot, cursors.key("sent", peer.org, local), peer.after) if peer.has_unread else _NO_LAG
+        except READ_ERRORS as error:
+            record["error"] = f"The ledger of host {peer.host} cannot be read: {short_cause(error)}. Run `pfspark audit` there."
+    return record
+
+
+_NO_LAG = {"lag_rounds": 0, "lag_s": 0}
+
+
+def _lag(snapshot: Snapshot, sent_key: str, after: int) -> JsonRecord:
+    """Count the unread rounds that have messages for this lake, and measure the age of the first.
+
+    The age compares two system clocks, so it is only displayed. No decision depends on it.
+    """
+    cached = snapshot.arrow(LEDGER, pc.field("round") > after, ["round", "ended", "cursors"])
+    if cached is None:
+        sending = snapshot.read(LEDGER).where((F.col("round") > after) & (F.col("cursors")[sent_key] == F.col("round")))
+        [totals] = sending.agg(F.count("*").alias("rounds"), F.min("ended").alias("first")).toArrow().to_pylist()
+        count, first = totals["rounds"], totals["first"]
+    else:
+        ended = cached["ended"].filter(pc.equal(pc.map_lookup(cached["cursors"], sent_key, "first"), cached["round"]))
+        count, first = len(ended), pc.min(ended).as_py()
+    return {"lag_rounds": count, "lag_s": max(0, round((datetime.now(UTC) - first).total_seconds())) if first else 0}
+
+
+def readable_states(state: ReplicationState, org: str, peers: Sequence[Peer]) -> dict[str, ReplicationState]:
+    """Return the organization's state at each peer whose messages are accepted, as of its last committed round."""
+    return {
+        peer.host: load_state(peer.snapshot, state.materializer).restricted(organizations([org]))
+        for peer in peers
+        if peer.org == org and peer.snapshot is not None and peer.error is None and not peer.is_ahead
+    }
+
+
+def equal_everywhere(state: ReplicationState, org: str, hosts: Hosts, peers: Sequence[Peer]) -> bool | None:
+    """Return whether the active replicas of each folder have the same CNSet at all hosts, and no peer has pending edits.
+
+    The result is None if the readable hosts agree but a peer cannot be read.
+    """
+    local, theirs = state.restricted(organizations([org])), readable_states(state, org, peers)
+    members = [store for host in theirs for store in hosts.stores_of(host) if store not in hosts.retired]
+    try:
+        everyone = [local, *theirs.values()]
+        replicas, held = (union_all(*map(query, everyone)) for query in (store_state.replicas, store_state.held))
+        problems = (
+            store_state.diverging(held, replicas=replicas, by=("origin", "cn_min", "cn_max")),
+            _without_hierarchy(store_keys({org: members}).node, replicas=replicas),
+            *(each.node("edits") for each in theirs.values()),
+        )
+        if not state.evaluator.run(_any_row(*problems)).is_empty:
+            return False
+    except READ_ERRORS as error:
+        logger.warning("Cannot compare the replicas of %s with its peers: %s", org, short_cause(error))
+        return None
+    return True if theirs.keys() == {*hosts.peers} else None
+
+
+def has_unknown_folders(state: ReplicationState, peer: Snapshot, org: str) -> bool:
+    """Return whether a peer has a folder that no local store knows."""
+    theirs = load_state(peer, state.materializer).restricted(organizations([org]))
+    return not state.evaluator.run(_unknown_folders(theirs.node("folders"), known=state.node("folders"))).is_empty
+
+
+@rule("org string, store string")
+def _without_hierarchy(stores: DataFrame, *, replicas: DataFrame) -> DataFrame:
+    return stores.join(replicas.where(F.col("folder") == HIERARCHY), list(STORE_KEY), "left_anti")
+
+
+@rule("orgs")
+def _any_row(*tables: DataFrame) -> DataFrame:
+    return union_all(*(rows.select("org") for rows in tables)).distinct()
+
+
+@rule("orgs")
+def _unknown_folders(folders: DataFrame, *, known: DataFrame) -> DataFrame:
+    return folders.where("not dead").join(known.select(*FOLDER_KEY), list(FOLDER_KEY), "left_anti").select("org").distinct()

@@ -1,0 +1,194 @@
+"""A host's part in a round: read the peers, pull their messages into the state, and record the new cursors."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from functools import partial
+
+from pfspark.model.constants import MIN_TIME, Entry
+from pfspark.replication.head import Head
+from pfspark.replication.hosts import rejoining
+from pfspark.replication.hosts.peers import READ_ERRORS, Peer, PeerReader, unreachable
+from pfspark.replication.hosts.pull import MESSAGES, Offer, Pulled, Puller
+from pfspark.replication.loading import load_state
+from pfspark.replication.scheduling import PeerWork
+from pfspark.replication.state import SCHEMAS, ReplicationState, times
+from pfspark.rules import state as state_rules
+from pfspark.rules import status, transfer, transitions
+from pfspark.spark.conversion import schema_of
+from pfspark.spark.relation import Relation
+from pfspark.storage import cursors
+from pfspark.storage.failures import short_cause
+from pfspark.storage.tables import Tables
+
+logger = logging.getLogger(__name__)
+
+RETRY_AFTER_S = 60.0
+"""Seconds before a run reads a peer again whose ledger was readable but whose other tables were not."""
+
+
+@dataclass
+class Incoming:
+    """The result of pulling for one round: the new rows, and the peers as they are afterwards."""
+
+    peers: list[Peer] = field(default_factory=list)
+    messages: Relation = field(default_factory=lambda: Relation.empty(MESSAGES))
+    changes: Relation = field(default_factory=lambda: Relation.empty(SCHEMAS["changes"]))
+
+    def added_to(self, outputs: Mapping[str, Relation]) -> dict[str, Relation]:
+        """Return a round's outputs with the pulled rows, which commit with them."""
+        pulled = {"messages": self.messages, "changes": self.changes}
+        return {**outputs, **{name: rows.union(outputs[name]) for name, rows in pulled.items() if not rows.is_empty}}
+
+
+class Exchange:
+    """The connection of one lake to its peers. For a lake without hosts, no method reads anything."""
+
+    def __init__(self, tables: Tables) -> None:
+        """Nothing is opened until `peers` is called."""
+        self.reader = PeerReader(tables)
+        self._failed: dict[tuple[str, str], tuple[float, Peer]] = {}
+        self._warnings: dict[tuple[str, str], set[str]] = {}
+
+    def reset(self) -> None:
+        """Start a new run: retry the peers that failed, and warn again about those that still do."""
+        self._failed.clear()
+        self._warnings.clear()
+
+    def peers(self, head: Head) -> list[Peer]:
+        """Read the peers of the organizations that can run, and warn about each problem once."""
+        self._failed = {key: entry for key, entry in self._failed.items() if time.monotonic() < entry[0]}
+        runnable = {org: hosts for org, hosts in head.hosts.items() if org in head.policies}
+        read = self.reader.read(runnable, head.snapshot.row.cursors, head.entries)
+        peers = [
+            replace(self._failed[key][1], record=peer.record) if (key := (peer.org, peer.host)) in self._failed else peer
+            for peer in read
+        ]
+        for peer in peers:
+            self._warn(peer)
+        return peers
+
+    def _warn(self, peer: Peer) -> None:
+        problems = {each for each in (peer.error, peer.mismatch) if each}
+        for problem in sorted(problems - self._warnings.get((peer.org, peer.host), set())):
+            logger.warning("%s", problem)
+        self._warnings[peer.org, peer.host] = problems
+
+    def fail(self, peer: Peer, error: BaseException) -> Peer:
+        """Treat a peer as unreachable for a while, because reading its tables failed."""
+        failed = unreachable(peer, error)
+        self._failed[peer.org, peer.host] = time.monotonic() + RETRY_AFTER_S, failed
+        self._warn(failed)
+        return failed
+
+    def examine(self, head: Head, org: str, peers: Sequence[Peer]) -> tuple[list[Peer], rejoining.Findings | None]:
+        """Call `rejoining.examine` without the peers whose tables cannot be read. Also return the updated peers."""
+        has_lost_rounds = rejoining.has_lost_rounds(head, org, peers)
+        examine = partial(rejoining.examine, head, org, has_lost_rounds=has_lost_rounds)
+        try:
+            return [*peers], examine(peers)
+        except READ_ERRORS as error:
+            logger.info("Comparing with one peer at a time, because one of them failed: %s", short_cause(error))
+        checked = []
+        for peer in peers:
+            try:
+                examine([peer])
+            except READ_ERRORS as error:
+                checked.append(self.fail(peer, error))
+            else:
+                checked.append(peer)
+        return checked, examine(checked)
+
+    def pull(
+        self, head: Head, state: ReplicationState, peers: Sequence[Peer], round_times: Mapping[str, datetime], *, dry_run: bool
+    ) -> Incoming:
+        """Add the peers' unread messages and their changes to `state`, to be delivered in the round at `round_times`.
+
+        A peer that fails contributes nothing and keeps its cursor. Unless this is a dry run, bodies are committed at once.
+        """
+        incoming = Incoming()
+        for org in sorted(round_times.keys() & head.hosts.keys()):
+            own = {peer.host: peer for peer in peers if peer.org == org}
+            puller = Puller(head.snapshot, state, org, head.hosts[org], round_times[org], dry_run=dry_run)
+            offers: list[Offer] = []
+            for peer in [each for each in own.values() if each.has_unread]:
+                try:
+                    offers.append(puller.offer(peer))
+                except READ_ERRORS as error:
+                    own[peer.host] = self.fail(peer, error)
+            for offer in offers:
+                sources = [peer for peer in own.values() if peer.error is None and peer.host != offer.peer.host]
+                try:
+                    pulled = puller.take(offer, offers, sources)
+                except READ_ERRORS as error:
+                    own[offer.peer.host] = self.fail(offer.peer, error)
+                else:
+                    _deliver(state, pulled)
+                    incoming.messages = incoming.messages.union(pulled.messages)
+                    incoming.changes = incoming.changes.union(pulled.changes)
+            incoming.peers += own.values()
+        erasing = {org: now for org, now in round_times.items() if org in head.hosts and head.is_erasing(org, now)}
+        state.replace("confirmed", _confirmed(state, incoming.peers, erasing))
+        return incoming
+
+
+def peer_work(head: Head, peers: Iterable[Peer]) -> PeerWork:
+    """Return the organizations that must run because of their peers, and those that are waiting for one."""
+    unread: dict[str, datetime] = {}
+    waiting = set()
+    for peer in peers:
+        if peer.has_unread or peer.is_ahead:
+            # A lake that was idle for days should not date new mail days before it was sent. No rule depends on this time.
+            sent_at = min(cursors.from_micros(peer.theirs.sent_at), datetime.now(UTC))
+            unread[peer.org] = max(sent_at, unread.get(peer.org, MIN_TIME), head.time_of(peer.org))
+        if peer.is_awaited:
+            waiting.add(peer.org)
+    return PeerWork(unread, frozenset(waiting))
+
+
+def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: Mapping[str, datetime]) -> cursors.Cursors:
+    """Return the ledger's `cursors` for the round that pulled `incoming` and `sent` its own messages."""
+    entries, state = head.snapshot.row.cursors, head.state
+    if not incoming.peers:
+        return entries
+    addressed = state.evaluator.collect(transfer.recipient_hosts(sent.node, remote=state.node("remote"))).to_pylist()
+    for peer in incoming.peers:
+        record = replace(peer.record, acknowledged=peer.acknowledged)
+        if peer.snapshot is not None and peer.error is None:
+            record = replace(
+                record, cursor=peer.position, read_at=cursors.to_micros(peer.snapshot.row.ended), echo=peer.theirs.sent_at
+            )
+        if {"org": peer.org, "host": peer.host} in addressed:
+            record = replace(record, sent=head.snapshot.row.round + 1, sent_at=cursors.to_micros(round_times[peer.org]))
+        entries = cursors.with_peer_record(entries, peer.org, peer.host, record)
+    return entries
+
+
+def _deliver(state: ReplicationState, pulled: Pulled) -> None:
+    no_receipts = Relation.empty(schema_of("receipts")).node
+    in_flight = state.evaluator.run(transitions.of_in_flight(pulled.messages.node, no_receipts))
+    state.update({"changes": pulled.changes, "mail": in_flight})
+    state.append("letters", pulled.messages)
+
+
+def _confirmed(state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[str, datetime]) -> Relation:
+    """Read which changes the live replicas of other hosts hold now, in the folders of which a replica is due to be erased."""
+    evaluator, confirmed = state.evaluator, Relation.empty(SCHEMAS["confirmed"])
+    if not erasing:
+        return confirmed
+    folders = evaluator.run(transfer.folders_to_erase(state.node("agenda"), clocks=times(erasing).node))
+    for peer in peers:
+        if peer.snapshot is not None and peer.error is None and peer.org in erasing:
+            theirs = load_state(peer.snapshot, state.materializer).restricted(folders)
+            try:
+                own = state_rules.own(theirs.node("state"), replicas=status.live_replicas(theirs.node("replicas")))
+                confirmed = confirmed.union(evaluator.run(state_rules.ranges_of(own, entry=Entry.APPLIED)))
+            except READ_ERRORS as error:
+                logger.warning(
+                    "Host %s cannot confirm its copies, so no replica relies on them: %s", peer.host, short_cause(error)
+                )
+    return confirmed

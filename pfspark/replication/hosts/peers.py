@@ -1,0 +1,289 @@
+"""Read the ledgers of a host's peers and decide whether their messages can be pulled. Nothing here writes or runs a rule."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Iterator, Mapping
+from concurrent.futures import Future, wait
+from dataclasses import dataclass, field, replace
+from functools import partial
+from threading import Thread
+from typing import Any
+
+import pyarrow.compute as pc
+from pyspark.sql import functions as F
+
+from pfspark.errors import LakeError, NoLakeError, UsageError
+from pfspark.model.units import parse_duration, show_duration
+from pfspark.replication.directory import DIRECTORY, directory, policy_of
+from pfspark.replication.hosts.topology import Hosts
+from pfspark.spark.arrow_keys import TablesByName
+from pfspark.storage import cursors, locations
+from pfspark.storage.cursors import Cursor, PeerRecord
+from pfspark.storage.failures import SPARK_ERRORS, short_cause
+from pfspark.storage.ledger import LEDGER
+from pfspark.storage.snapshot import Snapshot
+from pfspark.storage.tables import Tables
+
+TIMEOUT_VARIABLE, DEFAULT_TIMEOUT = "PFSPARK_PEER_TIMEOUT", "60s"
+"""How long to wait for the ledgers of the peers. A session's first Delta query on an object store can take half a minute."""
+RETRY_TIMEOUT_S = 2.0
+"""How long to wait for a peer whose last attempt timed out and then failed. The attempt continues in the background."""
+READ_ERRORS = (LakeError, OSError, *SPARK_ERRORS)
+"""The errors of a peer that is missing, damaged or unreachable."""
+
+
+@dataclass(frozen=True)
+class Peer:
+    """Another host, as just read.
+
+    Attributes:
+        org: The organization.
+        host: The peer's name.
+        lake: The location of its lake.
+        record: What this lake's ledger records about the peer.
+        snapshot: The peer's last committed round, or None if it is unreachable.
+        position: The cursor that points at this round.
+        theirs: What the peer's ledger records about this lake.
+        after: The round after which the peer's messages are unread.
+        error: Why its messages cannot be pulled, with the next step.
+        differences: The parts of its policy and directory that differ from this lake's.
+        is_ahead: Whether the peer has read rounds that this lake has lost, so that new incarnations must start.
+    """
+
+    org: str
+    host: str
+    lake: str
+    record: PeerRecord
+    snapshot: Snapshot | None = None
+    position: Cursor | None = None
+    theirs: PeerRecord = field(default_factory=PeerRecord)
+    after: int = 0
+    error: str | None = None
+    differences: tuple[str, ...] = ()
+    is_ahead: bool = False
+
+    @property
+    def withdrawn(self) -> int:
+        """The peer's last round that withdrew changes, if this lake has not read it yet. Otherwise zero."""
+        number = self.snapshot.row.cursors.get(cursors.key(cursors.WITHDRAWN, self.org), 0) if self.snapshot else 0
+        return number if number > self.read_in_chain else 0
+
+    @property
+    def read_in_chain(self) -> int:
+        """The last round of the peer's present ledger that this lake has read, or zero."""
+        cursor = self.record.cursor
+        return cursor.round if cursor and cursor.digest != self.theirs.abandoned else 0
+
+    @property
+    def has_unread(self) -> bool:
+        """Whether the peer has committed something that the next round must pull."""
+        is_resuming = self.after != self.read_in_chain
+        return self.error is None and (self.theirs.sent > self.after or is_resuming or self.withdrawn > 0)
+
+    @property
+    def acknowledged(self) -> int:
+        """The last local round that the peer has read, as far as is known."""
+        cursor = self.theirs.cursor
+        is_current = cursor is not None and not self.is_ahead and cursor.digest != self.record.abandoned
+        return cursor.round if cursor and is_current and self.error is None else self.record.acknowledged
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether replies may be outstanding: the peer cannot be read, or has not pulled all messages for it."""
+        return self.error is not None or self.record.sent > self.acknowledged
+
+    @property
+    def mismatch(self) -> str | None:
+        """A description of the `differences` with the next step, or None if there are none."""
+        if not self.differences:
+            return None
+        listed = ", ".join([*self.differences[:5], *["…"] * (len(self.differences) > 5)])
+        return f"Host {self.host} is configured differently ({listed}). Run `pfspark apply` with the same file at every host."
+
+
+@dataclass(frozen=True)
+class _Ledger:
+    """A peer's last round, its directory, and the digests of its first round and of the round under this lake's cursor."""
+
+    snapshot: Snapshot
+    entries: TablesByName
+    digests: Mapping[int, str]
+
+
+class PeerReader:
+    """Reads the peers of one lake concurrently and within a time limit."""
+
+    def __init__(self, tables: Tables) -> None:
+        """Nothing is opened until `read` is called."""
+        self._tables = tables
+        self._opened: dict[str, Tables] = {}
+        self._directories: dict[str, tuple[object, TablesByName]] = {}
+        self._overdue: dict[tuple[str, str], Future[_Ledger]] = {}
+        """The attempts that timed out. No further attempt starts until they end, so blocked threads do not accumulate."""
+
+    def read(
+        self, organizations: Mapping[str, Hosts], recorded: cursors.Cursors, entries: TablesByName | None = None
+    ) -> list[Peer]:
+        """Return the peers of the organizations, sorted by organization and name. An unreadable peer has an `error`.
+
+        Args:
+            organizations: The hosts of each organization.
+            recorded: The `cursors` of this lake's last round.
+            entries: This lake's directory, to find the `differences`.
+
+        Raises:
+            UsageError: If `TIMEOUT_VARIABLE` is invalid.
+        """
+        peers = [
+            Peer(org, host, hosts.lakes[host], cursors.peer_record(recorded, org, host))
+            for org, hosts in sorted(organizations.items())
+            for host in hosts.peers
+        ]
+        if not peers:
+            return []
+        timeout = parse_duration(os.environ.get(TIMEOUT_VARIABLE) or DEFAULT_TIMEOUT)
+        if not all(os.path.isabs(locations.normalize_path(peer.lake)) for peer in peers):
+            _ = self._tables.spark  # the time to start Spark does not count against a peer
+        attempts = [self._attempt(peer) for peer in peers]
+        wait([future for future, is_patient in attempts if is_patient], timeout.total_seconds())
+        wait([future for future, is_patient in attempts if is_patient is False], min(RETRY_TIMEOUT_S, timeout.total_seconds()))
+        found = []
+        for peer, (future, _) in zip(peers, attempts, strict=True):
+            if not future.done():
+                self._overdue[peer.org, peer.lake] = future
+                found.append(unreachable(peer, f"it did not respond within {show_duration(timeout)} ({TIMEOUT_VARIABLE})"))
+            elif isinstance(error := future.exception(), READ_ERRORS):
+                found.append(unreachable(peer, error))
+            else:
+                found.append(self._assess(peer, future.result(), organizations[peer.org], entries))
+        return found
+
+    def _attempt(self, peer: Peer) -> tuple[Future[_Ledger], bool | None]:
+        """Start reading a peer. Also return whether to wait for the full timeout, or None not to wait at all."""
+        earlier = self._overdue.pop((peer.org, peer.lake), None)
+        if earlier is not None and not earlier.done():
+            return earlier, None
+        return _in_background(partial(self._read_ledger, peer)), earlier is None or earlier.exception() is None
+
+    def _read_ledger(self, peer: Peer) -> _Ledger:
+        if (tables := self._opened.get(peer.lake)) is None:
+            if os.path.isabs(locations.normalize_path(peer.lake)):
+                Tables.require_lake(peer.lake)
+            tables = self._opened[peer.lake] = Tables(self._tables.session, peer.lake)
+        if tables.folder is not None:  # without this check, Spark would be started only to report a missing directory
+            Tables.require_lake(f"file:{tables.folder}")
+        snapshot = tables.snapshot()
+        digests = ledger_digests(snapshot, {1, peer.record.cursor.round if peer.record.cursor else 1})
+        versions = {name: tables.version(name) for name in DIRECTORY}
+        state = snapshot.row.digest, versions  # versions alone can repeat after a rollback
+        if peer.lake not in self._directories or self._directories[peer.lake][0] != state:
+            self._directories[peer.lake] = state, directory(replace(snapshot, people=versions))
+        return _Ledger(snapshot, self._directories[peer.lake][1], digests)
+
+    def _assess(self, peer: Peer, ledger: _Ledger, hosts: Hosts, entries: TablesByName | None) -> Peer:
+        """Check a peer's identity, and each lake's cursor against the other's ledger."""
+        names = {row["org"]: row["host"] for row in ledger.entries["organizations"].to_pylist()}
+        if names.get(peer.org) != peer.host:
+            actual = f"is host {names[peer.org]}" if names.get(peer.org) else f"is not a host of organization {peer.org!r}"
+            return unreachable(peer, f"the lake there {actual}")
+        row = ledger.snapshot.row
+        peer = replace(
+            peer,
+            snapshot=ledger.snapshot,
+            position=Cursor(ledger.digests.get(1, ""), row.round, row.digest),
+            theirs=cursors.peer_record(row.cursors, peer.org, hosts.local),
+            differences=tuple(_differences(peer.org, entries, ledger.entries)) if entries else (),
+        )
+        return self._check_their_cursor(_check_our_cursor(peer, ledger.digests), hosts)
+
+    def _check_their_cursor(self, peer: Peer, hosts: Hosts) -> Peer:
+        cursor = peer.theirs.cursor
+        if cursor is None or cursor.digest == peer.record.abandoned:
+            return peer
+        # This ledger is read after the peer's, so it has every round that the peer can have seen, unless it lost some.
+        digests = ledger_digests(self._tables.snapshot(), {1, cursor.round})
+        if digests.get(cursor.round) == cursor.digest:
+            return peer
+        if digests.get(1) == cursor.lake or (hosts.rejoined and not peer.record.abandoned):
+            return replace(peer, is_ahead=True)
+        return replace(peer, error=name_in_use(peer.host, hosts.local))
+
+
+def _check_our_cursor(peer: Peer, digests: Mapping[int, str]) -> Peer:
+    cursor = peer.record.cursor
+    if cursor is None or digests.get(cursor.round) == cursor.digest:
+        return replace(peer, after=cursor.round if cursor else 0)
+    if cursor.digest == peer.theirs.abandoned:
+        return replace(peer, after=peer.theirs.resume_after)
+    if digests.get(1) == cursor.lake:
+        problem = (
+            f"was rolled back: its ledger no longer has round {cursor.round}, which this lake has read. Its messages are refused "
+            f"until it starts new incarnations. Run a round at {peer.host} while it can read this lake."
+        )
+    else:
+        problem = (
+            "is not the lake that this host knows under that name, so its messages are refused. If it replaces a lost lake, "
+            f"create it with `pfspark init --from FILE --host {peer.host} --rejoin` and run a round there."
+        )
+    return replace(peer, error=f"Host {peer.host} at {peer.lake} {problem}")
+
+
+def name_in_use(peer: str, local: str) -> str:
+    """Return the message for a new lake whose host name a peer knows from another lake."""
+    return (
+        f"Host {peer} knows another lake under the name {local}, so this lake cannot replicate with it. To replace a lost lake, "
+        f"create it in an empty location with `pfspark init --from FILE --host {local} --rejoin`."
+    )
+
+
+def unreachable(peer: Peer, cause: BaseException | str) -> Peer:
+    """Return a peer that could not be read, with the cause in its `error`."""
+    if isinstance(cause, NoLakeError):
+        cause = "there is no lake"
+    reason = cause if isinstance(cause, str) else short_cause(cause)
+    message = f"Host {peer.host} is unreachable at {peer.lake}: {reason}. Replication with it resumes when it can be read."
+    return Peer(peer.org, peer.host, peer.lake, peer.record, error=message)
+
+
+def ledger_digests(snapshot: Snapshot, rounds: Collection[int]) -> dict[int, str]:
+    """Return the digests of those of the given rounds that the ledger has."""
+    numbers, columns = sorted(rounds), ["round", "digest"]
+    rows = snapshot.arrow(LEDGER, pc.field("round").isin(numbers), columns)
+    if rows is None:
+        rows = snapshot.read(LEDGER).where(F.col("round").isin(numbers)).select(*columns).toArrow()
+    return {row["round"]: row["digest"] for row in rows.to_pylist()}
+
+
+def _differences(org: str, ours: TablesByName, theirs: TablesByName) -> Iterator[str]:
+    one, other = _settings(org, ours), _settings(org, theirs)
+    return (name for name in {**one, **other} if one.get(name) != other.get(name))
+
+
+def _settings(org: str, entries: TablesByName) -> dict[str, Any]:
+    """Return the settings that must be equal at all hosts. Start times and lake locations may differ."""
+    [organization], stores, links = ([row for row in entries[name].to_pylist() if row["org"] == org] for name in DIRECTORY)
+    try:
+        options = policy_of(organization).texts()
+    except UsageError as error:
+        options = {"options": str(error)}
+    return {
+        "suspension": bool(organization["suspended"]),
+        **{f"option {name}": value for name, value in options.items()},
+        **{f"store {row['store']}": {**row, "at": None, "host": row["host"] or organization["host"]} for row in stores},
+        **{f"link {row['from_site']} to {row['to_site']}": {**row, "at": None} for row in links},
+    }
+
+
+def _in_background(read: Callable[[], _Ledger]) -> Future[_Ledger]:
+    """Run a read in a daemon thread. A thread pool would block the exit of the process while a dead mount blocks the read."""
+    future: Future[_Ledger] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(read())
+        except BaseException as error:  # raised again by `Future.result`, unless it is one of `READ_ERRORS`
+            future.set_exception(error)
+
+    Thread(target=run, name="pfspark-peer", daemon=True).start()
+    return future

@@ -1,0 +1,201 @@
+"""Pull a peer's messages, with the change rows and bodies that this lake lacks. The rules are in `rules.transfer`."""
+
+from __future__ import annotations
+
+import logging
+import operator
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from functools import reduce
+from typing import Any
+
+import pyarrow.compute as pc
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.model.constants import Entry, Flag, MessageType, Reason
+from pfspark.model.keys import ORIGIN_KEY
+from pfspark.replication.hosts.bodies import HASHES, copy_bodies, stored_hashes
+from pfspark.replication.hosts.peers import READ_ERRORS, Peer
+from pfspark.replication.hosts.topology import Hosts
+from pfspark.replication.loading import scan
+from pfspark.replication.recovery import store_keys
+from pfspark.replication.state import SCHEMAS, ReplicationState, times
+from pfspark.replication.tree_rebuild import of_hierarchy
+from pfspark.rules import receiving, sending, transfer
+from pfspark.rules import state as state_rules
+from pfspark.rules.dataframe_ops import in_ranges, union_all
+from pfspark.spark.conversion import schema_of
+from pfspark.spark.relation import Relation
+from pfspark.storage import cursors
+from pfspark.storage.failures import as_damage_error, short_cause
+from pfspark.storage.ledger import LEDGER
+from pfspark.storage.snapshot import Snapshot
+
+logger = logging.getLogger(__name__)
+
+MESSAGES = schema_of("messages", ("round",))
+MAX_PUSHED_RANGES = 100
+"""The maximum number of ranges that also become a filter on `changes`, which lets Delta skip files."""
+
+
+@dataclass(frozen=True)
+class Offer:
+    """A peer's unread messages, before anything is copied.
+
+    Attributes:
+        peer: The peer.
+        snapshot: The round up to which the messages were read.
+        messages: The messages to local stores, with the peer's round numbers and times.
+        wanted: The ranges that they carry and that the recipients have not applied.
+        announced: The hierarchy changes in these ranges.
+    """
+
+    peer: Peer
+    snapshot: Snapshot
+    messages: Relation
+    wanted: Relation
+    announced: Relation
+
+
+@dataclass(frozen=True)
+class Pulled:
+    """The rows that a round adds to `messages` and `changes`. The bodies of the carried changes are already committed."""
+
+    messages: Relation
+    changes: Relation
+
+
+class Puller:
+    """Pulls for one round of one organization."""
+
+    def __init__(
+        self, snapshot: Snapshot, state: ReplicationState, org: str, hosts: Hosts, now: datetime, *, dry_run: bool
+    ) -> None:
+        """`snapshot` and `state` are this lake's. A dry run verifies bodies without writing them."""
+        self._snapshot, self._state, self._evaluator, self._dry_run = snapshot, state, state.evaluator, dry_run
+        self._org, self._hosts, self._clocks = org, hosts, times({org: now}).node
+        self._local = store_keys({org: hosts.stores_of(hosts.local)}).node
+
+    def offer(self, peer: Peer) -> Offer:
+        """Read a peer's unread messages. Raises one of `READ_ERRORS` if the peer fails."""
+        assert peer.snapshot is not None
+        hosted = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
+        unread = _rounds_after(peer.snapshot, "messages", peer.after).node
+        messages = self._evaluator.run(transfer.addressed(unread, local=self._local, hosted=hosted))
+        own = state_rules.own(self._state.node("state"), replicas=self._state.node("replicas"))
+        applied = state_rules.ranges_of(own, entry=Entry.APPLIED)
+        ranges = receiving.new_ranges(transfer.carried(messages.node), applied=applied)
+        wanted = self._evaluator.run(ranges)
+        hierarchy = self._evaluator.run(of_hierarchy(wanted.node))
+        announced = self._evaluator.run(self._changes_in(scan(peer.snapshot, "changes"), hierarchy))
+        return Offer(peer, peer.snapshot, messages, wanted, announced)
+
+    def take(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
+        """Copy and verify what an offer carries. Raises one of `READ_ERRORS` if the peer fails.
+
+        Args:
+            offer: The offer.
+            offers: All offers of the round, whose hierarchy changes may add replicas.
+            sources: The other readable peers, which may have a body that a backfill response lacks.
+        """
+        evaluator, state = self._evaluator, self._state
+        announced = union_all(*(each.announced.node for each in offers))
+        replicas = transfer.receiving_replicas(state.node("replicas"), announced, local=self._local)
+        needed = evaluator.run(transfer.at_replicas(offer.wanted.node, replicas=replicas))
+        known = self._changes_in(state.relation("changes"), needed)
+        offered = self._changes_in(scan(offer.snapshot, "changes"), needed)
+        rows = evaluator.run_all({"known": known, "new": transfer.new_changes(offered, known=known, clocks=self._clocks)})
+        changes = rows["new"].union(rows["known"]).node
+        failed = self._copy_bodies(offer, evaluator.run(transfer.body_hashes(changes)), sources)
+        unplaced = transfer.outside(offer.wanted.node, needed=needed.node)
+        checked = transfer.split_refused(
+            transfer.refuse_without_replica(offer.messages.node, unplaced=unplaced),
+            refused=self._refused(needed.node, changes, failed),
+        )
+        messages = evaluator.run(transfer.arrived(checked, stale=self._stale_replies(offer), clocks=self._clocks))
+        return Pulled(messages.select(MESSAGES), rows["new"])
+
+    def _changes_in(self, changes: Relation, ranges: Relation) -> DataFrame:
+        rows = changes.select(SCHEMAS["changes"])
+        if ranges.rows is not None and 0 < ranges.largest <= MAX_PUSHED_RANGES:
+            rows = _pruned(rows, ranges.rows.to_pylist())
+        return in_ranges(rows.node, ranges.node)
+
+    def _copy_bodies(self, offer: Offer, hashes: Relation, sources: Sequence[Peer]) -> DataFrame:
+        """Copy the bodies that this lake lacks. Return the hashes of those that could not be copied, each with the reason."""
+        evaluator = self._evaluator
+        if hashes.is_empty:
+            return transfer.failure_reasons(hashes.node, offered=hashes.node)
+        lacking = evaluator.run(
+            transfer.absent_bodies(hashes.node, present=stored_hashes(evaluator, self._snapshot, hashes).node)
+        )
+        try:
+            failed = self._copy(offer.snapshot, lacking)
+            offered = evaluator.run(stored_hashes(evaluator, offer.snapshot, failed).node)
+        except READ_ERRORS as error:
+            damage = as_damage_error(error.__cause__ or error) or as_damage_error(error)
+            if damage is None or damage.table != "content":
+                raise
+            logger.warning("Refusing bodies from host %s as %s: %s", offer.peer.host, Reason.DAMAGED_BODY, damage)
+            failed = offered = lacking
+        # The source ranking knows nothing about damage, so every retry could choose the same damaged copy.
+        responses = transfer.of_type(offer.messages.node, type=MessageType.CONTENT_RESPONSE)
+        if not failed.is_empty and not evaluator.run(responses).is_empty:
+            for peer in sources:
+                failed = self._copy_if_readable(peer, failed)
+        return transfer.failure_reasons(failed.select(HASHES).node, offered=offered.node)
+
+    def _copy(self, source: Snapshot, hashes: Relation) -> Relation:
+        return copy_bodies(self._evaluator, source, self._snapshot, hashes, dry_run=self._dry_run)
+
+    def _copy_if_readable(self, peer: Peer, hashes: Relation) -> Relation:
+        assert peer.snapshot is not None
+        try:
+            return self._copy(peer.snapshot, hashes)
+        except READ_ERRORS as error:
+            logger.info("Cannot take bodies from host %s instead: %s", peer.host, short_cause(error))
+            return hashes
+
+    def _refused(self, needed: DataFrame, changes: DataFrame, failed: DataFrame) -> DataFrame:
+        """Return the needed ranges whose change row or body is unavailable, each with the reason."""
+        absent = transfer.without_changes(transfer.incomplete(needed, changes=changes), changes=changes)
+        versions = transfer.bodyless(changes, failed=failed)
+        bodyless = transfer.at_recipients(versions, needed=needed)
+        held = state_rules.contents_of(self._state.node("state"), replicas=self._state.node("replicas"))
+        revisions = union_all(*(sending.revisions(each, items=versions) for each in (changes, self._state.node("changes"))))
+        contents = transfer.usable(union_all(held, needed), unusable=union_all(bodyless, absent))
+        superseded = sending.superseded(revisions, ranges=bodyless, changes=versions, contents=contents)
+        return union_all(absent, transfer.unless_superseded(bodyless, superseded=superseded))
+
+    def _stale_replies(self, offer: Offer) -> DataFrame:
+        replies = self._evaluator.run(transfer.of_type(offer.messages.node, type=MessageType.STATUS, flag=Flag.DELETE_PENDING))
+        ledger = (
+            Relation.empty(schema_of(LEDGER)) if replies.is_empty else _rounds_after(offer.snapshot, LEDGER, offer.peer.after)
+        )
+        echo_key = cursors.key("echo", self._org, self._hosts.local)
+        return transfer.stale_replies(replies.node, ledger=ledger.node, echo_key=echo_key, replicas=self._state.node("replicas"))
+
+
+def _rounds_after(snapshot: Snapshot, name: str, after: int) -> Relation:
+    """Return the committed rows of the rounds after `after`."""
+    rows = scan(snapshot, name)
+    if rows.rows is not None:
+        return Relation.of(rows.rows.filter(pc.field("round") > after), rows.columns)
+    return Relation(lambda spark: rows.frame(spark).where(F.col("round") > after), schema=rows.schema)
+
+
+def _pruned(changes: Relation, ranges: Sequence[Mapping[str, Any]]) -> Relation:
+    """Filter a scan of `changes` by ranges, which a join cannot push down to the files."""
+
+    def condition(column: Any) -> Any:
+        def matches(each: Mapping[str, Any]) -> Any:
+            same_origin = reduce(operator.and_, (column(name) == each[name] for name in ORIGIN_KEY))
+            return same_origin & (column("cn") >= each["cn_min"]) & (column("cn") <= each["cn_max"])
+
+        return reduce(operator.or_, map(matches, ranges))
+
+    if changes.rows is not None:
+        return Relation.of(changes.rows.filter(condition(pc.field)), changes.columns)
+    return Relation(lambda spark: changes.frame(spark).where(condition(F.col)), schema=changes.schema, scratch=changes.scratch)

@@ -1,0 +1,235 @@
+"""Bring a host back after its lake was rolled back or replaced, and apply the withdrawals of peers.
+
+One ledger row commits the whole recovery: new incarnations for all local replicas, the removal of withdrawn changes, and the
+entries that tell the peers where to resume. The rules are in `rules.rollback`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+
+from pyspark.sql import DataFrame
+
+from pfspark.model.constants import RoundKind
+from pfspark.model.keys import CHANGE_KEY, EDIT_KEY
+from pfspark.model.units import counted
+from pfspark.replication import losses, recovery, tree_rebuild
+from pfspark.replication.head import Head
+from pfspark.replication.hosts.peers import READ_ERRORS, Peer
+from pfspark.replication.loading import load_state, rebuild, scan
+from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
+from pfspark.rules import hierarchy, intake, rollback, transitions
+from pfspark.rules.dataframe_ops import in_folders, union_all
+from pfspark.spark.conversion import schema_of
+from pfspark.spark.relation import Relation
+from pfspark.storage import cursors
+from pfspark.storage.digests import table_digests
+from pfspark.storage.failures import short_cause
+from pfspark.storage.ledger import RestoredStore
+from pfspark.storage.snapshot import Snapshot
+from pfspark.storage.tables import Tables
+
+logger = logging.getLogger(__name__)
+
+LIFE_EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
+"""While a peer is unreachable, the incarnations that it knows are unknown. The seconds since this time exceed them all."""
+LABEL_COLUMNS = {"changes": ("origin",), "state": ("about", "origin"), "lives": ("peer",), "replicas": ("store",)}
+"""The columns of the replication state that name incarnations."""
+
+
+@dataclass(frozen=True)
+class Findings:
+    """What the peers know that this lake must adopt. Finding it changes nothing.
+
+    Attributes:
+        floor: The highest incarnation that a local store may have used.
+        theirs: The changes of local stores that the peers which are ahead hold.
+        collided: The local changes from the first number with two meanings on. Their edits are submitted again.
+        withdrawn: These changes, those that peers have withdrawn, and all that depend on them.
+    """
+
+    floor: int
+    theirs: Relation
+    collided: Relation
+    withdrawn: Relation
+
+
+@dataclass(frozen=True)
+class Recovery:
+    """The content of a recovery round, as `Runner.record` takes it."""
+
+    outputs: Mapping[str, Relation]
+    restored: tuple[RestoredStore, ...]
+    cursors: cursors.Cursors
+    rewritten: Mapping[str, tuple[int, str]] = field(default_factory=dict)
+    """The number of removed rows and the new digest of each table that was rewritten."""
+
+
+def has_lost_rounds(head: Head, org: str, peers: Sequence[Peer]) -> bool:
+    """Return whether the host has lost rounds, and must start new incarnations before it numbers a change."""
+    return any(peer.is_ahead for peer in peers) or (head.hosts[org].rejoined and org not in head.last)
+
+
+def examine(head: Head, org: str, peers: Sequence[Peer], *, has_lost_rounds: bool) -> Findings | None:
+    """Compare this lake with its peers. Return None if there is nothing to recover.
+
+    Raises one of `READ_ERRORS` if a peer fails.
+    """
+    if not has_lost_rounds and not any(peer.withdrawn for peer in peers):
+        return None
+    evaluator, hosts = head.state.evaluator, head.hosts[org]
+    local, changes = recovery.store_keys({org: hosts.stores_of(hosts.local)}).node, scan(head.snapshot, "changes").node
+    ahead = [scan(peer.snapshot, "changes").node for peer in peers if peer.snapshot and peer.is_ahead]
+    theirs = evaluator.run(rollback.originated(union_all(Relation.empty(schema_of("changes")).node, *ahead), stores=local))
+    own, edits = rollback.originated(changes, stores=local), scan(head.snapshot, "edits").node
+    collided = evaluator.run(rollback.since_collision(own, theirs=theirs.node, edits=edits))
+    by_peers = [each.node for peer in peers for each in _withdrawals(head, peer, changes)]
+    withdrawn = evaluator.run(rollback.with_dependents(union_all(collided.node, *by_peers), changes=changes))
+    if not has_lost_rounds and withdrawn.is_empty:
+        return None
+    return Findings(_life_floor(head, org, peers, is_complete=not has_lost_rounds), theirs, collided, withdrawn)
+
+
+def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relation]:
+    """Yield the local changes that each unread withdrawal of a peer removed."""
+    if not peer.withdrawn or peer.snapshot is None:
+        return
+    tables = Tables(peer.snapshot.tables.session, peer.lake)
+    for number in sorted(each for each in peer.snapshot.restores if peer.read_in_chain < each <= peer.withdrawn):
+        before, after = (scan(tables.snapshot(each), "changes").node for each in (number - 1, number))
+        try:
+            yield head.state.evaluator.run(rollback.withdrawn_by_peer(changes, before=before, after=after))
+        except READ_ERRORS as error:
+            if datetime.now(UTC) - tables.snapshot(number).row.ended < head.policies[peer.org].policy.edit_memory:
+                raise
+            logger.warning(
+                "Host %s withdrew changes in its round %d, which can no longer be read: %s. If this lake received them, rebuild "
+                "it with `pfspark init --rejoin`.", peer.host, number, short_cause(error),
+            )  # fmt: skip
+
+
+def _life_floor(head: Head, org: str, peers: Sequence[Peer], *, is_complete: bool) -> int:
+    """Return the highest incarnation of a local store. If this lake `is_complete`, it knows them all by itself."""
+    others = [] if is_complete else [load_state(peer.snapshot, head.state.materializer) for peer in peers if peer.snapshot]
+    states = [state.restricted(organizations([org])) for state in (head.state, *others)]
+    labels = [
+        rollback.labels(state.node(name), column=each)
+        for state in states
+        for name in LABEL_COLUMNS
+        for each in LABEL_COLUMNS[name]
+    ]
+    known = head.state.evaluator.collect(rollback.highest_life(*labels, remote=head.state.node("remote")))["life"].drop_null()
+    floors = [1, head.snapshot.row.cursors.get(cursors.key(cursors.LIFE_FLOOR, org), 0), *known.to_pylist()]
+    if not is_complete and len(others) < len(head.hosts[org].peers):
+        floors.append(int((datetime.now(UTC) - LIFE_EPOCH).total_seconds()))
+    return int(max(floors))
+
+
+def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now: datetime) -> Recovery:
+    """Apply the findings to the head's state, and return the rows to commit. The caller must be the lake's writer."""
+    state, hosts, last = head.state, head.hosts[org], head.snapshot.row
+    evaluator, clocks, own = state.evaluator, times({org: now}).node, state.restricted(organizations([org]))
+    with_replicas = {row["store"] for row in evaluator.collect(recovery.stores_with_replicas(own.node("replicas"))).to_pylist()}
+    stores = [each for each in hosts.stores_of(hosts.local) if each in with_replicas or each not in hosts.retired]
+    receipts = evaluator.run(rollback.already_numbered(own.node("edits"), theirs=findings.theirs.node, clocks=clocks))
+    entries = _with_resume_points(last.cursors, peers, last.round + 1) | {cursors.key(cursors.LIFE_FLOOR, org): findings.floor}
+    backup, rewritten = state.copy(), {}
+    restored = tuple(RestoredStore(org, store, last.round) for store in stores)
+    if not findings.withdrawn.is_empty:
+        [first] = evaluator.collect(rollback.first_round(findings.withdrawn.node))["first"].to_pylist()
+        restored = tuple(replace(each, to=first - 1) for each in restored)
+        _resubmit(head, org, findings, now)
+        rewritten = {"changes": (findings.withdrawn.largest, _remove_changes(head, findings.withdrawn))}
+        backup = _state_without(head, org, findings.withdrawn, restored)
+        cancelled = evaluator.run(rollback.cancelled(own.node("mail"), clocks=clocks))
+        no_messages = Relation.empty(schema_of("messages")).node
+        state.update({"mail": evaluator.run(transitions.of_in_flight(no_messages, cancelled.node))})
+        state.replace(
+            "letters", evaluator.run(transitions.statuses_in_flight(state.node("letters"), in_flight=state.node("mail")))
+        )
+        receipts, entries = receipts.union(cancelled), entries | {cursors.key(cursors.WITHDRAWN, org): last.round + 1}
+    floors = Relation.of([{"org": org, "life": findings.floor}], SCHEMAS["floors"]).node
+    members = recovery.store_keys({org: stores}).node
+    state.update({"replicas": evaluator.run(rollback.raised(own.node("replicas"), members, floors=floors, clocks=clocks))})
+    for store in stores:
+        recovery.restore_store(state, org, store, backup, now)
+    recovery.follow_merge_policy(state, {org: head.policies[org].policy.hierarchy_merge})
+    _report(hosts.local, peers, findings)
+    return Recovery(recovery.restored_rows(state, org, stores, now) | {"receipts": receipts}, restored, entries, rewritten)
+
+
+def _with_resume_points(entries: cursors.Cursors, peers: Sequence[Peer], number: int) -> dict[str, int]:
+    """Tell each peer that is ahead to resume after round `number`. A rejoined lake skips the messages to its predecessor."""
+    for peer in peers:
+        if peer.is_ahead and peer.theirs.cursor:
+            record = replace(peer.record, abandoned=peer.theirs.cursor.digest, resume_after=number, acknowledged=0)
+            record = replace(record, cursor=record.cursor or peer.position)
+            entries = cursors.with_peer_record(entries, peer.org, peer.host, record)
+    return dict(entries)
+
+
+def _resubmit(head: Head, org: str, findings: Findings, now: datetime) -> None:
+    """Submit the edits of the collided changes again, unless the lost rounds had ingested them too.
+
+    They are appended before the commit, so that a crash loses nothing. A round refuses them if no new incarnation has started.
+    """
+    snapshot, evaluator = head.snapshot, head.state.evaluator
+    changes = evaluator.run(rollback.except_by(findings.collided.node, others=findings.theirs.node, key=EDIT_KEY)).node
+    originals = intake.well_formed(losses.edits_of(changes, edits=scan(snapshot, "edits").node))
+    ids = losses.new_ids(changes, receipts=scan(snapshot, "receipts").node)
+    edits = evaluator.run(losses.resubmitted(originals, changes=changes, ids=ids, clocks=times({org: now}).node))
+    if not edits.is_empty:
+        snapshot.tables.append("edits", edits.rows if edits.is_cached else edits.frame(evaluator.spark))
+
+
+def _remove_changes(head: Head, withdrawn: Relation) -> str:
+    """Rewrite `changes` without the withdrawn rows, and return its digest. The next writer undoes an uncommitted rewrite."""
+    snapshot, evaluator = head.snapshot, head.state.evaluator
+    remaining = evaluator.run(rollback.except_by(scan(snapshot, "changes").node, others=withdrawn.node, key=CHANGE_KEY))
+    snapshot.tables.rewrite("changes", remaining.frame(evaluator.spark), snapshot.row.round + 1)
+    head.state.replace("changes", remaining)
+    return table_digests(evaluator, {"changes": remaining})["changes"]
+
+
+def _state_without(head: Head, org: str, withdrawn: Relation, restored: tuple[RestoredStore, ...]) -> ReplicationState:
+    """Return the state of the local stores as if they had never had the withdrawn changes."""
+    state, evaluator = head.state.restricted(organizations([org])), head.state.evaluator
+    by_object = organizations([org] if head.policies[org].policy.hierarchy_merge == "object" else []).node
+    table = rollback.state_without(state.node("state"), withdrawn=withdrawn.node, replicas=state.node("replicas"))
+    trees = tree_rebuild.rebuild(state.node("changes"), table=table, replicas=state.node("replicas"), by_object=by_object)
+    moves = hierarchy.replica_transitions(state.node("replicas"), lists=trees.lists, folders=trees.folders)
+    replicas = rollback.surviving(state.node("replicas"), folders=trees.folders, moves=moves)
+    remaining = {
+        name: in_folders(rows, replicas)
+        for name, rows in (("state", table), *((each, state.node(each)) for each in ("array", "agenda")))
+    }
+    rows = evaluator.run_all({**vars(trees), **remaining, "replicas": replicas})
+    backup = state.copy()
+    for name, relation in (rows | rebuild(_after_restores(head.snapshot, restored), evaluator, ["lives"])).items():
+        backup.replace(name, relation)
+    return backup
+
+
+def _after_restores(snapshot: Snapshot, restored: tuple[RestoredStore, ...]) -> Snapshot:
+    """Return the snapshot after the recovery, which undoes the receipts since the first withdrawn change."""
+    return snapshot.after(replace(snapshot.row, round=snapshot.row.round + 1, kind=RoundKind.RESTORED, restored=restored))
+
+
+def _report(local: str, peers: Sequence[Peer], findings: Findings) -> None:
+    if ahead := [peer.host for peer in peers if peer.is_ahead]:
+        logger.warning(
+            "Host %s has lost rounds that %s had read. Its replicas start incarnation %d and backfill from their peers.",
+            local, " and ".join(ahead), findings.floor + 1,
+        )  # fmt: skip
+    if not findings.collided.is_empty:
+        amount = counted(findings.collided.largest, "change")
+        logger.warning("%s may have reused numbers after the rollback. Their edits are submitted again.", amount)
+    if others := findings.withdrawn.largest - findings.collided.largest:
+        logger.warning(
+            "Removed %s that a rolled-back host withdrew or that depended on them. That host submits its own edits again. Local "
+            "edits to its withdrawn folders and items are undone: recover them with `pfspark export --as-of`.",
+            counted(others, "change"),
+        )

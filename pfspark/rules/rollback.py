@@ -1,0 +1,153 @@
+"""Recovery of a host whose whole lake was rolled back or replaced (F8, R132).
+
+A host that numbers changes before it notices a rollback may reuse numbers that a peer already holds. The peer's changes keep
+these numbers. The later ones are withdrawn at every host that has them, and their edits are submitted again.
+"""
+
+from __future__ import annotations
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark import cnset
+from pfspark.model.constants import HIERARCHY, PARENT, Outcome, Reason, ReplicaStatus
+from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
+from pfspark.model.table import CHANGE_COUNTS
+from pfspark.spark.dag import rule
+
+MEANING = ("object", "action", "name", "properties", "predecessors", "size", "hash", "made_at", "edit_id")
+"""The columns of a change that are equal in every lake that has it."""
+
+
+@rule("life bigint")
+def highest_life(*labels: DataFrame, remote: DataFrame) -> DataFrame:
+    """Return the highest incarnation in the `label` columns, ignoring the stores of other hosts."""
+    named = labels[0]
+    for more in labels[1:]:
+        named = named.unionByName(more)
+    local = named.distinct().withColumn("store", cnset.store_of("label")).join(remote, list(STORE_KEY), "left_anti")
+    return local.agg(F.max(cnset.life_of("label")).alias("life"))
+
+
+@rule("org string, label string", inline=True)
+def labels(rows: DataFrame, *, column: str) -> DataFrame:
+    """Return the replica labels in a column. For the column `store` or `peer`, the label is built with the row's `life`."""
+    return rows.select("org", (cnset.label_of(column, "life") if column in ("store", "peer") else F.col(column)).alias("label"))
+
+
+@rule("steps")
+def raised(replicas: DataFrame, stores: DataFrame, *, floors: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Raise every replica to the incarnation in `floors`, and add a hierarchy replica for each of the `stores` that has none."""
+    hierarchies = stores.select(*STORE_KEY, F.lit(HIERARCHY).alias("folder"))
+    present = replicas.select(*REPLICA_KEY, "standing").join(hierarchies, list(REPLICA_KEY), "full")
+    dated = present.fillna(str(ReplicaStatus.ACTIVE), ["standing"]).join(floors, "org").join(clocks, "org")
+    return dated.withColumnRenamed("now", "at")
+
+
+@rule(like="changes", inline=True)
+def originated(changes: DataFrame, *, stores: DataFrame) -> DataFrame:
+    """Return the changes that the given stores numbered, in any incarnation."""
+    return changes.withColumn("store", cnset.store_of("origin")).join(stores, list(STORE_KEY), "left_semi").drop("store")
+
+
+def _with_meaning(changes: DataFrame) -> DataFrame:
+    text = F.to_json(F.struct(*MEANING), {"timestampFormat": "yyyy-MM-dd HH:mm:ss.SSSSSS"})
+    return changes.withColumn("_meaning", F.sha2(text, 256))
+
+
+def _meanings(changes: DataFrame) -> DataFrame:
+    return _with_meaning(changes).select(*CHANGE_KEY, "_meaning")
+
+
+@rule(like="own", needs=("own", "theirs"))
+def since_collision(own: DataFrame, *, theirs: DataFrame, edits: DataFrame) -> DataFrame:
+    """Return this lake's `own` changes from the first round in which it gave a number a second meaning.
+
+    `theirs` has the changes of the same stores that the peers hold. A change that they hold too is kept, and so is one whose
+    edit is not among this lake's `edits`, because it came back by backfill.
+    """
+    ours, others = _with_meaning(own), _meanings(theirs)
+    unshared = ours.join(others, [*CHANGE_KEY, "_meaning"], "left_anti")
+    first = unshared.join(others, list(CHANGE_KEY), "left_semi").groupBy("org").agg(F.min("round").alias("_first"))
+    later = unshared.join(first, "org").where("round >= _first")
+    submitted = later.join(edits.select(*EDIT_KEY), list(EDIT_KEY), "left_semi")
+    return submitted.unionByName(later.where("edit_id is null")).select(*own.columns)
+
+
+@rule(like="changes", needs=("changes", "before"))
+def withdrawn_by_peer(changes: DataFrame, *, before: DataFrame, after: DataFrame) -> DataFrame:
+    """Return the local `changes` that a peer had `before` a withdrawal and no longer has `after` it."""
+    key = [*CHANGE_KEY, "_meaning"]
+    withdrawn = _meanings(before).join(_meanings(after), key, "left_anti")
+    return _with_meaning(changes).join(withdrawn, key, "left_semi").select(*changes.columns)
+
+
+@rule(like="changes", needs=("withdrawn",))
+def with_dependents(withdrawn: DataFrame, *, changes: DataFrame) -> DataFrame:
+    """Add the changes in, of or directly below a folder or item that a `withdrawn` change created.
+
+    The ID of that folder or item may now belong to another one, to which these changes must not apply.
+    """
+    created = withdrawn.where(F.col("object") == cnset.number_of("origin", "cn")).select(*OBJECT_KEY)
+    folders = created.where(F.col("folder") == HIERARCHY).select("org", F.col("object").alias("folder"))
+    parent = F.get(F.filter("properties", lambda each: each["name"] == PARENT), 0)["value"]
+    placed = changes.where(F.col("folder") == HIERARCHY).withColumn("_parent", parent)
+    dependents = (
+        changes.join(created, list(OBJECT_KEY), "left_semi"),
+        changes.join(folders, list(FOLDER_KEY), "left_semi"),
+        placed.join(folders.withColumnRenamed("folder", "_parent"), ["org", "_parent"], "left_semi"),
+    )
+    keys = withdrawn.select(*CHANGE_KEY)
+    for each in dependents:
+        keys = keys.unionByName(each.select(*CHANGE_KEY))
+    return changes.join(keys, list(CHANGE_KEY), "left_semi")
+
+
+@rule(needs=("changes", "others"), amends="changes")
+def except_by(changes: DataFrame, *, others: DataFrame, key: tuple[str, ...]) -> DataFrame:
+    """Return the changes that match no row of `others` in `key`."""
+    return changes.join(others.select(*key), list(key), "left_anti").select(*changes.columns)
+
+
+@rule("first bigint")
+def first_round(changes: DataFrame) -> DataFrame:
+    """Return the first round that wrote one of the changes."""
+    return changes.agg(F.min("round").alias("first"))
+
+
+@rule("state_rows")
+def state_without(table: DataFrame, *, withdrawn: DataFrame, replicas: DataFrame) -> DataFrame:
+    """Remove the `withdrawn` numbers from every CNSet of the replication state table, and keep only the rows of `replicas`."""
+    key = (*REPLICA_KEY, "entry", "about", "origin", "relayed")
+    rows = table.join(replicas.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+    numbers = cnset.canonical(withdrawn.select(*ORIGIN_KEY, *cnset.alone()), ORIGIN_KEY)
+    return cnset.subtract(rows, numbers.join(rows.select(*key).distinct(), list(ORIGIN_KEY)), key)
+
+
+@rule("steps")
+def surviving(replicas: DataFrame, *, folders: DataFrame, moves: DataFrame) -> DataFrame:
+    """Return the replicas that are not erased after `moves` and whose folder still exists. They keep their incarnations."""
+    moved = replicas.join(moves.select(*REPLICA_KEY, F.col("standing").alias("_moved")), list(REPLICA_KEY), "left")
+    known = moved.join(folders.select(*REPLICA_KEY, F.lit(True).alias("_known")), list(REPLICA_KEY), "left")
+    current = known.withColumn("standing", F.coalesce("_moved", "standing")).where(F.col("standing") != ReplicaStatus.ERASED)
+    return current.where(F.col("_known") | (F.col("folder") == HIERARCHY))
+
+
+@rule("receipts")
+def cancelled(in_flight: DataFrame, *, clocks: DataFrame) -> DataFrame:
+    """Return a receipt that records each delivery in flight as lost, because it may carry withdrawn changes."""
+    deliveries = in_flight.drop("store", "at").withColumnRenamed("recipient", "store").join(clocks, "org")
+    return _receipts(deliveries, Outcome.LOST, Reason.ROLLED_BACK, edit_id="string", place="bigint")
+
+
+@rule("receipts", needs=("pending", "theirs"))
+def already_numbered(pending: DataFrame, *, theirs: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Return a receipt for each `pending` edit that was ingested in the lost rounds. Its change returns by backfill."""
+    repeated = pending.join(theirs.select(*EDIT_KEY), list(EDIT_KEY), "left_semi").drop("at").join(clocks, "org")
+    edits = repeated.withColumnRenamed("action", "type")
+    return _receipts(edits, Outcome.REFUSED, Reason.ALREADY_TAKEN_IN, message_id="string", sender="string")
+
+
+def _receipts(rows: DataFrame, outcome: Outcome, reason: Reason, **unused: str) -> DataFrame:
+    nulls = {name: F.lit(None).cast(kind) for name, kind in {**unused, "counts": CHANGE_COUNTS}.items()}
+    return rows.withColumns({**nulls, "outcome": F.lit(str(outcome)), "reason": F.lit(str(reason)), "at": F.col("now")})

@@ -1,0 +1,281 @@
+"""Transfer between lakes: the messages, change rows and bodies that a host takes from a peer.
+
+A message names the change numbers that it carries. Within one lake, their rows and bodies are already there. Between lakes they
+must be copied, and a number stays in the message only if they are. The recipient detects the others as gaps and backfills them.
+"""
+
+from __future__ import annotations
+
+from pyspark.sql import Column, DataFrame
+from pyspark.sql import functions as F
+
+from pfspark import cnset
+from pfspark.model.constants import (
+    CHANGE_MESSAGE_TYPES,
+    HIERARCHY,
+    LIVE,
+    REPLICA_PREFIX,
+    Action,
+    Flag,
+    Listing,
+    MessageType,
+    Reason,
+    ReplicaStatus,
+    TaskKind,
+)
+from pfspark.model.keys import (
+    CHANGE_KEY,
+    EDIT_KEY,
+    FOLDER_KEY,
+    MESSAGE_KEY,
+    ORIGIN_KEY,
+    REPLICA_KEY,
+    REPLICA_ORIGIN_KEY,
+    REPLICA_RANGE_KEY,
+    STORE_KEY,
+)
+from pfspark.model.table import RANGE
+from pfspark.spark.dag import rule
+
+HASHES = "hash string"
+INTACT = "sha2(body, 256) = hash AND octet_length(body) = size"
+"""The SQL condition for a row of `content` whose body matches its hash and size."""
+
+
+@rule(like="messages")
+def addressed(messages: DataFrame, *, local: DataFrame, hosted: DataFrame) -> DataFrame:
+    """Return a peer's messages to the `local` stores, with only these as recipients.
+
+    A message is refused unless its sender is one of the stores that the directory places at the peer (`hosted`).
+
+    Source: R56, R59.
+    """
+    stores = local.groupBy("org").agg(F.collect_set("store").alias("_local"))
+    joined = messages.join(stores, "org").join(hosted.withColumn("_hosted", F.lit(True)), list(STORE_KEY), "left")
+    is_genuine = F.col("_hosted").isNotNull() & cnset.store_of("sender").eqNullSafe(F.col("store"))
+    own = F.filter("recipients", lambda to: F.array_contains("_local", to["store"]))
+    checked = F.transform(own, lambda to: to.withField("lost", F.when(is_genuine, to["lost"]).otherwise(Reason.WRONG_HOST)))
+    return joined.withColumn("recipients", checked).where("size(recipients) > 0").select(*messages.columns)
+
+
+@rule("carried", inline=True)
+def carried(messages: DataFrame) -> DataFrame:
+    """Return the ranges that the messages carry, for each recipient (`store`) to which they are deliverable."""
+    deliveries = messages.where(F.col("type").isin(*CHANGE_MESSAGE_TYPES)).select(
+        *MESSAGE_KEY, "folder", "carries", F.inline("recipients")
+    )
+    return deliveries.where("lost is null").select(*REPLICA_KEY, "message_id", F.inline("carries"))
+
+
+@rule("keys", drives=("replicas", "announced"))
+def receiving_replicas(replicas: DataFrame, announced: DataFrame, *, local: DataFrame) -> DataFrame:
+    """Return the replicas that may accept content in this round: the live ones, and those that `announced` changes list.
+
+    `announced` has the hierarchy changes that arrive in the same round, which are merged before content is validated.
+    """
+    entries = announced.select("org", F.col("object").alias("folder"), F.inline("properties"))
+    listed = entries.where(F.col("value") == Listing.LISTED).join(local, "org")
+    added = listed.where(F.col("name") == F.concat(F.lit(REPLICA_PREFIX), "store")).select(*REPLICA_KEY)
+    return replicas.where(F.col("standing").isin(*LIVE)).select(*REPLICA_KEY).unionByName(added).distinct()
+
+
+@rule("ranges")
+def at_replicas(ranges: DataFrame, *, replicas: DataFrame) -> DataFrame:
+    """Return the ranges of the hierarchy and of the given replicas. A host copies no content of any other folder."""
+    placed = ranges.join(replicas.withColumn("_placed", F.lit(True)), list(REPLICA_KEY), "left")
+    return placed.where(F.col("_placed") | (F.col("folder") == HIERARCHY)).select(*REPLICA_RANGE_KEY)
+
+
+@rule("ranges", needs=("ranges",))
+def outside(ranges: DataFrame, *, needed: DataFrame) -> DataFrame:
+    """Return the ranges of the replicas that are not in `needed`."""
+    return ranges.join(needed.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
+
+
+@rule(like="offered")
+def new_changes(offered: DataFrame, *, known: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Return the `offered` changes that this lake lacks, dated with the local round. `made_at` keeps the time of the edit."""
+    new = offered.join(known.select(*CHANGE_KEY), list(CHANGE_KEY), "left_anti")
+    return new.join(clocks, "org").withColumn("at", F.col("now")).select(*offered.columns)
+
+
+@rule("ranges", needs=("needed",))
+def incomplete(needed: DataFrame, *, changes: DataFrame) -> DataFrame:
+    """Return the `needed` ranges of each origin for which `changes`, the rows in these ranges, has too few or too many."""
+    expected = cnset.size(cnset.canonical(needed, ORIGIN_KEY), ORIGIN_KEY)
+    found = changes.groupBy(*ORIGIN_KEY).agg(F.count(F.lit(1)).alias("size"))
+    return needed.join(expected.join(found, [*ORIGIN_KEY, "size"], "left_anti"), list(ORIGIN_KEY), "left_semi")
+
+
+@rule("ranges", adds="reason string", needs=("ranges",))
+def without_changes(ranges: DataFrame, *, changes: DataFrame) -> DataFrame:
+    """Return the parts of the ranges for which there is no row in `changes`."""
+    present = cnset.canonical(changes.select(*ORIGIN_KEY, *cnset.alone()), ORIGIN_KEY)
+    at_stores = present.join(ranges.select(*REPLICA_ORIGIN_KEY).distinct(), list(ORIGIN_KEY))
+    return cnset.subtract(ranges, at_stores, REPLICA_ORIGIN_KEY).withColumn("reason", F.lit(str(Reason.MISSING_CHANGE)))
+
+
+@rule(HASHES)
+def body_hashes(changes: DataFrame) -> DataFrame:
+    """Return the distinct hashes of the bodies that the changes refer to."""
+    return changes.where(F.col("hash").isNotNull() & (F.col("action") != Action.DELETE)).select("hash").distinct()
+
+
+@rule(needs=("hashes", "present"), amends="hashes")
+def absent_bodies(hashes: DataFrame, *, present: DataFrame) -> DataFrame:
+    """Return the rows of `hashes` whose hash is not in `present`."""
+    return hashes.join(present.select("hash"), "hash", "left_anti")
+
+
+@rule(like="content", needs=("content", "hashes"), inline=True)
+def with_hashes(content: DataFrame, *, hashes: DataFrame) -> DataFrame:
+    """Return the rows of `content` whose hash is in `hashes`."""
+    return content.join(hashes.select("hash"), "hash", "left_semi")
+
+
+@rule("first timestamp, last timestamp")
+def time_span(content: DataFrame) -> DataFrame:
+    """Return the first and last time at which the bodies were added."""
+    return content.agg(F.min("at").alias("first"), F.max("at").alias("last"))
+
+
+@rule(like="content", inline=True)
+def verified(content: DataFrame, *, clock: DataFrame) -> DataFrame:
+    """Return the bodies that match their hash and size, dated `now` (X10)."""
+    return content.where(INTACT).crossJoin(F.broadcast(clock)).withColumn("at", F.col("now")).select(*content.columns)
+
+
+@rule(HASHES, adds="reason string", needs=("failed",))
+def failure_reasons(failed: DataFrame, *, offered: DataFrame) -> DataFrame:
+    """Say why each body could not be copied: it is damaged if the peer has a row for it, and missing otherwise."""
+    stored = offered.select("hash", F.lit(str(Reason.DAMAGED_BODY)).alias("reason")).distinct()
+    return failed.join(stored, "hash", "left").fillna(str(Reason.MISSING_BODY), ["reason"])
+
+
+@rule(like="changes", adds="reason string", needs=("changes", "failed"))
+def bodyless(changes: DataFrame, *, failed: DataFrame) -> DataFrame:
+    """Return the changes whose body could not be copied, with the reason."""
+    return changes.where(F.col("action") != Action.DELETE).join(failed, "hash")
+
+
+@rule("ranges", adds="reason string", needs=("changes", "needed"))
+def at_recipients(changes: DataFrame, *, needed: DataFrame) -> DataFrame:
+    """Return the `bodyless` changes as ranges of the recipients that need them."""
+    return cnset.within(changes.select(*CHANGE_KEY, "reason"), needed, ORIGIN_KEY).select(
+        *REPLICA_ORIGIN_KEY, *cnset.alone(), "reason"
+    )
+
+
+@rule("ranges", inline=True)
+def usable(ranges: DataFrame, *, unusable: DataFrame) -> DataFrame:
+    """Return the ranges without the `unusable` ones."""
+    return cnset.subtract(ranges, unusable, REPLICA_ORIGIN_KEY)
+
+
+@rule(needs=("bodyless", "superseded"), amends="bodyless")
+def unless_superseded(bodyless: DataFrame, *, superseded: DataFrame) -> DataFrame:
+    """Drop the versions that a later version hides at the recipient. They need no body, and preserve the lineage (Q14)."""
+    return bodyless.join(superseded.withColumnRenamed("cn", "cn_min"), [*REPLICA_ORIGIN_KEY, "cn_min"], "left_anti")
+
+
+@rule(needs=("messages", "unplaced"), amends="messages")
+def refuse_without_replica(messages: DataFrame, *, unplaced: DataFrame) -> DataFrame:
+    """Refuse the content that is addressed to the `unplaced` replicas, because its changes and bodies were not copied (R74)."""
+    stores = unplaced.groupBy(*FOLDER_KEY).agg(F.collect_set("store").alias("_unplaced"))
+
+    def refused(to: Column) -> Column:
+        is_refused = F.col("type").isin(*CHANGE_MESSAGE_TYPES) & F.array_contains("_unplaced", to["store"])
+        return to.withField("lost", F.coalesce(to["lost"], F.when(is_refused, Reason.NO_REPLICA_HERE)))
+
+    joined = messages.join(stores, list(FOLDER_KEY), "left")
+    return joined.withColumn("recipients", F.transform("recipients", refused)).select(*messages.columns)
+
+
+@rule(needs=("messages", "refused"), amends="messages")
+def split_refused(messages: DataFrame, *, refused: DataFrame) -> DataFrame:
+    """Move the `refused` ranges out of each message, into one refused message per reason, with the ID `<id>/<reason>`.
+
+    Refusing the whole message would let one damaged body block all changes that are packed with it, on every retry. The rest of
+    the message keeps the sender's status, from which the recipient detects the gap.
+    """
+    by_message = (*MESSAGE_KEY, "origin")
+    overlap = cnset.meet(carried(messages), cnset.canonical(refused, (*REPLICA_ORIGIN_KEY, "reason")), REPLICA_ORIGIN_KEY)
+    parts = cnset.canonical(overlap, (*by_message, "reason"))
+    affected = messages.join(parts.select(*MESSAGE_KEY), list(MESSAGE_KEY), "left_semi")
+    rest = cnset.subtract(affected.select(*MESSAGE_KEY, F.inline("carries")), parts, by_message)
+    trimmed = affected.drop("carries").join(_as_arrays(rest, *MESSAGE_KEY), list(MESSAGE_KEY), "left")
+    refusals = affected.drop("carries").join(_as_arrays(parts, *MESSAGE_KEY, "reason"), list(MESSAGE_KEY))
+    marked = {
+        "message_id": F.concat_ws("/", "message_id", "reason"),
+        "recipients": F.transform("recipients", lambda to: to.withField("lost", F.coalesce(to["lost"], "reason"))),
+        "status": F.slice("status", 1, 0),
+        "bytes": F.lit(0).cast("bigint"),
+    }
+    return (
+        messages.join(affected.select(*MESSAGE_KEY), list(MESSAGE_KEY), "left_anti")
+        .unionByName(trimmed.withColumn("carries", F.coalesce("carries", F.array().cast(f"array<{RANGE}>"))))
+        .unionByName(refusals.withColumns(marked).drop("reason"))
+    )
+
+
+def _as_arrays(ranges: DataFrame, *key: str) -> DataFrame:
+    return ranges.groupBy(*key).agg(F.array_sort(F.collect_list(F.struct("origin", "cn_min", "cn_max"))).alias("carries"))
+
+
+@rule(like="messages", probed=True)
+def of_type(messages: DataFrame, *, type: MessageType, flag: Flag | None = None) -> DataFrame:
+    """Return the messages of one type, optionally only those with a flag."""
+    return messages.where((F.col("type") == type) & (F.array_contains("flags", str(flag)) if flag else F.lit(True)))
+
+
+@rule("org string, message_id string", needs=("replies", "replicas"))
+def stale_replies(replies: DataFrame, *, ledger: DataFrame, echo_key: str, replicas: DataFrame) -> DataFrame:
+    """Return the replies that a peer sent before it had read the request of a delete-pending replica (D6, F62).
+
+    The peer's ledger echoes, under `echo_key`, the time of the last messages that it had pulled from this lake. That time and the
+    start of the removal are both on this lake's clock, so the result does not depend on the peer's.
+    """
+    echoes = ledger.select("round", F.try_element_at("cursors", F.lit(echo_key)).alias("echo"))
+    deliveries = replies.select(*MESSAGE_KEY, "folder", "round", F.explode("recipients.store").alias("store"))
+    leaving = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING).select(*REPLICA_KEY, "at")
+    dated = deliveries.join(leaving, list(REPLICA_KEY)).join(echoes, "round", "left")
+    return dated.where("coalesce(echo, 0) < unix_micros(at)").select(*MESSAGE_KEY)
+
+
+@rule(like="messages")
+def arrived(messages: DataFrame, *, stale: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Date pulled messages with the local round, in which they are due. A `stale` reply becomes an ordinary status message."""
+    joined = messages.join(clocks, "org").join(stale.distinct().withColumn("_stale", F.lit(True)), list(MESSAGE_KEY), "left")
+    removal_flags = F.array(F.lit(str(Flag.DELETE_PENDING)), F.lit(str(Flag.ACKNOWLEDGE)))
+    local = {
+        "at": F.col("now"),
+        "recipients": F.transform("recipients", lambda to: to.withField("due", F.col("now"))),
+        "flags": F.when(F.col("_stale"), F.array_except("flags", removal_flags)).otherwise(F.col("flags")),
+    }
+    return joined.withColumns(local).select(*messages.columns)
+
+
+@rule(needs=("rows", "remote"), amends="rows", inline=True)
+def local_only(rows: DataFrame, *, remote: DataFrame, column: str = "store") -> DataFrame:
+    """Drop the rows whose `column` names a store of another host."""
+    others = remote.select("org", F.col("store").alias(column))
+    return rows.join(others, ["org", column], "left_anti").select(*rows.columns)
+
+
+@rule("org string, host string", needs=("messages", "remote"))
+def recipient_hosts(messages: DataFrame, *, remote: DataFrame) -> DataFrame:
+    """Return the other hosts to which the messages are addressed."""
+    recipients = messages.select("org", F.explode("recipients.store").alias("store"))
+    return recipients.join(remote, list(STORE_KEY)).select("org", "host").distinct()
+
+
+@rule("org string, folder string")
+def folders_to_erase(agenda: DataFrame, *, clocks: DataFrame) -> DataFrame:
+    """Return the folders of which a replica is due to be erased (D8)."""
+    return agenda.where(F.col("why") == TaskKind.ERASE).join(clocks, "org").where("due <= now").select(*FOLDER_KEY).distinct()
+
+
+@rule("repeated")
+def due_edit_ids(edits: DataFrame, *, clocks: DataFrame) -> DataFrame:
+    """Return the IDs of the edits that are due in the organizations of `clocks`."""
+    return edits.join(clocks, "org").where("at <= now").select(*EDIT_KEY)

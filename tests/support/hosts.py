@@ -1,0 +1,140 @@
+"""Organizations that span several lakes: creation, alternating rounds and comparison."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+from pyspark.sql import SparkSession
+
+from pfspark.lake import Lake
+
+START = datetime(2026, 1, 5, tzinfo=UTC)
+THREE = {"redmond": ["PFS1"], "paris": ["PFS2"], "tokyo": ["PFS3"]}
+TWO = {"redmond": ["PFS1"], "paris": ["PFS2"]}
+
+
+def declaration(
+    root: Path, stores: Mapping[str, Sequence[str]], folders: Mapping[str, Sequence[str]], **policy: Any
+) -> dict[str, Any]:
+    """Return an organization with one site per host, and each host's lake in a directory under `root`."""
+    return {
+        "profile": "modern",
+        "start": START,
+        "policy": policy,
+        "hosts": {host: {"lake": str(root / host)} for host in stores},
+        "stores": {store: {"site": host, "host": host} for host, names in stores.items() for store in names},
+        "folders": {path: {"replicas": list(replicas)} for path, replicas in folders.items()},
+    }
+
+
+class Sites:
+    """The open lakes of an organization's hosts, by name. Their rounds share one clock, which `step` advances."""
+
+    def __init__(self, spark: SparkSession, declared: Mapping[str, Any], now: datetime = START) -> None:
+        self.spark, self.declared, self.now = spark, declared, now
+        self.lakes: dict[str, Lake] = {}
+
+    @classmethod
+    def create(cls, spark: SparkSession, declared: Mapping[str, Any]) -> Sites:
+        sites = cls(spark, declared)
+        for host in declared["hosts"]:
+            sites.init(host)
+        return sites
+
+    def __enter__(self) -> Sites:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        for lake in self.lakes.values():
+            lake.close()
+
+    def __getitem__(self, host: str) -> Lake:
+        if host not in self.lakes:
+            self.lakes[host] = Lake.open(self.path(host), self.spark)
+        return self.lakes[host]
+
+    def path(self, host: str) -> Path:
+        return Path(self.declared["hosts"][host]["lake"])
+
+    def init(self, host: str, *, rejoin: bool = False) -> Lake:
+        self.lakes[host] = Lake.create(self.declared["hosts"][host]["lake"], self.spark)
+        self.lakes[host].apply(self.declared, host=host, rejoin=rejoin, at=self.now)
+        return self.lakes[host]
+
+    def copy(self, root: Path) -> Sites:
+        """Copy all lakes to another directory, and point the copies at each other."""
+        hosts = {host: {"lake": str(shutil.copytree(self.path(host), root / host))} for host in self.declared["hosts"]}
+        other = Sites(self.spark, {**self.declared, "hosts": hosts}, self.now)
+        for host in hosts:
+            other[host].apply({"hosts": hosts})
+        return other
+
+    def step(self, *hosts: str, wait: timedelta = timedelta(minutes=5)) -> int:
+        """Advance the clock and run a round at each host, by default at all. Return the number of committed rounds."""
+        self.now += wait
+        return sum(self[host].round(self.now).round is not None for host in hosts or self.declared["hosts"])
+
+    def settle(self, *hosts: str, limit: int = 40) -> None:
+        """Run rounds, skipping to the next due work, until the hosts have equal replicas or nothing is left to do."""
+        names = hosts or tuple(self.declared["hosts"])
+        for _ in range(limit):
+            if not self.step(*names):
+                due = [at for host in names for at in self[host]._runner.due().values()]
+                if not due or self._are_settled(names):
+                    return
+                self.now = max(self.now, min(due) - timedelta(minutes=5))
+        raise AssertionError(f"{names} did not settle in {limit} steps")
+
+    def _are_settled(self, hosts: Sequence[str]) -> bool:
+        replicas = (record for host in hosts for record in self[host].lines("state"))
+        [status] = self[hosts[0]].status_lines()
+        return status["equal_everywhere"] is not False and all(each["standing"] == "active" for each in replicas)
+
+    def destroy(self, host: str) -> None:
+        self._close(host)
+        shutil.rmtree(self.path(host))
+
+    def backup(self, host: str) -> Path:
+        return Path(shutil.copytree(self.path(host), self.path(host).with_name(f"{host}.{self.now:%d%H%M}")))
+
+    def roll_back(self, host: str, backup: Path) -> None:
+        self.destroy(host)
+        shutil.copytree(backup, self.path(host))
+
+    @contextmanager
+    def unreachable(self, *hosts: str) -> Iterator[None]:
+        """Move lakes away for the duration of the block."""
+        for host in hosts:
+            self._close(host)
+            self.path(host).rename(self.path(host).with_name(f"{host}.away"))
+        try:
+            yield
+        finally:
+            for host in hosts:
+                self.path(host).with_name(f"{host}.away").rename(self.path(host))
+
+    def _close(self, host: str) -> None:
+        if lake := self.lakes.pop(host, None):
+            lake.close()
+
+    def post(self, store: str, folder: str, *names: str) -> None:
+        """Post items whose body is their name."""
+        for name in names:
+            self[self.declared["stores"][store]["host"]].post(store, folder, name.encode(), name=name, at=self.now)
+
+    def bodies(self, store: str, folder: str) -> list[tuple[str, bytes | None]]:
+        """Return the name and body of each item that readers see at a store, using only the store's own lake."""
+        lake = self[self.declared["stores"][store]["host"]]
+        content = {row["hash"]: row["body"] for row in lake._tables.arrow("content").to_pylist()}
+        rows = lake.items(store, folder).where("not deleted").select("name", "hash").collect()
+        return sorted((row["name"], content.get(row["hash"])) for row in rows)
+
+
+def named(*names: str) -> list[tuple[str, bytes]]:
+    """Return what `Sites.bodies` returns for items from `Sites.post`."""
+    return sorted((name, name.encode()) for name in names)
