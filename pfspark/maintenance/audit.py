@@ -39,6 +39,8 @@ EMPTY_DIGEST = hashlib.sha256(b"[]").hexdigest()
 LEDGER_CHECK = "ledger rows are consecutive and each has the digest of the previous row"
 DIGEST_CHECK = "the rows of every round match the digest in the ledger"
 STATE_TABLES_CHECK = "the state tables match the state rebuilt from all committed rows"
+LOCAL_SCOPE = " (this lake's stores only)"
+"""Added at a host to the description of each check that would need the lakes of its peers to cover all stores."""
 MAX_CONCURRENT_CHECKS = 4
 """The number of checks that run concurrently. A small check spends most of its time in query planning."""
 
@@ -48,7 +50,7 @@ def audit(tables: Tables, materializer: Materializer, as_of: AsOf = None) -> Ite
 
     A record has the check's `id`, its description (`says`), the number of violating `rows`, and one of them as a `sample`. `rows`
     is null if the check needs a table that cannot be read. The comparison of the state tables with the history (ID "base") runs
-    only for the latest round, and only if the lake has state tables and an intact history.
+    only for the latest round, and only if the lake has state tables and an intact history. No peer is read.
     """
     tracker = DamageTracker(tables)
     tracker.check_logs(name for name in TABLES if name not in STATE_TABLES)
@@ -80,9 +82,17 @@ def audit(tables: Tables, materializer: Materializer, as_of: AsOf = None) -> Ite
             tracker(partial(_check_state_tables, snapshot, materializer)) or _check_record("base", STATE_TABLES_CHECK, None)
         )
     records += state_checks.result() or [_check_record(check.id, check.description, None) for check in invariants.CHECKS]
+    if tracker(lambda: inputs.is_host):
+        records = [*map(_with_scope, records)]
     records.insert(0, tracker.record())  # built last, because any check may find damage
     yield from records
     yield _certificate(tables.where, snapshot.row, records, contents)
+
+
+def _with_scope(record: JsonRecord) -> JsonRecord:
+    checks: tuple[Invariant | invariants.Check, ...] = (*INVARIANTS, *invariants.CHECKS)
+    is_partial = any(each.spans_hosts and each.description == record["says"] for each in checks)
+    return {**record, "says": record["says"] + LOCAL_SCOPE} if is_partial else record
 
 
 class DamageTracker:

@@ -18,8 +18,10 @@ from pfspark.replication.state_rebuild import creation_rounds, delivered, withou
 from pfspark.rules import history_invariants, invariants, items, state
 from pfspark.rules.transfer import INTACT
 from pfspark.spark.checkpoint import Materializer
+from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
 
@@ -43,26 +45,39 @@ class AuditInputs:
         """The directory entry and policy of each organization that can run."""
         return policies_of(**directory(self.snapshot))[0]
 
+    @cached_property
+    def is_host(self) -> bool:
+        """Whether some stores of the lake's organizations run at other hosts."""
+        return not self.state.relation("remote").is_empty
+
     def node(self, name: str) -> DataFrame:
         """Return a check's input by name: a table of the replication state, or else a Delta table.
 
         `all NAME` selects the Delta table even if the state has a table of that name. `repeating` lists the organizations that
-        repeat status messages, and `undone` the spans of rounds that restores undid.
+        repeat status messages, and `undone` the spans of rounds that restores undid. `receipts after recovery` is empty unless
+        the lake has recovered from a rollback or has rejoined, so that no check depends on `receipts` without need.
         """
         if name == "repeating":
             return organizations(org for org, (_, policy) in self.policies.items() if policy.status_again).node
+        if name == "receipts after recovery":
+            has_recovered = not self.state.relation("floors").is_empty
+            return (scan(self.snapshot, "receipts") if has_recovered else Relation.empty(schema_of("receipts"))).node
         if name == "undone":
             return undone(self.snapshot).node
         return self.state.node(name) if name in SCHEMAS else scan(self.snapshot, name.removeprefix("all ")).node
 
 
 class Invariant(NamedTuple):
-    """A check: its ID, its description, the names of its inputs, and the function that returns the violating rows."""
+    """A check: its ID, its description, the names of its inputs, and the function that returns the violating rows.
+
+    `spans_hosts` is as in `rules.invariants.Check`.
+    """
 
     id: str
     description: str
     inputs: tuple[str, ...]
     violations: Callable[[Frames], DataFrame]
+    spans_hosts: bool = False
 
 
 @rule("rows bigint, sample string")
@@ -102,14 +117,30 @@ def _dropped_changes(frames: Frames) -> DataFrame:
     return history_invariants.accepted_not_applied(accepted, held=frames["state"].where(F.col("entry") == Entry.APPLIED))
 
 
+def _changes_unlike_edits(frames: Frames) -> DataFrame:
+    changes = frames["all changes"]
+    own = invariants.numbered_here(changes, remote=frames["remote"], floors=frames["floors"])
+    ingested = history_invariants.ingested_here(changes, own=own, receipts=frames["receipts after recovery"])
+    return history_invariants.edit_mismatches(ingested, edits=frames["all edits"])
+
+
 BODIES = Invariant(
     "bodies", "every body matches its SHA-256 hash and size", ("content",), lambda frames: corrupt_bodies(frames["content"])
+)
+BODIES_PRESENT = Invariant(
+    "I18",
+    "every visible version and conflict loser has a body",
+    ("changes", "state", "replicas", "content"),
+    lambda frames: missing_bodies(
+        frames["changes"], table=frames["state"], replicas=frames["replicas"], content=frames["content"]
+    ),
 )
 REPLICAS_EQUAL = Invariant(
     "I2",
     "replicas are equal when no work is pending",
     (*invariants.AUDITED_TABLES, "mail", "agenda", "repeating"),
     _unequal_replicas,
+    spans_hosts=True,
 )
 CHANGES_RETAINED = Invariant(
     "I3",
@@ -125,15 +156,9 @@ INVARIANTS = (
         "no replica that is about to be erased holds the last copy",
         invariants.AUDITED_TABLES,
         lambda frames: invariants.last_copies(invariants.AuditedState.of(frames.__getitem__)),
+        spans_hosts=True,
     ),
-    Invariant(
-        "I18",
-        "every visible version and conflict loser has a body",
-        ("changes", "state", "replicas", "content"),
-        lambda frames: missing_bodies(
-            frames["changes"], table=frames["state"], replicas=frames["replicas"], content=frames["content"]
-        ),
-    ),
+    BODIES_PRESENT,
     CHANGES_RETAINED,
     Invariant(
         "I12",
@@ -158,8 +183,9 @@ INVARIANTS = (
     Invariant(
         "edits",
         "every change matches its edit in name, size and hash",
-        ("all changes", "all edits"),
-        lambda frames: history_invariants.edit_mismatches(frames["all changes"], edits=frames["all edits"]),
+        ("all changes", "all edits", "receipts after recovery", "remote", "floors"),
+        _changes_unlike_edits,
+        spans_hosts=True,
     ),
     Invariant(
         "sizes",

@@ -11,8 +11,8 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import CHANGE_MESSAGE_TYPES, HIERARCHY, MessageType
-from pfspark.model.keys import CHANGE_KEY, REPLICA_ORIGIN_KEY
+from pfspark.model.constants import CHANGE_MESSAGE_TYPES, HIERARCHY, MessageType, Outcome
+from pfspark.model.keys import CHANGE_KEY, ORIGIN_KEY, REPLICA_ORIGIN_KEY
 
 APPEND_ONLY_TABLES = ("changes", "messages", "receipts", "replicas")
 """The tables that keep every row as its round wrote it. Maintenance compacts the others."""
@@ -46,6 +46,19 @@ def unmatched_receipts(messages: DataFrame, *, receipts: DataFrame) -> DataFrame
     count = F.count(F.lit(1))
     both = sent.agg(count.alias("sent")).join(received.agg(count.alias("received")), key, "full").fillna(0)
     return both.where("sent != 1 or received > 1")
+
+
+def ingested_here(changes: DataFrame, *, own: DataFrame, receipts: DataFrame) -> DataFrame:
+    """Return the changes whose edit was ingested in this lake, as opposed to those that it pulled from a peer.
+
+    `own` has the changes of the incarnations that ran only in this lake. Any other change was ingested here if the round that
+    wrote it also wrote a receipt for its edit.
+    """
+    key = ["org", "store", "edit_id", "round"]
+    applied = receipts.where(F.col("edit_id").isNotNull() & (F.col("outcome") == Outcome.APPLIED)).select(*key)
+    others = changes.join(own.select(*ORIGIN_KEY).distinct(), list(ORIGIN_KEY), "left_anti")
+    with_receipt = others.withColumn("store", cnset.store_of("origin")).join(applied, key, "left_semi")
+    return own.unionByName(with_receipt.drop("store"))
 
 
 def edit_mismatches(changes: DataFrame, *, edits: DataFrame) -> DataFrame:

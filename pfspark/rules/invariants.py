@@ -1,7 +1,7 @@
 """Invariants of the state between rounds. Each function returns the rows that violate one invariant.
 
 The checks compare all stores at once, which no single store can do, and are used for auditing. The checks that every round runs
-are in `round_invariants`.
+are in `round_invariants`. A host has the state of its own stores only, and knows the others by what they reported.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ class AuditedState:
     folders: DataFrame
     lists: DataFrame
     lives: DataFrame
+    remote: DataFrame
+    floors: DataFrame
 
     @classmethod
     def of(cls, frame: Callable[[str], DataFrame]) -> AuditedState:
@@ -44,11 +46,15 @@ AUDITED_TABLES = tuple(each.name for each in fields(AuditedState))
 
 @dataclass(frozen=True)
 class Check:
-    """An invariant: its id, its description, and the function that returns the rows that violate it."""
+    """An invariant: its id, its description, and the function that returns the rows that violate it.
+
+    If it `spans_hosts`, it concerns all stores of an organization, and one host can check only its own part.
+    """
 
     id: str
     description: str
     violations: Callable[[AuditedState], DataFrame]
+    spans_hosts: bool = False
 
 
 def _labels(replicas: DataFrame) -> DataFrame:
@@ -67,6 +73,18 @@ def _dead(audited: AuditedState) -> DataFrame:
     return audited.folders.where("dead").select(*FOLDER_KEY).distinct()
 
 
+def numbered_here(rows: DataFrame, *, remote: DataFrame, floors: DataFrame) -> DataFrame:
+    """Return the rows whose `origin` has its whole history in this lake. In a single lake, these are all rows.
+
+    A host pulls the changes of `remote` stores in any order. The same holds for the incarnations of its own stores up to the one
+    in `floors`, which ended with a rollback, a rejoin or a withdrawal.
+    """
+    others = remote.select("org", F.col("store").alias("_store"))
+    local = rows.withColumn("_store", cnset.store_of("origin")).join(others, ["org", "_store"], "left_anti")
+    dated = local.join(floors.select("org", F.col("life").alias("_floor")), "org", "left")
+    return dated.where(F.col("_floor").isNull() | (cnset.life_of("origin") > F.col("_floor"))).select(*rows.columns)
+
+
 def duplicate_numbers(audited: AuditedState) -> DataFrame:
     """Return the change numbers that are assigned to more than one change (I5, R31, R32)."""
     numbered = audited.changes.groupBy(*CHANGE_KEY).agg(F.count(F.lit(1)).alias("changes"))
@@ -79,7 +97,8 @@ def skipped_numbers(audited: AuditedState) -> DataFrame:
     The initial content of a scenario comes from no edit and may have gaps.
     """
     before = F.lag("cn", 1, 0).over(Window.partitionBy(*ORIGIN_KEY).orderBy("cn"))
-    with_previous = audited.changes.select(*CHANGE_KEY, "edit_id", before.alias("before"))
+    own = numbered_here(audited.changes, remote=audited.remote, floors=audited.floors)
+    with_previous = own.select(*CHANGE_KEY, "edit_id", before.alias("before"))
     return with_previous.where("edit_id is not null and cn > before + 1")
 
 
@@ -92,8 +111,13 @@ def false_reports(audited: AuditedState) -> DataFrame:
 
 
 def unassigned_numbers(audited: AuditedState) -> DataFrame:
-    """Return the applied ranges that belong to no change (I4). Future changes with these numbers would be discarded."""
-    numbers = audited.changes.select(*ORIGIN_KEY, *cnset.alone())
+    """Return the applied ranges that belong to no change (I4). Future changes with these numbers would be discarded.
+
+    A host has no rows for the changes that had expired at their source before it could pull them. It records them as empty.
+    """
+    empty = audited.state.where(F.col("entry") == Entry.EMPTY).select(*ORIGIN_KEY, "cn_min", "cn_max")
+    expired_elsewhere = empty.exceptAll(numbered_here(empty, remote=audited.remote, floors=audited.floors))
+    numbers = audited.changes.select(*ORIGIN_KEY, *cnset.alone()).unionByName(expired_elsewhere)
     return cnset.subtract(_applied(audited), numbers, ORIGIN_KEY)
 
 
@@ -157,12 +181,16 @@ def lost_changes(audited: AuditedState) -> DataFrame:
 def last_copies(audited: AuditedState) -> DataFrame:
     """Return the ranges that are held only by replicas about to be erased (I10, D7).
 
-    This can happen only if a store is restored after it has acknowledged a delete-pending replica.
+    This can happen only if a store is restored after it has acknowledged a delete-pending replica. A replica at another host
+    counts with the ranges that it reported to the released one. `removal.erase` confirms them before it erases anything.
     """
     remaining = audited.replicas.where(F.col("standing") != ReplicaStatus.DELETE_NOW)
     to_erase = audited.replicas.where(F.col("standing") == ReplicaStatus.DELETE_NOW)
     safe = _applied(audited).join(remaining, list(REPLICA_KEY), "left_semi")
-    at_risk = cnset.subtract(_applied(audited).join(to_erase, list(REPLICA_KEY), "left_semi"), safe, ORIGIN_KEY)
+    reports = audited.state.where(F.col("entry") == Entry.REPORTED).withColumn("peer", cnset.store_of("about"))
+    elsewhere = reports.join(audited.remote.withColumnRenamed("store", "peer"), ["org", "peer"], "left_semi")
+    released = _applied(audited).join(to_erase, list(REPLICA_KEY), "left_semi")
+    at_risk = cnset.subtract(cnset.subtract(released, elsewhere, REPLICA_ORIGIN_KEY), safe, ORIGIN_KEY)
     return at_risk.join(_dead(audited), list(FOLDER_KEY), "left_anti")
 
 
@@ -185,11 +213,11 @@ def diverged(audited: AuditedState, *, in_flight: DataFrame, agenda: DataFrame, 
 
 
 CHECKS = (
-    Check("I1", "every acknowledged change in a live folder is held by a replica", lost_changes),
-    Check("I4", "replicas hold every change that their peers record for them", false_reports),
+    Check("I1", "every acknowledged change in a live folder is held by a replica", lost_changes, spans_hosts=True),
+    Check("I4", "replicas hold every change that their peers record for them", false_reports, spans_hosts=True),
     Check("I4", "replicas hold only assigned change numbers", unassigned_numbers),
-    Check("I5", "no change number is assigned twice", duplicate_numbers),
-    Check("I6", "no change number is skipped", skipped_numbers),
+    Check("I5", "no change number is assigned twice", duplicate_numbers, spans_hosts=True),
+    Check("I6", "no change number is skipped", skipped_numbers, spans_hosts=True),
     Check("I8", "backfill arrays contain no applied changes", applied_gaps),
     Check("I8", "changes reported by peers are applied or in the backfill array", unrecorded_gaps),
     Check("I9", "erased replicas have no backfill array", orphaned_gaps),

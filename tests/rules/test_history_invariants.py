@@ -96,6 +96,21 @@ def test_change_must_match_its_edit(spark: SparkSession) -> None:
     assert {row["cn"] for row in found} == {2, 3, 4, 5, 7, 10}
 
 
+def test_pulled_changes_were_not_ingested_here(spark: SparkSession) -> None:
+    own = {"folder": "A:1", "origin": "A~2", "cn": 1, "edit_id": "own", "round": 9}
+    others = [
+        {**own, "origin": "A", "cn": 2, "edit_id": "before the rollback", "round": 3},
+        {**own, "origin": "A", "cn": 3, "edit_id": "twice", "round": 8},
+        {**own, "origin": "B", "cn": 4, "edit_id": "twice", "round": 4},
+    ]
+    applied = {"store": "A", "outcome": "applied"}
+    receipts = [{**applied, "edit_id": "before the rollback", "round": 3}, {**applied, "edit_id": "twice", "round": 4}]
+    ingested = history_invariants.ingested_here(
+        table(spark, "changes", own, *others), own=table(spark, "changes", own), receipts=table(spark, "receipts", *receipts)
+    )
+    assert sorted(row["cn"] for row in ingested.collect()) == [1, 2]
+
+
 def test_change_size_must_match_its_body(spark: SparkSession) -> None:
     bodies = local_frame(spark, rows_of("content", [{"hash": "x", "size": 3}, {"hash": "x", "size": 3}]), schema_of("content"))
     changes = ({"folder": "A:1", "origin": "A", "cn": cn, "size": size, "hash": "x"} for cn, size in ((1, 3), (2, 4)))

@@ -124,6 +124,24 @@ def outdate_incarnation(tables: Tables) -> None:
     tables["lives"].append({"org": tables["stores"][0]["org"], "store": "B", "folder": "A:1", "peer": "A", "life": 2})
 
 
+def at_host(fault: Fault, *, remote: str | None = None, floor: int | None = None) -> Fault:
+    """Apply a fault in a lake that has a `remote` store, or whose incarnations up to `floor` ended with a recovery."""
+
+    def apply(tables: Tables) -> None:
+        fault(tables)
+        org = tables["stores"][0]["org"]
+        tables["remote"] = [{"org": org, "store": remote, "host": "other"}] * (remote is not None)
+        tables["floors"] = [{"org": org, "life": floor}] * (floor is not None)
+
+    return apply
+
+
+def expire_unknown_change(tables: Tables) -> None:
+    remove_change_row(tables)
+    row = next(row for row in tables["state"] if (row["entry"], row["folder"], row["origin"]) == ("applied", "A:1", "A"))
+    tables["state"].append({**row, "entry": "empty", "cn_min": 3})
+
+
 FAULTS: dict[Fault, str | None] = {
     no_fault: None,
     skip_initial_number: None,
@@ -139,6 +157,13 @@ FAULTS: dict[Fault, str | None] = {
     add_gap_to_erased_replica: "orphaned_gaps",
     keep_deleted_folder: "resurrected",
     add_unknown_store: "unknown_stores",
+    at_host(skip_number, remote="A"): None,
+    at_host(skip_number, remote="B"): "skipped_numbers",
+    at_host(skip_number, floor=1): None,
+    at_host(skip_number, floor=0): "skipped_numbers",
+    at_host(remove_change_row, remote="A"): "unassigned_numbers",
+    at_host(expire_unknown_change, remote="A"): None,
+    at_host(expire_unknown_change, remote="B"): "unassigned_numbers",
 }
 
 
@@ -181,6 +206,7 @@ class IdleCase:
     to_do: str | None = None
     repeating: bool = True
     retired: bool | None = None
+    remote: bool = False
     unequal: int = 0
     last_copies: int = 0
 
@@ -196,6 +222,9 @@ class IdleCase:
         if self.retired is not None:
             tables["stores"][1]["retired"] = self.retired
             tables["state"] = [row for row in tables["state"] if (row["store"], row["folder"]) != ("B", "1-1")]
+        if self.remote:
+            tables["remote"] = [{"org": org, "store": "B", "host": "other"}]
+            tables |= {name: [row for row in tables[name] if row["store"] == "A"] for name in ("state", "replicas")}
         due = {"org": org, "store": "B", "folder": "A:1", "peer": "", "why": self.to_do}
         in_flight, has_task = self.to_do == "mail", self.to_do in ("repeat", "expire")
         return {**tables, "agenda": [due] * has_task, "mail": [due] * in_flight}
@@ -214,6 +243,8 @@ IDLE_CASES = {
     "last copy is erased": IdleCase(leaving=True, last_copies=1),
     "last copy of a deleted folder is erased": IdleCase(leaving=True, deleted=True),
     "another copy remains": IdleCase(lacking=False, leaving=True),
+    "another host reported a copy": IdleCase(lacking=False, leaving=True, remote=True),
+    "another host reported only a part": IdleCase(leaving=True, remote=True, last_copies=1),
 }
 
 
