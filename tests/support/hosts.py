@@ -38,6 +38,8 @@ class Sites:
     def __init__(self, spark: SparkSession, declared: Mapping[str, Any], now: datetime = START) -> None:
         self.spark, self.declared, self.now = spark, declared, now
         self.lakes: dict[str, Lake] = {}
+        self.behind: dict[str, timedelta] = {}
+        """How far the clock of a host is behind `now`."""
 
     @classmethod
     def create(cls, spark: SparkSession, declared: Mapping[str, Any]) -> Sites:
@@ -58,6 +60,9 @@ class Sites:
             self.lakes[host] = Lake.open(self.path(host), self.spark)
         return self.lakes[host]
 
+    def time_at(self, host: str) -> datetime:
+        return self.now - self.behind.get(host, timedelta(0))
+
     def path(self, host: str) -> Path:
         return Path(self.declared["hosts"][host]["lake"])
 
@@ -77,14 +82,14 @@ class Sites:
     def step(self, *hosts: str, wait: timedelta = timedelta(minutes=5)) -> int:
         """Advance the clock and run a round at each host, by default at all. Return the number of committed rounds."""
         self.now += wait
-        return sum(self[host].round(self.now).round is not None for host in hosts or self.declared["hosts"])
+        return sum(self[host].round(self.time_at(host)).round is not None for host in hosts or self.declared["hosts"])
 
     def settle(self, *hosts: str, limit: int = 40) -> None:
         """Run rounds, skipping to the next due work, until the hosts have equal replicas or nothing is left to do."""
         names = hosts or tuple(self.declared["hosts"])
         for _ in range(limit):
             if not self.step(*names):
-                due = [at for host in names for at in self[host]._runner.due().values()]
+                due = [at + (self.now - self.time_at(host)) for host in names for at in self[host]._runner.due().values()]
                 if not due or self._are_settled(names):
                     return
                 self.now = max(self.now, min(due) - timedelta(minutes=5))
@@ -124,8 +129,9 @@ class Sites:
 
     def post(self, store: str, folder: str, *names: str) -> None:
         """Post items whose body is their name."""
+        host = self.declared["stores"][store]["host"]
         for name in names:
-            self[self.declared["stores"][store]["host"]].post(store, folder, name.encode(), name=name, at=self.now)
+            self[host].post(store, folder, name.encode(), name=name, at=self.time_at(host))
 
     def bodies(self, store: str, folder: str) -> list[tuple[str, bytes | None]]:
         """Return the name and body of each item that readers see at a store, using only the store's own lake."""

@@ -1,0 +1,165 @@
+"""Lakes that are destroyed or rolled back, and removals that must keep the last copy."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from datetime import timedelta
+
+import pytest
+
+from pfspark import cntext
+from pfspark.errors import RefusedError
+from pfspark.lake import Lake
+from tests.support.hosts import THREE, TWO, Sites, declaration, named
+from tests.support.lakes import SimulatedCrash, assert_state_is_consistent, crash_at, failed_checks
+
+pytestmark = pytest.mark.lakes
+
+
+def settled(spark, root, stores):
+    with Sites.create(spark, declaration(root, stores, {"/Sales": [each for [each] in stores.values()]})) as sites:
+        sites.post("PFS1", "/Sales", "old")
+        sites.settle()
+    return sites
+
+
+@pytest.fixture(scope="module")
+def template(spark, tmp_path_factory):
+    return settled(spark, tmp_path_factory.mktemp("hosts"), TWO)
+
+
+@pytest.fixture
+def sites(template, tmp_path):
+    with template.copy(tmp_path) as copy:
+        yield copy
+
+
+def replica(lake, folder="/Sales"):
+    return next((each for each in lake.lines("state") if each["folder"] == folder), None)
+
+
+def assert_one_meaning_per_number(sites):
+    meanings = defaultdict(set)
+    for host in sites.declared["hosts"]:
+        for row in sites[host]._tables.snapshot().arrow("changes").to_pylist():
+            meanings[row["folder"], row["origin"], row["cn"]].add((row["edit_id"], row["hash"]))
+    assert {number: each for number, each in meanings.items() if len(each) > 1} == {}
+
+
+def assert_all_hold(sites, *names):
+    for store in sites.declared["stores"]:
+        assert sites.bodies(store, "/Sales") == named(*names), store
+    assert_one_meaning_per_number(sites)
+
+
+@pytest.mark.integration
+@pytest.mark.rule("F8", "R132")
+def test_rollback_is_noticed_before_a_number_is_reused(sites, caplog):
+    sites.post("PFS1", "/Sales", "pending in the backup")
+    backup = sites.backup("redmond")
+    sites.post("PFS1", "/Sales", "after the backup")
+    sites.step()
+    sites.roll_back("redmond", backup)
+    sites.step("paris")
+    assert any("was rolled back" in message for message in caplog.messages)
+    sites.post("PFS1", "/Sales", "after the rollback")
+    sites.settle()
+    assert_all_hold(sites, "old", "pending in the backup", "after the backup", "after the rollback")
+    assert replica(sites["paris"])["applied"] == "PFS1:1-3,PFS1~2:1"
+    assert_state_is_consistent(sites["redmond"])
+
+
+@pytest.mark.integration
+@pytest.mark.rule("F8")
+def test_numbers_reused_after_an_unnoticed_rollback_are_withdrawn_at_every_host(spark, tmp_path):
+    with settled(spark, tmp_path, THREE) as sites:
+        backup = sites.backup("redmond")
+        sites.post("PFS1", "/Sales", "first meaning")
+        sites.step("redmond", "paris")
+        sites.roll_back("redmond", backup)
+        with sites.unreachable("paris"):
+            sites.post("PFS1", "/Sales", "second meaning")
+            sites["redmond"].folder_create("PFS1", "/New", ["PFS1", "PFS3"], at=sites.now)
+            sites.post("PFS1", "/New", "in a new folder")
+            sites.step("redmond", "tokyo")
+            assert sites.bodies("PFS3", "/Sales") == named("old", "second meaning")
+        sites.settle()
+        assert_all_hold(sites, "old", "first meaning", "second meaning")
+        assert sites.bodies("PFS3", "/New") == named("in a new folder")
+        assert [failed_checks(sites[host]) for host in ("redmond", "tokyo")] == [set(), set()]
+
+
+@pytest.mark.parametrize("point", [("after edits", 1), ("after changes", 1), ("before rounds", 2), ("after rounds", 2)])
+def test_withdrawal_survives_a_crash(sites, point):
+    backup = sites.backup("redmond")
+    sites.post("PFS1", "/Sales", "first meaning")
+    sites.step()
+    sites.roll_back("redmond", backup)
+    with sites.unreachable("paris"):
+        sites.post("PFS1", "/Sales", "second meaning")
+        sites.step("redmond")
+    sites["redmond"].close()
+    with pytest.raises(SimulatedCrash), Lake.open(sites.path("redmond"), sites.spark, hook=crash_at(point)) as crashing:
+        crashing.round(sites.now + timedelta(minutes=1))
+    sites.settle()
+    assert_all_hold(sites, "old", "first meaning", "second meaning")
+    assert failed_checks(sites["redmond"]) == set()
+
+
+def test_new_lake_under_a_known_name_is_refused(sites, caplog):
+    sites.destroy("redmond")
+    with pytest.raises(RefusedError, match=r"knows another lake under the name redmond.*--rejoin"):
+        sites.init("redmond")
+    with sites.unreachable("paris"):
+        sites["redmond"].apply(sites.declared, at=sites.now)
+        sites.post("PFS1", "/Sales", "impostor")
+        sites.step("redmond")
+    sites.step()
+    assert any("is not the lake that this host knows under that name" in message for message in caplog.messages)
+    assert (sites.bodies("PFS1", "/Sales"), sites.bodies("PFS2", "/Sales")) == (named("impostor"), named("old"))
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_lake_rejoins_twice_above_every_known_incarnation(sites, is_reachable):
+    lives = [1]
+    for name in ("second life", "third life"):
+        sites.destroy("redmond")
+        with sites.unreachable(*[] if is_reachable else ["paris"]):
+            sites.init("redmond", rejoin=True)
+            sites.step("redmond")
+        sites.settle()
+        sites.post("PFS1", "/Sales", name)
+        sites.settle()
+        lives.append(replica(sites["redmond"])["life"])
+    assert lives == [1, 2, 3] if is_reachable else lives == sorted({*lives})
+    assert [*cntext.parse(replica(sites["paris"])["applied"])] == [cntext.label("PFS1", life) for life in lives]
+    assert_all_hold(sites, "old", "second life", "third life")
+    assert failed_checks(sites["redmond"]) == set()
+
+
+@pytest.mark.integration
+@pytest.mark.rule("D6", "D8")
+@pytest.mark.parametrize("slow", ["redmond", pytest.param("paris", marks=pytest.mark.lakes)])
+def test_replica_is_erased_only_while_a_peer_confirms_a_copy(sites, slow):
+    sites.now += timedelta(hours=1)
+    sites.behind[slow] = timedelta(hours=1)
+    backup = sites.backup("paris")
+    sites.post("PFS1", "/Sales", "last copy")
+    sites["redmond"].replica_remove("PFS1", "/Sales", "PFS1", at=sites.time_at("redmond") + timedelta(seconds=1))
+    for _ in range(8):
+        sites.step()
+        if replica(sites["redmond"])["standing"] == "delete now":
+            break
+    assert replica(sites["redmond"])["standing"] == "delete now"
+    assert sites.bodies("PFS2", "/Sales") == named("old", "last copy")
+
+    with sites.unreachable("paris"):
+        sites.step("redmond", wait=timedelta(days=1))
+    assert replica(sites["redmond"])["standing"] == "delete now"
+    current = sites.backup("paris")
+    sites.roll_back("paris", backup)
+    sites.step("redmond", wait=timedelta(days=1))
+    assert replica(sites["redmond"])["standing"] == "delete now"
+    sites.roll_back("paris", current)
+    sites.step("redmond", wait=timedelta(days=1))
+    assert replica(sites["redmond"]) is None

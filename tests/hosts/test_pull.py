@@ -1,0 +1,205 @@
+"""Pulling messages, change rows and bodies from other lakes, and what happens when a peer or its data fails."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from datetime import timedelta
+
+import pyarrow.compute as pc
+import pytest
+
+from pfspark.lake import Lake
+from pfspark.spark.conversion import rows_of
+from tests.support.hosts import START, THREE, TWO, Sites, declaration, named
+from tests.support.lakes import assert_state_is_consistent, failed_checks
+
+FOLDERS = {"/Sales": ["PFS1", "PFS2", "PFS3"], "/Legal": ["PFS1", "PFS2"]}
+
+
+@pytest.fixture(scope="module")
+def template(spark, tmp_path_factory):
+    with Sites.create(spark, declaration(tmp_path_factory.mktemp("hosts"), THREE, FOLDERS)) as sites:
+        sites.post("PFS1", "/Sales", "a", "b")
+        sites.post("PFS1", "/Legal", "secret")
+        sites.settle()
+    return sites
+
+
+@pytest.fixture
+def sites(template, tmp_path):
+    with template.copy(tmp_path) as copy:
+        yield copy
+
+
+def column(lake, table, name):
+    return sorted(lake._tables.snapshot().arrow(table)[name].drop_null().to_pylist())
+
+
+def refusals(lake):
+    receipts = lake._tables.snapshot().arrow("receipts", pc.field("outcome") == "refused")
+    return sorted((row["store"], row["reason"]) for row in receipts.to_pylist())
+
+
+def replace_body(lake, name, body):
+    """Replace the stored body of an item from `Sites.post`, keeping its hash. None removes it."""
+    from deltalake import DeltaTable
+
+    digest = hashlib.sha256(name.encode()).hexdigest()
+    DeltaTable(lake._tables.folder / "content").delete(f"hash = '{digest}'")
+    if body is not None:
+        lake._tables.append("content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": START}]))
+
+
+def test_each_lake_holds_exactly_its_own_folders(template):
+    assert column(template["paris"], "content", "body") == [b"a", b"b", b"secret"]
+    assert column(template["tokyo"], "content", "body") == [b"a", b"b"]
+    assert column(template["tokyo"], "changes", "name") == ["a", "b"]
+    assert {*column(template["tokyo"], "replicas", "store")} == {"PFS3"}
+    with template.unreachable("redmond", "paris"):
+        assert template.bodies("PFS3", "/Sales") == named("a", "b")
+    assert_state_is_consistent(template["tokyo"])
+
+
+def test_idle_hosts_commit_nothing(template):
+    before = {host: template[host].version() for host in THREE}
+    assert [template[host].round(template.now).round for host in THREE] == [None] * 3
+    assert {host: template[host].version() for host in THREE} == before
+
+
+def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(sites, caplog):
+    sites.post("PFS1", "/Sales", "c")
+    with sites.unreachable("paris"):
+        assert sites["redmond"].run(until_quiet=True) == 1
+        assert [message.split(" at ")[0] for message in caplog.messages] == ["Host paris is unreachable"]
+    assert sites["redmond"].run(until_quiet=True) == 0  # the peers have not pulled yet
+    assert sites["redmond"].answers().at["main"] <= sites.now + timedelta(minutes=5)
+    assert [(each["lag_rounds"], each["reachable"]) for each in sites["paris"].hosts() if each["host"] == "redmond"] == [
+        (1, True)
+    ]
+
+    versions = sites["paris"]._tables.versions(["content", "rounds"])
+    assert sites["paris"].round(sites.now + timedelta(minutes=5), dry_run=True).counts["changes"] == 1
+    assert sites["paris"]._tables.versions(["content", "rounds"]) == versions
+    sites.step("paris")
+    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "c")
+    # A new process finds nothing due in its own ledger, and must still pull.
+    sites.post("PFS1", "/Sales", "d")
+    sites.step("redmond")
+    sites["paris"].close()
+    with Lake.open(sites.path("paris"), sites.spark) as reopened:
+        assert reopened.round(sites.now + timedelta(seconds=1)).counts["changes"] == 1
+
+
+def test_peer_that_does_not_respond_times_out(sites, caplog, monkeypatch):
+    blocking = min((sites.path("paris") / "rounds").glob("*.parquet"))
+    blocking.unlink()
+    os.mkfifo(blocking)  # opening it blocks, as on a dead network mount
+    monkeypatch.setenv("PFSPARK_PEER_TIMEOUT", "3s")
+    try:
+        sites.post("PFS1", "/Sales", "c")
+        with Lake.open(sites.path("redmond"), sites.spark) as lake:
+            assert lake.round(sites.now + timedelta(minutes=5)).counts["changes"] == 1
+    finally:
+        writer = os.open(blocking, os.O_RDWR)
+        blocking.unlink()
+        os.close(writer)
+    assert any("Host paris is unreachable" in each and "did not respond within 3s" in each for each in caplog.messages)
+
+
+def test_damaged_body_is_refused_and_backfilled_from_an_intact_copy(sites):
+    sites.post("PFS1", "/Sales", "c", "damaged", "missing")
+    sites.step("redmond", "paris")
+    replace_body(sites["redmond"], "damaged", b"dam4ged")
+    replace_body(sites["redmond"], "missing", None)
+    sites.step("tokyo")
+    assert refusals(sites["tokyo"]) == [("PFS3", "damaged_body"), ("PFS3", "missing_body")]
+    assert sites.bodies("PFS3", "/Sales") == named("a", "b", "c")
+    assert [(each["applied"], each["missing"]) for each in sites["tokyo"].lines("state", folder="/Sales")] == [
+        ("PFS1:1-3", "PFS1:4-5")
+    ]
+    sites.settle()
+    assert sites.bodies("PFS3", "/Sales") == named("a", "b", "c", "damaged", "missing")
+    assert column(sites["tokyo"], "content", "body") == [b"a", b"b", b"c", b"damaged", b"missing"]
+    assert_state_is_consistent(sites["tokyo"])
+
+
+def test_superseded_version_needs_no_body_but_every_number_needs_its_row(sites):
+    from deltalake import DeltaTable
+
+    sites.post("PFS1", "/Sales", "draft", "rowless")
+    sites["redmond"].modify("PFS1", "/Sales", "draft", b"final", at=sites.now + timedelta(seconds=1))
+    sites.step("redmond")
+    replace_body(sites["redmond"], "draft", None)
+    DeltaTable(sites.path("redmond") / "changes").delete("name = 'rowless'")
+    sites["redmond"].store("PFS1", preferred=True)
+    sites.step("redmond", "tokyo")  # the next round pins the version without the row
+    assert refusals(sites["tokyo"]) == [("PFS3", "missing_change")]
+    assert sites.bodies("PFS3", "/Sales") == [*named("a", "b"), ("draft", b"final")]
+
+
+def test_message_from_a_store_that_the_peer_does_not_host_is_refused(sites):
+    sites["redmond"].store("PFS9", "redmond", host="redmond")
+    sites.step("redmond", "tokyo")
+    assert refusals(sites["tokyo"]) == [("PFS3", "wrong_host")]
+    foreign = {"org": "main", "edit_id": "x", "store": "PFS1", "at": sites.now, "action": "post", "folder": "PFS1:1"}
+    sites["tokyo"]._tables.append("edits", rows_of("edits", [foreign]))
+    sites.step("tokyo")
+    assert refusals(sites["tokyo"]) == [("PFS1", "wrong_host"), ("PFS3", "wrong_host")]
+
+
+@pytest.mark.lakes
+@pytest.mark.parametrize("table", ["messages", "content"])
+def test_unreadable_table_of_a_peer_does_not_fail_the_round(sites, table, caplog):
+    before = {*(sites.path("redmond") / table).glob("*.parquet")}
+    sites.post("PFS1", "/Sales", "c")
+    sites.step("redmond")
+    intact = {file: file.read_bytes() for file in {*(sites.path("redmond") / table).glob("*.parquet")} - before}
+    for file in intact:
+        file.write_bytes(b"not Parquet")
+    sites.post("PFS2", "/Sales", "local")
+    sites.step("paris")
+    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "local")
+    assert any("redmond" in message and table in message for message in caplog.messages), caplog.messages
+    assert refusals(sites["paris"]) == ([("PFS2", "damaged_body")] if table == "content" else [])
+    for file, content in intact.items():
+        file.write_bytes(content)
+    sites.settle()
+    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "c", "local")
+
+
+@pytest.mark.integration
+def test_pull_runs_on_executors_without_the_cache(spark, tmp_path, monkeypatch):
+    with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"], "/Own": ["PFS1"]})) as sites:
+        sites.post("PFS1", "/Sales", "a", "damaged")
+        sites.post("PFS1", "/Own", "private")
+        sites.post("PFS1", "/Sales", "b")
+        sites.step("redmond")
+        replace_body(sites["redmond"], "damaged", b"x")
+        with monkeypatch.context() as patch:
+            patch.setenv("PFSPARK_CACHE_ROWS", "0")
+            sites.step("paris")
+        assert column(sites["paris"], "content", "body") == [b"a", b"b"]
+        assert refusals(sites["paris"]) == [("PFS2", "damaged_body")]
+
+
+@pytest.mark.integration
+def test_single_lake_becomes_a_host_and_fills_a_second_site(spark, tmp_path):
+    declared = declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]})
+    with Sites(spark, declared) as sites:
+        sites.lakes["redmond"] = lake = Lake.create(sites.path("redmond"), spark)
+        lake.apply(
+            {"profile": "modern", "start": START, "stores": {"PFS1": {"site": "redmond"}}, "folders": {"/Sales": {}}}, at=START
+        )
+        sites.post("PFS1", "/Sales", "old")
+        sites.step("redmond")
+        lake.apply(declared, at=sites.now)
+        sites.init("paris")
+        for _ in range(12):
+            if not sum(sites[host].run(until_quiet=True) for host in TWO):
+                break
+        else:
+            raise AssertionError("the hosts never became quiet")
+        assert sites.bodies("PFS2", "/Sales") == named("old")
+        assert [sites[host].status()["converged"] for host in TWO] == [True, True]
+        assert failed_checks(sites["paris"]) == set()
