@@ -12,8 +12,9 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import Outcome, Reason
 from pfspark.model.edit_ids import REINGESTED_PATTERN, RETRY_PATTERN
-from pfspark.model.keys import ORIGIN_KEY
+from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, ORIGIN_KEY
 from pfspark.replication import losses
+from pfspark.rules.dataframe_ops import in_ranges, union_all
 from pfspark.spark.dag import rule
 
 
@@ -47,6 +48,19 @@ def attempts(edits: DataFrame, *, receipts: DataFrame, lost: DataFrame) -> DataF
 def lost(changes: DataFrame, *, table: DataFrame, replicas: DataFrame, mail: DataFrame) -> DataFrame:
     """Return the changes of which no copy remains (`losses.copies`). `table` is the replication state table."""
     return cnset.without(changes, losses.copies(table, mail, replicas=replicas), ORIGIN_KEY)
+
+
+@rule("repeated")
+def without_copy(ids: DataFrame, *, changes: tuple[DataFrame, ...], copies: tuple[DataFrame, ...]) -> DataFrame:
+    """Return the edit `ids` for which none of the `changes` is in any of the `copies`. Each tuple has one entry per lake.
+
+    Unlike in a single lake, an ID can have no change, after a withdrawal, or several, if two hosts ingested it.
+    """
+    remaining = ids.select(*EDIT_KEY).distinct()
+    made = union_all(*(each.select(*CHANGE_KEY, "edit_id") for each in changes)).join(remaining, list(EDIT_KEY), "left_semi")
+    for ranges in copies:
+        remaining = remaining.join(in_ranges(made, ranges), list(EDIT_KEY), "left_anti")
+    return remaining
 
 
 def refused(receipts: DataFrame) -> DataFrame:

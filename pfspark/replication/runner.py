@@ -15,7 +15,7 @@ from pfspark.model.units import TICK
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.execution import execute_round, prepare, reporting_failures
 from pfspark.replication.head import Head
-from pfspark.replication.hosts import exchange, rejoining
+from pfspark.replication.hosts import exchange
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.migration import migrate
 from pfspark.replication.round_result import RoundResult
@@ -252,34 +252,23 @@ class Runner:
                 head = self._take_over(seen or self._refresh(), writer)
                 peers = peers if head is seen else self.exchange.peers(head)
                 round_times = select(head, exchange.peer_work(head, peers))
-                if self._recover(head, writer, peers, round_times):
+                while self._recover(head, writer, peers, round_times):
                     head = self._refresh()
                     peers = self.exchange.peers(head)
                     round_times = {org: max(at, head.time_of(org) + TICK) for org, at in round_times.items()}
                 return self._commit(head, writer, peers, round_times, began) if round_times else RoundResult()
 
-    def _recover(self, head: Head, writer: LedgerWriter, peers: list[Peer], round_times: Mapping[str, datetime]) -> bool:
-        """Commit a recovery round for each host that has lost rounds or holds withdrawn changes. Return whether there was one."""
-        has_recovered = False
+    def _recover(self, head: Head, writer: LedgerWriter, peers: Sequence[Peer], round_times: Mapping[str, datetime]) -> bool:
+        """Commit a recovery round if a host has lost rounds or holds withdrawn changes. Return whether there was one."""
         for org in sorted(round_times.keys() & head.hosts.keys()):
-            began = datetime.now(UTC)
+            began, now = datetime.now(UTC), round_times[org]
             with reporting_failures():
-                own, findings = self.exchange.examine(head, org, [peer for peer in peers if peer.org == org])
-                peers[:] = [*(peer for peer in peers if peer.org != org), *own]
-                recovery = findings and rejoining.recover(head, org, own, findings, round_times[org])
+                recovery = self.exchange.recover(head, org, peers, now)
             if recovery:
-                self.record(
-                    head,
-                    writer,
-                    {org: round_times[org]},
-                    recovery.outputs,
-                    began,
-                    recovery.restored,
-                    recovery.cursors,
-                    recovery.rewritten,
-                )
-                has_recovered = True
-        return has_recovered
+                outputs, restored, positions, rewritten = recovery
+                self.record(head, writer, {org: now}, outputs, began, restored, positions, rewritten)
+                return True
+        return False
 
     def _dry_run(self, select: RoundSelector, prefetched: LakeVersions | None = None) -> RoundResult:
         """Compute a round on a copy of the state, without writing anything."""

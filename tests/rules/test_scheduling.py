@@ -33,7 +33,8 @@ def test_work_waits_while_a_store_is_down_or_content_is_suspended(spark):
         state.append(name, [shared | row | {"due": due} for due in (LATER, NOW)])
         if "down" in org or "cut" in org:
             state.append("conditions", [shared | {"down": "down" in org, "cut": "cut" in org}])
-    assert state.next_work([org for org in CASES if "suspended" in org]) == {org: case[2] for org, case in CASES.items()}
+    work = state.next_work([org for org in CASES if "suspended" in org])
+    assert {org: Work(each.due, each.busy) for org, each in work.items()} == {org: case[2] for org, case in CASES.items()}
 
 
 def test_edit_without_a_time_is_due_at_once(spark):
@@ -47,3 +48,11 @@ def test_edit_ids_are_remembered_only_within_the_window(spark):
     memory = Relation.of([{"org": "o", "since": NOW}], "org string, since timestamp")
     remembered = scheduling.remembered(Relation.of(rows, schema_of("receipts")).node, memory=memory.node)
     assert values(spark, remembered, "edit_id") == [("new",)]
+
+
+def test_timeouts_are_not_prompt_work(spark):
+    state = ReplicationState(spark)
+    tasks = {"backfill": 0, "inquire": 1, "erase": 2, "send": 3}
+    key = {"org": "o", "store": "A", "folder": "A:1"}
+    state.append("agenda", [key | {"why": why, "due": NOW + timedelta(hours=hours)} for why, hours in tasks.items()])
+    assert state.next_work([]) == {"o": Work(NOW, busy=True, prompt=NOW + timedelta(hours=3), erase=NOW + timedelta(hours=2))}

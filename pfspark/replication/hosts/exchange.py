@@ -51,7 +51,8 @@ class Exchange:
     def __init__(self, tables: Tables) -> None:
         """Nothing is opened until `peers` is called."""
         self.reader = PeerReader(tables)
-        self._failed: dict[tuple[str, str], tuple[float, Peer]] = {}
+        self._failed: dict[tuple[str, str], tuple[float, str]] = {}
+        """The peers whose tables could not be read, each with the monotonic time of the next attempt and the cause."""
         self._warnings: dict[tuple[str, str], set[str]] = {}
 
     def reset(self) -> None:
@@ -64,13 +65,15 @@ class Exchange:
         self._failed = {key: entry for key, entry in self._failed.items() if time.monotonic() < entry[0]}
         runnable = {org: hosts for org, hosts in head.hosts.items() if org in head.policies}
         read = self.reader.read(runnable, head.snapshot.row.cursors, head.entries)
-        peers = [
-            replace(self._failed[key][1], record=peer.record) if (key := (peer.org, peer.host)) in self._failed else peer
-            for peer in read
-        ]
+        peers = [each for org in sorted(runnable) for each in self._of(org, read)]
         for peer in peers:
             self._warn(peer)
         return peers
+
+    def _of(self, org: str, peers: Iterable[Peer]) -> list[Peer]:
+        """Return an organization's peers, with those that have failed recently marked as unreachable."""
+        failures = {host: error for (owner, host), (_, error) in self._failed.items() if owner == org}
+        return [unreachable(peer, failures[peer.host]) if peer.host in failures else peer for peer in peers if peer.org == org]
 
     def _warn(self, peer: Peer) -> None:
         problems = {each for each in (peer.error, peer.mismatch) if each}
@@ -78,30 +81,28 @@ class Exchange:
             logger.warning("%s", problem)
         self._warnings[peer.org, peer.host] = problems
 
-    def fail(self, peer: Peer, error: BaseException) -> Peer:
+    def _fail(self, peer: Peer, error: BaseException) -> None:
         """Treat a peer as unreachable for a while, because reading its tables failed."""
-        failed = unreachable(peer, error)
-        self._failed[peer.org, peer.host] = time.monotonic() + RETRY_AFTER_S, failed
-        self._warn(failed)
-        return failed
+        cause = short_cause(error)
+        self._failed[peer.org, peer.host] = time.monotonic() + RETRY_AFTER_S, cause
+        self._warn(unreachable(peer, cause))
 
-    def examine(self, head: Head, org: str, peers: Sequence[Peer]) -> tuple[list[Peer], rejoining.Findings | None]:
-        """Call `rejoining.examine` without the peers whose tables cannot be read. Also return the updated peers."""
-        has_lost_rounds = rejoining.has_lost_rounds(head, org, peers)
-        examine = partial(rejoining.examine, head, org, has_lost_rounds=has_lost_rounds)
+    def recover(self, head: Head, org: str, peers: Sequence[Peer], now: datetime) -> rejoining.Recovery | None:
+        """Recover from lost rounds and from the withdrawals of peers. Return the rows to commit, or None if nothing is needed."""
+        own = self._of(org, peers)
+        examine = partial(rejoining.examine, head, org, has_lost_rounds=rejoining.has_lost_rounds(head, org, own))
         try:
-            return [*peers], examine(peers)
+            findings = examine(own)
         except READ_ERRORS as error:
             logger.info("Comparing with one peer at a time, because one of them failed: %s", short_cause(error))
-        checked = []
-        for peer in peers:
-            try:
-                examine([peer])
-            except READ_ERRORS as error:
-                checked.append(self.fail(peer, error))
-            else:
-                checked.append(peer)
-        return checked, examine(checked)
+            examine([])  # a failure here is this lake's own, and must not be blamed on the peers
+            for peer in own:
+                try:
+                    examine([peer])
+                except READ_ERRORS as failure:
+                    self._fail(peer, failure)
+            findings = examine(self._of(org, peers))
+        return findings and rejoining.recover(head, org, self._of(org, peers), findings, now)
 
     def pull(
         self, head: Head, state: ReplicationState, peers: Sequence[Peer], round_times: Mapping[str, datetime], *, dry_run: bool
@@ -112,25 +113,24 @@ class Exchange:
         """
         incoming = Incoming()
         for org in sorted(round_times.keys() & head.hosts.keys()):
-            own = {peer.host: peer for peer in peers if peer.org == org}
             puller = Puller(head.snapshot, state, org, head.hosts[org], round_times[org], dry_run=dry_run)
             offers: list[Offer] = []
-            for peer in [each for each in own.values() if each.has_unread]:
+            for peer in [each for each in self._of(org, peers) if each.has_unread]:
                 try:
                     offers.append(puller.offer(peer))
                 except READ_ERRORS as error:
-                    own[peer.host] = self.fail(peer, error)
+                    self._fail(peer, error)
             for offer in offers:
-                sources = [peer for peer in own.values() if peer.error is None and peer.host != offer.peer.host]
+                sources = [peer for peer in self._of(org, peers) if peer.error is None and peer.host != offer.peer.host]
                 try:
                     pulled = puller.take(offer, offers, sources)
                 except READ_ERRORS as error:
-                    own[offer.peer.host] = self.fail(offer.peer, error)
+                    self._fail(offer.peer, error)
                 else:
                     _deliver(state, pulled)
                     incoming.messages = incoming.messages.union(pulled.messages)
                     incoming.changes = incoming.changes.union(pulled.changes)
-            incoming.peers += own.values()
+            incoming.peers += self._of(org, peers)
         erasing = {org: now for org, now in round_times.items() if org in head.hosts and head.is_erasing(org, now)}
         state.replace("confirmed", _confirmed(state, incoming.peers, erasing))
         return incoming

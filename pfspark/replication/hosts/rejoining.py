@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from typing import NamedTuple
 
 from pyspark.sql import DataFrame
 
@@ -57,14 +58,13 @@ class Findings:
     withdrawn: Relation
 
 
-@dataclass(frozen=True)
-class Recovery:
+class Recovery(NamedTuple):
     """The content of a recovery round, as `Runner.record` takes it."""
 
     outputs: Mapping[str, Relation]
     restored: tuple[RestoredStore, ...]
     cursors: cursors.Cursors
-    rewritten: Mapping[str, tuple[int, str]] = field(default_factory=dict)
+    rewritten: Mapping[str, tuple[int, str]]
     """The number of removed rows and the new digest of each table that was rewritten."""
 
 
