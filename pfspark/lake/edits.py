@@ -7,6 +7,7 @@ import time
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
@@ -16,6 +17,7 @@ from pfspark.lake import edit_validation
 from pfspark.lake.context import When
 from pfspark.lake.folder_batch import FolderBatch
 from pfspark.lake.queries import DataFrameQueries
+from pfspark.maintenance.hosts.copies import lost_edits
 from pfspark.model import edit_ids
 from pfspark.model.constants import PARENT, ROOT, Action, Outcome, Reason
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY
@@ -26,9 +28,11 @@ from pfspark.query.item_lookup import SUGGESTED_NAMES, ItemLookup
 from pfspark.query.lookup import Contains, Match
 from pfspark.replication import resubmission
 from pfspark.replication.loading import scan
+from pfspark.rules import rollback
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
+from pfspark.storage import cursors
 from pfspark.storage.snapshot import Snapshot
 
 
@@ -152,7 +156,7 @@ class Edits(DataFrameQueries):
         """Yield `(original ID, submission count, is_effective)` for the earlier edits whose IDs contain `part`.
 
         An edit is effective if one of its submissions was neither refused nor lost in a restore. An effective edit may be yielded
-        several times.
+        several times. At a host, a change that was pulled from a peer counts as a submission.
         """
         lookup, ids = self._current(), Contains(part)
         snapshot, state = lookup.snapshot, lookup.state
@@ -164,19 +168,33 @@ class Edits(DataFrameQueries):
             return lookup.where(scan(snapshot, table), *columns, org=org, edit_id=ids)
 
         edits, is_restored = matching("edits", *EDIT_KEY), _was_restored(snapshot, org)
+        pulled = matching("changes", *CHANGE_KEY, "edit_id") if self._hosts(org) else None
+        edits = edits if pulled is None else edits.union(pulled)
         if edits.is_empty:
             return
         if not is_restored and not any(self._refusals(org, ids)):  # all edits are effective, so Spark is not needed
             yield from ((edit_ids.original_id(row["edit_id"]), 1, True) for row in lookup.records(edits, "edit_id"))
             return
         lost = Relation.empty(edits.columns).node
-        if is_restored:
+        receipts = matching("receipts", *EDIT_KEY, "outcome", "reason")
+        outcomes = receipts.node
+        if pulled is not None:
+            # An edit that was refused here may have been ingested at another host.
+            outcomes = rollback.except_by(outcomes, others=pulled.node, key=EDIT_KEY)
+            lost = self._lost_at_all_hosts(org, pulled, receipts).node if is_restored else lost
+        elif is_restored:
             changes = matching("changes", *CHANGE_KEY, "edit_id").node
             lost = _lost(changes, table=state.node("state"), replicas=store_state.replicas(state), mail=state.node("mail"))
-        submissions = resubmission.attempts(
-            edits.node, receipts=matching("receipts", *EDIT_KEY, "outcome", "reason").node, lost=lost
-        )
+        submissions = resubmission.attempts(edits.node, receipts=outcomes, lost=lost)
         yield from ((row["first"], row["times"], row["counts"]) for row in lookup.evaluator.records(submissions, ["first"]))
+
+    def _lost_at_all_hosts(self, org: str, changes: Relation, receipts: Relation) -> Relation:
+        """Return the IDs of the ingested edits that a restore lost or a withdrawal undid, given their changes and receipts."""
+        head, lookup = self._runner.head(), self._current()
+        ingested = lookup.where(changes, *EDIT_KEY)
+        if cursors.key(cursors.WITHDRAWN, org) in head.snapshot.row.cursors:  # a withdrawal leaves only the receipt
+            ingested = ingested.union(lookup.where(receipts, *EDIT_KEY, outcome=Outcome.APPLIED))
+        return lost_edits(head, org, ingested, changes, partial(self._runner.exchange.peers, head))
 
     def _item(self, org: str, store: str, folder: str, item: str, *, label: str) -> str:
         """Resolve an item name or ID at a store to the item ID, or to `@EDIT_ID` if the post is pending.

@@ -43,10 +43,7 @@ class ImportHistory(Edits):
         from pfspark.storage.mail.identity import canonical
 
         candidates: dict[str, list[tuple[str, bytes | None]]] = {}
-        for edit in self._lookup(
-            "edits", "name", {subject for subject, _ in headers}, ["edit_id", "hash", "properties"], org=org
-        ):
-            properties = dict(edit["properties"] or ())
+        for edit, properties in self._named(org, {subject for subject, _ in headers}):
             if f":{edit['hash']}:" in (edit["edit_id"] or "") and (edit["name"], properties.get("message-id")) in headers:
                 candidates.setdefault(edit["hash"], []).append((edit["edit_id"], b"" if mail.ENVELOPE in properties else None))
         for content in self._lookup("content", "hash", set(candidates), ["body"]):
@@ -54,6 +51,16 @@ class ImportHistory(Edits):
                 identity = hashlib.sha256(canonical(bytes(content["body"] or b""), envelope)[0]).hexdigest()
                 if identity != content["hash"]:
                     yield edit_id, identity
+
+    def _named(self, org: str, names: Collection[str | None]) -> Iterator[tuple[dict[str, Any], dict[str, str]]]:
+        """Yield the edits with these item names and their properties, and at a host also the changes that it has pulled."""
+        columns, submitted = ["edit_id", "hash", "properties"], set()
+        for edit in self._lookup("edits", "name", names, columns, org=org):
+            submitted.add(edit["edit_id"])
+            yield edit, dict(edit["properties"] or ())
+        for change in self._lookup("changes", "name", names if self._hosts(org) else (), columns, org=org):
+            if change["edit_id"] not in submitted:
+                yield change, {each["name"]: each["value"] for each in change["properties"] or ()}
 
     def _lookup(
         self, table: str, key: str, values: Collection[str | None], columns: Sequence[str], **equal: str

@@ -55,8 +55,9 @@ class Imports(Folders, ImportHistory):
     ) -> dict[str, int]:
         """Post the messages in mail files and directory trees to a folder, creating subfolders as needed.
 
-        Messages already imported into the folder are skipped, unless they were refused or lost in a restore. A message that
-        cannot be parsed is still posted, with the reason in its `unparsed` property.
+        Messages already imported into the folder are skipped, unless they were refused or lost in a restore. This includes those
+        that a host has pulled from its peers. A message that cannot be parsed is still posted, with the reason in its `unparsed`
+        property.
 
         Args:
             paths: One or more files or directories.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from pfspark.lake.context import When, round_or_time
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.model.output_schemas import JsonRecord
+from pfspark.replication.head import Head
 from pfspark.storage import certificates
 
 if TYPE_CHECKING:
@@ -43,6 +44,8 @@ class Maintenance(Restores):
     def audit(self, as_of: When = None) -> Iterator[JsonRecord]:
         """Check the tables against the replication invariants. Violations are returned, not raised.
 
+        A host reads no peer. A check that concerns all stores then covers the local ones, and its description says so.
+
         Args:
             as_of: Round number or time to query. Defaults to the current state.
 
@@ -57,18 +60,23 @@ class Maintenance(Restores):
                 certificates.save(self._tables.folder, record, datetime.now(UTC))
             yield record
 
-    def remedies(self) -> list[Remedy]:
+    def remedies(self, *, unreadable: bool = False) -> list[Remedy]:
         """Plan repairs for violated invariants without applying them.
+
+        Args:
+            unreadable: The audit skipped checks because a table cannot be read. Plan only the repairs that need no such table.
 
         Returns:
             The repairs to pass to `mend`.
         """
         from pfspark.maintenance import repair
 
-        return repair.plan(self._tables, self._runner.materializer)
+        return (repair.plan_for_unreadable if unreadable else repair.plan)(self._tables, self._runner.materializer)
 
     def mend(self, remedies: Sequence[Remedy]) -> None:
         """Apply repairs: roll back tables, replace damaged bodies, rebuild state tables, then start new incarnations of stores.
+
+        A host fetches the bodies that its own history lacks from its peers. An unreachable peer is logged as a warning.
 
         Args:
             remedies: Result of `remedies`.
@@ -78,8 +86,12 @@ class Maintenance(Restores):
         """
         from pfspark.maintenance import repair
 
+        def apply(head: Head) -> tuple[None, dict[str, str]]:
+            return None, repair.apply(head, remedies, partial(self._runner.exchange.peers, head))
+
+        self._runner.exchange.reset()
         if any(remedy.what != repair.NEW_INCARNATION for remedy in remedies):
-            run_maintenance_round(self._runner, lambda head: (None, repair.apply(head, remedies)))
+            run_maintenance_round(self._runner, apply)
             self._runner.close()
         for remedy in remedies:
             if remedy.what == repair.NEW_INCARNATION:

@@ -4,24 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
+from functools import partial
 
-from pfspark.errors import UsageError
+from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import When, round_or_time
 from pfspark.lake.queries import DataFrameQueries
-from pfspark.maintenance.restore import RestorePlan
+from pfspark.maintenance.hosts.copies import read_copies
+from pfspark.maintenance.restore import Losses, RestorePlan
 from pfspark.maintenance.rounds import run_restore_round
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.replication.head import Head
 from pfspark.replication.loading import scan
 from pfspark.replication.round_result import RoundResult
+from pfspark.replication.state import ReplicationState
+from pfspark.storage import cursors
 from pfspark.storage.snapshot import Snapshot
 
 
 class Restores(DataFrameQueries):
     """Restoring a store to an earlier round."""
 
-    def losses(self, store: str, to: When, *, org: str | None = None) -> list[JsonRecord]:
+    def losses(self, store: str, to: When, *, org: str | None = None) -> Losses:
         """Preview the changes that `restore` would lose permanently.
+
+        At a host, a change is not lost if a peer holds it or has yet to pull it.
 
         Args:
             store: Store name.
@@ -29,17 +35,19 @@ class Restores(DataFrameQueries):
             org: Organization name. Optional if the lake has only one.
 
         Returns:
-            One record per affected folder.
+            A list with one record per affected folder. Its attribute `unread_hosts` names the peers that could not be read. If
+            there are any, the loss is unknown and at most what the records show.
 
         Raises:
             UsageError: If the store is unknown, or `to` is missing or invalid.
             LakeError: If the round is not available.
-            RefusedError: If the store is retired.
+            RefusedError: If the store is retired or at another host, or the round precedes a withdrawal or a rejoin.
         """
         org = self._org(org, store)
         self._check_local(org, store)
         self._check_not_retired(org, store)
-        return RestorePlan(self._state(), self._state(self._restore_point(to, org).row.round), org, store).losses()
+        backup = self._state(self._restore_point(to, org).row.round)
+        return self._restore_plan(self._runner.head(), backup, org, store).losses()
 
     def restore(
         self,
@@ -55,7 +63,7 @@ class Restores(DataFrameQueries):
 
         Its replicas start a new incarnation, send status requests and backfill from their peers. Changes that no other
         store holds are lost unless `again` is set. Required bodies that maintenance removed are recovered from history
-        first.
+        or from peers first.
 
         Args:
             store: Store name.
@@ -71,7 +79,7 @@ class Restores(DataFrameQueries):
         Raises:
             UsageError: If the store is unknown, or `to` is missing or invalid.
             LakeError: If the round is not available.
-            RefusedError: If the store is retired or the losses exceed `agreed`.
+            RefusedError: As for `losses`, if the losses exceed `agreed`, or if `again` is set and the loss is unknown.
             OtherWriterError: If another writer holds the lake.
         """
         from pfspark.maintenance import repair
@@ -80,11 +88,18 @@ class Restores(DataFrameQueries):
         self._check_local(org, store)
         self._check_not_retired(org, store)
         number = self._restore_point(to, org).row.round
-        repair.recover_bodies(self.answers(number, org), self._tables.snapshot(), store, datetime.now(UTC))
+        repair.recover_bodies(
+            self.answers(number, org),
+            self._tables.snapshot(),
+            store,
+            datetime.now(UTC),
+            lambda: self._runner.exchange.peers(self._runner.head()),
+        )
         backup = self._state(number)
 
         def check(head: Head, at: datetime) -> None:
-            plan = RestorePlan(head.state, backup, org, store)
+            _check_not_withdrawn(head.snapshot, org, number)
+            plan = self._restore_plan(head, backup, org, store)
             if agreed is not None and not again:
                 plan.check_losses(agreed)
             plan.check_pending_edits(at)
@@ -96,7 +111,28 @@ class Restores(DataFrameQueries):
 
         return run_restore_round(self._runner, org, store, number, backup, self._checked_time(now), check)
 
+    def _restore_plan(self, head: Head, backup: ReplicationState, org: str, store: str) -> RestorePlan:
+        peers = partial(read_copies, head, org, partial(self._runner.exchange.peers, head))
+        return RestorePlan(head.state.copy(), backup, org, store, peers if org in head.hosts else None)
+
     def _restore_point(self, to: When, org: str) -> Snapshot:
         if to is None:
             raise UsageError("No restore point was specified. Pass a round number or a time.")
-        return self._tables.snapshot(round_or_time(to), org)
+        point = self._tables.snapshot(round_or_time(to), org)
+        if hosts := self._hosts(org):
+            _check_not_withdrawn(self._tables.snapshot(), org, point.row.round)
+            if hosts.rejoined and cursors.key(cursors.LIFE_FLOOR, org) not in point.row.cursors:
+                raise RefusedError(
+                    f"Cannot restore to round {point.row.round}: host {hosts.local} had not rejoined yet, so this lake had no "
+                    "replicas. Nothing was changed. Restore to its first `restored` round or a later one (`pfspark log rounds`)."
+                )
+        return point
+
+
+def _check_not_withdrawn(current: Snapshot, org: str, number: int) -> None:
+    """Refuse a restore point whose state may hold change numbers that have another meaning now."""
+    if number < (withdrawn := current.row.cursors.get(cursors.key(cursors.WITHDRAWN, org), 0)):
+        raise RefusedError(
+            f"Cannot restore to round {number}: round {withdrawn} withdrew changes whose numbers a rolled-back host had reused, "
+            f"and the restore could bring these numbers back. Nothing was changed. Restore to round {withdrawn} or a later one."
+        )

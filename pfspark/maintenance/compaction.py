@@ -18,12 +18,14 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.maintenance import retention
+from pfspark.maintenance.hosts.outbox import unpulled_bodies
 from pfspark.maintenance.integrity import stored_rounds
 from pfspark.model.constants import Outcome, RoundKind
 from pfspark.model.keys import CNSET_KEY, FOLDER_KEY, PEER_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.schemas import TABLES
 from pfspark.replication.directory import newest
 from pfspark.replication.head import Head
+from pfspark.replication.hosts.bodies import content_of
 from pfspark.replication.loading import scan
 from pfspark.replication.restore_history import last_restores
 from pfspark.replication.state_rebuild import creation_rounds, open_array, pending_edits, per_store_rows, scheduled
@@ -144,9 +146,9 @@ def _compacted_state(snapshot: Snapshot, evaluator: Evaluator, sizes: Mapping[st
     }
 
 
-def _delete_bodies(head: Head, now: datetime, written_before: datetime) -> int:
-    """Delete the bodies that are no longer needed, and return their number."""
-    state, tables = head.state, head.snapshot.tables
+def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
+    """Return the queries whose `hash` columns name the bodies that the lake must keep."""
+    state = head.state
     latest = replace(head.snapshot, people={})  # includes the edits that were submitted during maintenance
     defaults = (
         {"org": org, "now": max(now, head.last.get(org, row["start"])), "retention_s": policy.deleted_item_retention // SECOND}
@@ -154,13 +156,19 @@ def _delete_bodies(head: Head, now: datetime, written_before: datetime) -> int:
     )
     policies, changes, replicas = Relation.of(defaults, retention.POLICIES).node, state.node("changes"), state.node("replicas")
     folders = retention.folder_retention(state.node("tree"), replicas=replicas, policies=policies)
-    needed = (
+    return (
         retention.retained(changes, policies=policies, folders=folders),
         retention.in_use(changes, table=state.node("state"), replicas=replicas),
         pending_edits(scan(latest, "edits").node, receipts=scan(latest, "receipts").node),
+        unpulled_bodies(head),
     )
+
+
+def _delete_bodies(head: Head, now: datetime, written_before: datetime) -> int:
+    """Delete the bodies that are no longer needed, and return their number."""
+    state, tables, needed = head.state, head.snapshot.tables, needed_bodies(head, now)
     # Materialized first, because the deletion blocks all writers that append bodies.
-    unneeded = state.evaluator.run(retention.hashes_except(scan(latest, "content").node, others=needed))
+    unneeded = state.evaluator.run(retention.hashes_except(content_of(head.snapshot).node, others=needed))
     if unneeded.is_empty:
         return 0
     return tables.delete_matching(

@@ -1,7 +1,8 @@
 """Plan and apply the repairs for the findings of an audit.
 
 A plan contains only the first kind of repair that is needed, in this order: undo changes by external writers and replace damaged
-bodies; rebuild state tables from the history; start new incarnations of the stores whose replication state is wrong.
+bodies; rebuild state tables from the history; start new incarnations of the stores whose replication state is wrong. A host also
+fetches missing bodies from its peers, and replaces unreadable files of `content` before anything else.
 """
 
 from __future__ import annotations
@@ -10,17 +11,27 @@ import logging
 import shlex
 from collections.abc import Collection, Iterator
 from dataclasses import asdict, dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.errors import LakeError
+from pfspark.errors import DamageError, LakeError
 from pfspark.maintenance.audit import summaries
-from pfspark.maintenance.audit_invariants import CHANGES_RETAINED, REPLICAS_EQUAL, AuditInputs, corrupt_bodies, missing_bodies
-from pfspark.maintenance.compaction import rewrite
+from pfspark.maintenance.audit_invariants import (
+    BODIES_PRESENT,
+    CHANGES_RETAINED,
+    REPLICAS_EQUAL,
+    AuditInputs,
+    corrupt_bodies,
+    missing_bodies,
+)
+from pfspark.maintenance.compaction import needed_bodies, rewrite
+from pfspark.maintenance.hosts import content_files
+from pfspark.maintenance.hosts.bodies import fetch
+from pfspark.maintenance.hosts.copies import PeerSource
 from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tables
 from pfspark.maintenance.retention import hashes_except
 from pfspark.maintenance.state_comparison import disagreements
@@ -28,6 +39,7 @@ from pfspark.model.keys import STORE_KEY
 from pfspark.model.schemas import STORED_AS
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.head import Head
+from pfspark.replication.hosts.bodies import content_of
 from pfspark.replication.loading import load_state, scan
 from pfspark.rules import invariants
 from pfspark.rules.dataframe_ops import union_all
@@ -36,7 +48,7 @@ from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage.failures import SPARK_ERRORS
+from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 from pfspark.storage.ledger import HISTORY_TABLES, LEDGER, STATE_TABLES
 from pfspark.storage.quoting import in_list
 from pfspark.storage.snapshot import Snapshot
@@ -48,11 +60,12 @@ MAX_BODIES = 10_000
 """The maximum number of damaged bodies in one plan. The next plan continues with the rest."""
 
 ROLL_BACK_TABLE, REPLACE_BODY, REBUILD_TABLE, NEW_INCARNATION = "take back", "set aside", "read anew", "new life"
+FETCH_BODY, REPLACE_FILE = "fetch body", "replace file"
 
 
 @dataclass(frozen=True)
 class Remedy:
-    """A repair: its action (`what`), the table, body or store (`target`), a description (`says`) and its command."""
+    """A repair: its action (`what`), the table, file, body or store (`target`), a description (`says`) and its command."""
 
     what: str
     target: str
@@ -73,11 +86,40 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
     """
     tables.check_ledger_rollback()
     inputs = AuditInputs(replace(tables.snapshot(), as_found=True), materializer)
-    return [*_modified_tables(inputs), *_damaged_bodies(inputs)] or [*_wrong_state_tables(inputs)] or [*_new_incarnations(inputs)]
+    if files := _damaged_files(inputs):
+        return files
+    first = (
+        [*_modified_tables(inputs), *_damaged_bodies(inputs)] or [*_wrong_state_tables(inputs)] or [*_new_incarnations(inputs)]
+    )
+    # A body that no peer has would otherwise block the later kinds of repair forever.
+    return [*first, *_missing_bodies(inputs)]
+
+
+def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Remedy]:
+    """Return the repairs that are possible while a table cannot be read. Only a host has any."""
+    try:
+        return _damaged_files(AuditInputs(tables.snapshot(), materializer))
+    except (LakeError, *SPARK_ERRORS) as error:
+        logger.info("No repair can be planned, because the ledger or the directory cannot be read: %r", error)
+        return []
 
 
 def _repair_command(snapshot: Snapshot) -> str:
     return shlex.join(("pfspark", "audit", "--repair", "--lake", snapshot.tables.where))
+
+
+def _damaged_files(inputs: AuditInputs) -> list[Remedy]:
+    if not inputs.is_host:
+        return []
+    try:
+        inputs.evaluator.run(_first_corrupt_bodies(inputs.node("content")))
+    except (DamageError, *SPARK_ERRORS) as error:
+        if (damage := as_damage_error(error)) is None:
+            raise
+        description = "This file of `content` is missing or corrupt. Remove it from the table and fetch its bodies from peers."
+        names = content_files.damaged(inputs.snapshot.tables, damage.file)
+        return [Remedy(REPLACE_FILE, name, description, _repair_command(inputs.snapshot)) for name in names]
+    return []
 
 
 def _modified_tables(inputs: AuditInputs) -> Iterator[Remedy]:
@@ -104,11 +146,24 @@ def _first_corrupt_bodies(content: DataFrame) -> DataFrame:
 
 
 def _damaged_bodies(inputs: AuditInputs) -> Iterator[Remedy]:
-    description = (
-        "The body does not match its hash or size. Remove it and recover an intact copy from table history, if one exists."
-    )
+    sources = "table history or from a peer" if inputs.is_host else "table history"
+    description = f"The body does not match its hash or size. Remove it and recover an intact copy from {sources}, if one exists."
     for row in inputs.evaluator.records(_first_corrupt_bodies(inputs.node("content")), ["hash"]):
         yield Remedy(REPLACE_BODY, row["hash"], description, _repair_command(inputs.snapshot))
+
+
+@rule("hash string")
+def _first_missing_bodies(*inputs: DataFrame) -> DataFrame:
+    missing = BODIES_PRESENT.violations(dict(zip(BODIES_PRESENT.inputs, inputs, strict=True)))
+    return missing.select("hash").distinct().orderBy("hash").limit(MAX_BODIES)
+
+
+def _missing_bodies(inputs: AuditInputs) -> Iterator[Remedy]:
+    if not inputs.is_host:
+        return
+    description = "The body of a visible version is missing. Recover it from table history or from a peer, if a copy exists."
+    for row in inputs.evaluator.records(_first_missing_bodies(*map(inputs.node, BODIES_PRESENT.inputs)), ["hash"]):
+        yield Remedy(FETCH_BODY, row["hash"], description, _repair_command(inputs.snapshot))
 
 
 def _wrong_state_tables(inputs: AuditInputs) -> Iterator[Remedy]:
@@ -156,18 +211,21 @@ def _new_incarnations(inputs: AuditInputs) -> Iterator[Remedy]:
         yield Remedy(NEW_INCARNATION, row["store"], description, shlex.join(("pfspark", *args)), row["org"])
 
 
-def apply(head: Head, remedies: Collection[Remedy]) -> dict[str, str]:
-    """Roll back tables, replace damaged bodies and rebuild state tables. Return the digests of the rebuilt tables."""
+def apply(head: Head, remedies: Collection[Remedy], read_peers: PeerSource) -> dict[str, str]:
+    """Roll back tables, replace files and bodies, and rebuild state tables. Return the digests of the rebuilt tables."""
     snapshot, tables, evaluator = head.snapshot, head.snapshot.tables, head.state.evaluator
-    modified, bodies, wrong = (
-        [each.target for each in remedies if each.what == action] for action in (ROLL_BACK_TABLE, REPLACE_BODY, REBUILD_TABLE)
+    modified, files, bodies, missing, wrong = (
+        [each.target for each in remedies if each.what == action]
+        for action in (ROLL_BACK_TABLE, REPLACE_FILE, REPLACE_BODY, FETCH_BODY, REBUILD_TABLE)
     )
     for name in modified:
         tables.restore_version(name, snapshot.row.versions[name])
+    if files and content_files.remove(tables, evaluator, files, peers := read_peers()):
+        needed = _absent(*needed_bodies(head, datetime.now(UTC)), content=content_of(snapshot).node)
+        fetch(evaluator, snapshot, evaluator.run(needed), peers)
+    # Copies are appended first, so that an interruption leaves a duplicate instead of no body.
+    _recover(snapshot, evaluator, Relation.of(({"hash": each} for each in (*bodies, *missing)), "hash string"), read_peers)
     if bodies:
-        # Copies are appended first, so that an interruption leaves a duplicate instead of no body.
-        for copies in _intact_copies(snapshot, evaluator, Relation.of(({"hash": each} for each in bodies), "hash string")):
-            tables.append("content", copies)
         tables.delete("content", f"{in_list('hash', bodies)} AND NOT ({INTACT})")
     history = load_state(snapshot, evaluator.materializer, from_history=True)
     rebuilt = {table: history.table(name).materialized() for name, table in STORED_AS.items() if table in wrong}
@@ -176,7 +234,7 @@ def apply(head: Head, remedies: Collection[Remedy]) -> dict[str, str]:
     return rewrite(snapshot, evaluator, rows)
 
 
-def recover_bodies(backup: SnapshotReader, current: Snapshot, store: str, at: datetime) -> None:
+def recover_bodies(backup: SnapshotReader, current: Snapshot, store: str, at: datetime, read_peers: PeerSource) -> None:
     """Before a restore, recover the deleted bodies that were visible at the store in `backup`.
 
     An audit reports the bodies that cannot be recovered.
@@ -185,8 +243,35 @@ def recover_bodies(backup: SnapshotReader, current: Snapshot, store: str, at: da
     missing = missing_bodies(
         own.node("changes"), table=own.node("state"), replicas=own.node("replicas"), content=scan(current, "content").node
     )
-    for copies in _intact_copies(current, own.evaluator, own.evaluator.run(missing)):
-        current.tables.append("content", copies.withColumn("at", F.lit(at)))
+    _recover(current, own.evaluator, own.evaluator.run(hashes_except(missing, others=())), read_peers, at)
+
+
+@rule("hash string")
+def _absent(*needed: DataFrame, content: DataFrame) -> DataFrame:
+    return hashes_except(union_all(*(each.select("hash") for each in needed)).where("hash is not null"), others=(content,))
+
+
+def _recover(
+    snapshot: Snapshot, evaluator: Evaluator, missing: Relation, read_peers: PeerSource, at: datetime | None = None
+) -> None:
+    """Append intact copies of the `missing` bodies: from the history of `content`, dated `at` if given, or else from peers."""
+    if missing.is_empty:
+        return
+    for row in evaluator.records(_content_versions(scan(snapshot, LEDGER).node), ["age"]):
+        try:
+            found = evaluator.run(
+                _intact(Relation.lazy(snapshot.tables.read_raw("content", row["version"])).node, hashes=missing.node)
+            )
+        except (LakeError, *SPARK_ERRORS) as error:
+            logger.info("Ending the search for bodies, because version %d of `content` is unavailable: %r", row["version"], error)
+            break
+        if not found.is_empty:
+            copies = found.frame(evaluator.spark)
+            snapshot.tables.append("content", copies if at is None else copies.withColumn("at", F.lit(at)))
+            missing = evaluator.run(hashes_except(missing.node, others=(found.node,)))
+            if missing.is_empty:
+                return
+    fetch(evaluator, snapshot, missing, read_peers())
 
 
 @rule("version bigint, age bigint")
@@ -197,25 +282,3 @@ def _content_versions(ledger: DataFrame) -> DataFrame:
 @rule(like="content")
 def _intact(content: DataFrame, *, hashes: DataFrame) -> DataFrame:
     return content.join(hashes.select("hash"), "hash", "left_semi").where(INTACT).dropDuplicates(["hash"])
-
-
-def _intact_copies(snapshot: Snapshot, evaluator: Evaluator, missing: Relation) -> Iterator[DataFrame]:
-    """Yield the latest intact copies of the `missing` bodies from earlier versions of `content`.
-
-    Each DataFrame is valid only until the next one is requested.
-    """
-    if missing.is_empty:
-        return
-    for row in evaluator.records(_content_versions(scan(snapshot, LEDGER).node), ["age"]):
-        try:
-            found = evaluator.run(
-                _intact(Relation.lazy(snapshot.tables.read_raw("content", row["version"])).node, hashes=missing.node)
-            )
-        except (LakeError, *SPARK_ERRORS) as error:
-            logger.info("Ending the search for bodies, because version %d of `content` is unavailable: %r", row["version"], error)
-            return
-        if not found.is_empty:
-            yield found.frame(evaluator.spark)
-            missing = evaluator.run(hashes_except(missing.node, others=(found.node,)))
-            if missing.is_empty:
-                return

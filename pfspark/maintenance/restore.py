@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from functools import cached_property
 
@@ -11,6 +11,7 @@ from pyspark.sql import DataFrame
 from pfspark import cnset, cntext
 from pfspark.errors import RefusedError
 from pfspark.maintenance import restore_checks
+from pfspark.maintenance.hosts.copies import PeerCopies
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import store_state
 from pfspark.query.folder_names import FolderNames
@@ -18,22 +19,44 @@ from pfspark.replication import losses
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import ReplicationState, organizations, times
 from pfspark.rules import intake
+from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
+
+
+class Losses(list[JsonRecord]):
+    """The `loss` records of a restore.
+
+    Attributes:
+        unread_hosts: The hosts that could not be read. If there are any, the records are an upper bound of the loss.
+    """
+
+    def __init__(self, records: Iterable[JsonRecord], unread_hosts: tuple[str, ...]) -> None:
+        """Hold the records in the given order."""
+        super().__init__(records)
+        self.unread_hosts = unread_hosts
 
 
 class RestorePlan:
     """The consequences of resetting one store to its state in a backup. It writes nothing."""
 
-    def __init__(self, state: ReplicationState, backup: ReplicationState, org: str, store: str) -> None:
-        """Create the plan. No query runs until a method needs it."""
+    def __init__(
+        self,
+        state: ReplicationState,
+        backup: ReplicationState,
+        org: str,
+        store: str,
+        peers: Callable[[], PeerCopies] | None = None,
+    ) -> None:
+        """Create the plan. No query runs until a method needs it. At a host, `peers` reads the copies in the other lakes."""
+        self._read_peers = peers
         keys = store_keys({org: [store]})
         self._org, self._store, self._restored, self._evaluator = org, store, keys.node, state.evaluator
         self._state = state.restricted(organizations([org]))
         self._current, self._backup = self._state.restricted(keys), backup.restricted(keys)
         self._names = FolderNames(self._state, org)
 
-    def losses(self) -> list[JsonRecord]:
+    def losses(self) -> Losses:
         """Return one record for each folder that loses changes, sorted by path."""
         rows = [*self._evaluator.records(_by_folder(self._lost), ["folder"])]
         self._names.prefetch({row["folder"] for row in rows})
@@ -42,7 +65,7 @@ class RestorePlan:
             {**common, "folder": self._path(row), "id": row["folder"], "numbers": row["numbers"], "changes": row["size"]}
             for row in rows
         ]
-        return sorted(found, key=lambda record: record["folder"])
+        return Losses(sorted(found, key=lambda record: record["folder"]), self._peers.unread if found else ())
 
     def check_losses(self, agreed: Iterable[JsonRecord]) -> None:
         """Compare the losses with an earlier result of `losses`. More rounds may have run since then.
@@ -89,11 +112,17 @@ class RestorePlan:
         Raises:
             RefusedError: If an edit could be applied twice, or the restored store would reject it.
         """
+        if (unread := self._peers.unread) and not self._lost_ranges.is_empty:
+            raise RefusedError(
+                f"Cannot resubmit lost changes while host {' and '.join(unread)} cannot be read: copies there would be "
+                "duplicated. Nothing was changed. Try again when all hosts are reachable, or restore without resubmitting."
+            )
         if row := self._first(restore_checks.uncertain_loss(self._lost, copies=self._copies, restored=self._restored)):
+            where = " at that store's host" if self._read_peers else ""
             raise RefusedError(
                 f"A message with {row['numbers']} of {self._path(row)} is in flight to "
                 f"{row['store']}, which has no replica yet but may have one on delivery ({row['due']:%Y-%m-%dT%H:%M:%SZ}). "
-                "Nothing was changed. Run a round after that time, or restore without resubmitting lost changes."
+                f"Nothing was changed. Run a round{where} after that time, or restore without resubmitting lost changes."
             )
         changes = self._evaluator.run(losses.user_changes(self._state.node("changes"), lost=self._lost)).node
         if row := self._first(
@@ -102,6 +131,11 @@ class RestorePlan:
             raise RefusedError(
                 f"Cannot resubmit {row['numbers']}: {self._store} had no replica of {self._path(row)} at the restore point. "
                 "Nothing was changed. Export the folder first, or restore to a later point."
+            )
+        if self._read_peers and (row := self._first(restore_checks.loss_without_edit(changes, edits=edits.node))):
+            raise RefusedError(
+                f"Cannot resubmit {row['numbers']} of {self._path(row)}: the edits were made in another lake. Nothing was "
+                "changed. Export the folder first, or restore to a later point."
             )
         originals = intake.well_formed(losses.edits_of(changes, edits=edits.node))
         ids, clocks = losses.new_ids(changes, receipts=receipts.node), times({self._org: now}).node
@@ -114,13 +148,30 @@ class RestorePlan:
         return new
 
     @cached_property
-    def _copies(self) -> DataFrame:
+    def _local_copies(self) -> DataFrame:
         return losses.copies(self._state.node("state"), self._state.node("mail"), replicas=store_state.replicas(self._state))
 
     @cached_property
+    def _peers(self) -> PeerCopies:
+        if self._read_peers is None or self._lost_despite(self._local_copies).is_empty:
+            return PeerCopies()
+        return self._read_peers()
+
+    @cached_property
+    def _copies(self) -> DataFrame:
+        return union_all(self._local_copies, *self._peers.ranges) if self._peers.ranges else self._local_copies
+
+    @cached_property
+    def _lost_ranges(self) -> Relation:
+        return self._lost_despite(self._copies)
+
+    @property
     def _lost(self) -> DataFrame:
+        return self._lost_ranges.node
+
+    def _lost_despite(self, copies: DataFrame) -> Relation:
         content, backup = store_state.content(self._current), store_state.content(self._backup)
-        return self._evaluator.run(losses.lost(content, backup=backup, copies=self._copies, restored=self._restored)).node
+        return self._evaluator.run(losses.lost(content, backup=backup, copies=copies, restored=self._restored))
 
     def _unknown_reference(self, edits: DataFrame) -> JsonRecord | None:
         tree, content = self._backup.node("tree"), store_state.content(self._backup)

@@ -9,6 +9,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, PARENT, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, STORE_KEY
 from pfspark.replication.losses import is_creation
+from pfspark.rules.history_invariants import edit_mismatches
 from pfspark.spark.dag import rule
 
 _NUMBERS = "folder string, numbers string"
@@ -36,6 +37,13 @@ def loss_without_replica(lost: DataFrame, *, changes: DataFrame, replicas: DataF
     recreated = changes.where((F.col("folder") == HIERARCHY) & is_creation()).select("org", F.col("object").alias("folder"))
     content = _without_replica(lost.where(F.col("folder") != HIERARCHY), replicas)
     return _first_set(content.join(recreated, list(FOLDER_KEY), "left_anti"), "folder")
+
+
+@rule(_NUMBERS)
+def loss_without_edit(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
+    """Find lost `changes` whose edit is not among this lake's `edits`, because they were pulled from a peer."""
+    pulled = edit_mismatches(changes, edits=edits).select(*ORIGIN_KEY, *cnset.alone())
+    return _first_set(cnset.canonical(pulled, ORIGIN_KEY), "folder")
 
 
 @rule(like="edits")

@@ -40,7 +40,15 @@ def restore(
         screen.print_records(lost, json=json)
         count = sum(record["changes"] for record in lost)
         summary = f"{counted(count, 'change')} held only by {store}"
-        if lost and not (again or yes) and not _confirm(f"{summary} would be permanently lost. Continue?"):
+        if lost.unread_hosts and not again:
+            unknown = f"host {' and '.join(lost.unread_hosts)} cannot be read, so the loss is unknown"
+            summary = f"up to {counted(count, 'change')}"
+            screen.note((f"Warning: {unknown}. The changes listed survive only if they have reached it.", "yellow"))
+            if not yes and not _confirm(f"This could permanently lose {summary}. Continue?"):
+                raise PfsparkError(
+                    f"Restore canceled: {unknown}. Try again when all hosts are reachable, or use --yes to risk {summary}."
+                )
+        elif lost and not (again or yes) and not _confirm(f"{summary} would be permanently lost. Continue?"):
             raise PfsparkError(
                 f"Restore canceled: {summary} would be lost. Use --again to reapply them or --yes to discard them."
             )
@@ -70,7 +78,8 @@ def audit(
         _print_audit(checks, certificate, json=json)
         violated = [record for record in checks if record["rows"]]
         all_checked = all(record["rows"] is not None for record in checks)
-        remedies = opened.remedies() if violated and all_checked and (plan or repair) else []
+        can_plan = violated and certificate["round"] is not None
+        remedies = opened.remedies(unreadable=not all_checked) if can_plan and (plan or repair) else []
         screen.print_records([remedy.line() for remedy in remedies], json=json)
         if violated and (plan or repair) and not remedies:
             screen.note("No automatic repair is available.")

@@ -1,0 +1,1 @@
+"""The parts of maintenance, repair and restore that concern the lakes of other hosts."""
