@@ -25,3 +25,17 @@ groups:
         for: 1d
         annotations:
           summary: "Peer status in {{ $labels.org }} is over two days old. A store is down, or two stores have no shared activity. Run `pfspark status`."
+      # Only organizations with several hosts have the following series.
+      - alert: PfsparkPeerError
+        expr: pfspark_peer_error > 0
+        for: 15m
+        annotations:
+          summary: "Host {{ $labels.peer }} of {{ $labels.org }} is unreachable, refused or configured differently. Run `pfspark host list`."
+      - alert: PfsparkPeerLag
+        expr: pfspark_peer_lag_seconds > 3600
+        annotations:
+          summary: "Messages from host {{ $labels.peer }} of {{ $labels.org }} have not been pulled for an hour. Check that rounds run here."
+      - alert: PfsparkPeerNotPulling
+        expr: pfspark_peer_awaited_seconds > 3600
+        annotations:
+          summary: "Host {{ $labels.peer }} of {{ $labels.org }} has not pulled this lake's messages for an hour. Check that rounds run there."

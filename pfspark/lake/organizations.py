@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cache, partial
@@ -30,6 +30,7 @@ from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, Action, Replic
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, unknown_name
 from pfspark.query import drain, folder_refs
+from pfspark.query import hosts as host_queries
 from pfspark.query.json_records import format_time
 from pfspark.query.lookup import Lookup
 from pfspark.query.related_folders import RelatedFolders
@@ -266,12 +267,28 @@ class Organizations(Directory, Folders, Replicas, HostQueries):
             org: Organization name. Optional if the lake has only one.
 
         Returns:
-            A description of its replicas, pending edits and incoming folders, or None if it has none.
+            A description of its replicas, pending edits and incoming folders, or None if it has none. A store of another host
+            is checked in that host's lake, and counts as needed if the lake cannot be read.
 
         Raises:
             UsageError: If the organization or store is unknown.
         """
-        return _retirement_blockers(self._current(), self._org(org, store)).get(store)
+        return self._blockers(self._current(), self._org(org, store)).get(store)
+
+    def _blockers(self, lookup: Lookup, org: str, pruning: str | None = None) -> dict[str, str]:
+        """Return the `_retirement_blockers` of the stores at all hosts."""
+        head = self._runner.head()
+        if (hosts := head.hosts.get(org)) is None:
+            return _retirement_blockers(lookup, org, pruning)
+        # A host is not normally read once its last store is retired, but that store may still have replicas.
+        peers = self._runner.exchange.reader.read({org: replace(hosts, retired=frozenset())}, head.snapshot.row.cursors)
+        state = host_queries.with_peers(lookup.state, peers, host_queries.PLACEMENT, organizations([org]))
+        remote = hosts.stores.keys() - {*hosts.stores_of(hosts.local)}
+        return _retirement_blockers(Lookup(state), org, pruning, remote) | {
+            store: f"its host, {host}, cannot be read, so its replicas and waiting edits are unknown; "
+            f"run `pfspark drain {store}` to see what it last reported"
+            for store, host in host_queries.unread_stores(state, org).items()
+        }
 
     def unlinked(self, *, org: str | None = None) -> tuple[str, ...]:
         """List the sites of a multi-site organization that have no link.
@@ -358,7 +375,7 @@ class Organizations(Directory, Folders, Replicas, HostQueries):
             stores=self._stores(org),
             links=self._links(org),
             view=_view(lookup, org, editor),
-            needed=cache(partial(_retirement_blockers, lookup, org, editor if prune else None)),
+            needed=cache(partial(self._blockers, lookup, org, editor if prune else None)),
             converged_view=partial(converged_view, lookup, org, folder_refs.stores_of(lookup, org)),
         )
 
@@ -392,17 +409,17 @@ def _editing_store(lookup: Lookup, org: str, store: str | None, names: Sequence[
     return chosen
 
 
-def _retirement_blockers(lookup: Lookup, org: str, pruning: str | None = None) -> dict[str, str]:
+def _retirement_blockers(lookup: Lookup, org: str, pruning: str | None = None, remote: Collection[str] = ()) -> dict[str, str]:
     """Return, for each store that should not be retired yet, a description of what it still holds or expects.
 
     A store is blocked by its replicas, its pending edits, and incoming folders: replicas that are listed but not created yet.
     `pruning` is the editing store of a plan that prunes. Incoming folders on that store's replica lists are ignored, because the
-    plan removes those entries.
+    plan removes those entries. This does not apply to `remote` stores, whose hosts may create the replicas at any time.
     """
     folders = _view(lookup, org, pruning).folders
     planned = lookup.evaluator.run(drain.planned_replicas(lookup.state.restricted(organizations([org]))))
     incoming = ((row["store"], folders.get(row["folder"])) for row in lookup.records(planned, "store", "folder"))
-    coming = Counter(store for store, folder in incoming if folder is None or store not in folder.listed)
+    coming = Counter(store for store, folder in incoming if folder is None or store in remote or store not in folder.listed)
 
     def count(rows: DataFrame) -> Counter[str]:
         return Counter({row["store"]: row["count"] for row in lookup.evaluator.collect(_per_store(rows)).to_pylist()})

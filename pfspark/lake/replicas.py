@@ -18,12 +18,13 @@ from pfspark.model.constants import REPLICA_PREFIX, ROOT, Action, Listing
 from pfspark.model.keys import ORIGIN_KEY
 from pfspark.model.paths import slash_path
 from pfspark.model.units import counted
-from pfspark.query import folder_refs, store_state
+from pfspark.query import folder_refs, hosts, store_state
 from pfspark.query.json_records import set_of
 from pfspark.query.lookup import Lookup
 from pfspark.query.related_folders import PATH_TABLES, RelatedFolders
 from pfspark.query.store_view import StoreView
 from pfspark.spark.dag import rule
+from pfspark.spark.relation import Relation
 
 _MAX_LISTED = 10
 
@@ -113,7 +114,7 @@ class Replicas(Edits):
         """Move a replica to another store (R142).
 
         Adds the new replica, waits until all stores list it and it has all changes of the old one, then removes the old
-        one.
+        one. A host verifies this in the lakes of its peers, so all of them must be readable and run their own rounds.
 
         Args:
             store: Store at which the edit is made.
@@ -147,7 +148,7 @@ class Replicas(Edits):
                 f"Choose a source from the list at {store}: {', '.join(holders) or '(empty)'}."
             )
         added = self.replica_add(store, folder, target, org=org, at=at)
-        while awaited := _outstanding(self._current(), org, [folder_id], source, target)[folder_id]:
+        while awaited := self._outstanding(org, [folder_id], source, target)[folder_id]:
             wait("; ".join(awaited))
             self.accepted(added, org=org)
         return self.replica_remove(store, folder_id, source, org=org, at=at)
@@ -254,7 +255,7 @@ class Replicas(Edits):
             batch = self._batch(org, store, [*dict.fromkeys([*batch.roots, *moving])])
             for ref in [ref for ref in moving if batch.view.path(ref) is None]:
                 unchanged[moving.pop(ref)] = "the folder was deleted during the move"
-            steps = _outstanding(self._current(), org, moving, source, target)
+            steps = self._outstanding(org, moving, source, target)
             awaited = [f"{'; '.join(steps[ref])} in {path}" for ref, path in moving.items() if steps[ref]]
             if not awaited:
                 break
@@ -268,6 +269,17 @@ class Replicas(Edits):
         removed = self._set_listing(batch, moving, source, Listing.REMOVED, at)
         return ReplicaChanges(removed.edits, {**unchanged, **removed.unchanged})
 
+    def _outstanding(self, org: str, folders: Collection[str], source: str, target: str) -> dict[str, list[str]]:
+        """Describe, by folder, what must still happen before the source replica of a move can be removed."""
+        if (topology := self._hosts(org)) is None:
+            return _steps(self._current(), org, folders, source, target)
+        scope = Relation.of(({"org": org, "folder": folder} for folder in folders), "org string, folder string")
+        state = self.answers(org=org).with_peers((*hosts.HOLDINGS, "lists"), scope)
+        if unread := {host for store, host in hosts.unread_stores(state, org).items() if store not in topology.retired}:
+            return {folder: [f"host {host} to become readable" for host in sorted(unread)] for folder in folders}
+        names = {store: f"{store} at host {host}" for store, host in topology.stores.items() if host != topology.local}
+        return _steps(Lookup(state), org, folders, source, target, lambda store: names.get(store, store))
+
 
 def _subtree(batch: FolderBatch, root: str) -> dict[str, str]:
     """Map the IDs of a folder and its undeleted descendants to their paths, in path order.
@@ -279,8 +291,10 @@ def _subtree(batch: FolderBatch, root: str) -> dict[str, str]:
     return {ref: path if len(refs) == 1 else f"{path} ({ref})" for path, refs in paths for ref in refs if ref in inside}
 
 
-def _outstanding(lookup: Lookup, org: str, folders: Collection[str], source: str, target: str) -> dict[str, list[str]]:
-    """Describe, by folder, what must still happen before the source replica of a move can be removed."""
+def _steps(
+    lookup: Lookup, org: str, folders: Collection[str], source: str, target: str, name_of: Callable[[str], str] = str
+) -> dict[str, list[str]]:
+    """Describe the remaining steps of a move by folder, from a state that covers all stores."""
 
     def held(store: str) -> DataFrame:
         state = lookup.state.copy()
@@ -300,9 +314,9 @@ def _outstanding(lookup: Lookup, org: str, folders: Collection[str], source: str
 
     def describe(folder: str) -> Iterator[str]:
         if unaware := [each for each in members if each not in aware[folder]]:
-            yield f"the replica list to reach {', '.join(unaware)}"
+            yield f"the replica list to reach {', '.join(map(name_of, unaware))}"
         if lacking[folder] or folder not in created:
-            yield f"{target} to get {cntext.show(set_of(lacking[folder])) or 'its replica'}"
+            yield f"{name_of(target)} to get {cntext.show(set_of(lacking[folder])) or 'its replica'}"
 
     return {folder: list(describe(folder)) for folder in folders}
 

@@ -12,17 +12,16 @@ from pyspark.sql import functions as F
 from pfspark.config.files.documents import Document
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import When, time_of
+from pfspark.lake.holdings import Holdings, drain_at_host, pending_edits
 from pfspark.lake.rounds import Rounds
 from pfspark.lake.snapshots import check_org_exists
 from pfspark.model.constants import HIERARCHY, MAX_TIME
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import counted
-from pfspark.query import drain, folder_refs, json_records, store_state
+from pfspark.query import folder_refs, store_state
 from pfspark.query.paths import folder_paths, with_paths
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.head import Head
-from pfspark.replication.recovery import store_keys
-from pfspark.replication.state import ReplicationState, organizations
+from pfspark.replication.state import organizations
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
@@ -62,6 +61,7 @@ class WhatIf(Rounds):
             ScenarioError: If the steps are invalid.
             UsageError: If `until` is not after the last round, a variant uses the baseline's name, or the organization
                 cannot run.
+            RefusedError: If the organization has stores at other hosts.
         """
         return self._frame("whatif", self.whatif_lines(steps, variants=variants, until=until, as_of=as_of, org=org))
 
@@ -95,9 +95,15 @@ class WhatIf(Rounds):
             ScenarioError: If the steps are invalid.
             UsageError: If `until` is not after the last round, a variant uses the baseline's name, or the organization
                 cannot run.
+            RefusedError: If the organization has stores at other hosts.
         """
         org = self._org(org)
         reader = self.answers(as_of, org)
+        if org in reader.hosts and (peers := reader.hosts[org].peers):
+            raise RefusedError(
+                f"Cannot simulate organization {org!r}: a simulation needs all stores in one lake, and some are at "
+                f"{', '.join(peers)}. Describe the change in a scenario file and run `pfspark play`."
+            )
         end = self._end_time(reader, org, until)
         from pfspark.lake import whatif_baseline
 
@@ -116,7 +122,7 @@ class WhatIf(Rounds):
             raise UsageError(self.unfit.get(org, f"Organization {org!r} cannot run. Run `pfspark status` for details."))
         now = start = reader.at[org]
         if not reader.played[org]:  # as in `run`, a duration then counts from the last edit
-            start = max(now, _pending(reader.replication, organizations([org]))["latest"] or now)
+            start = max(now, pending_edits(reader.replication, organizations([org]))["latest"] or now)
         end = min(start + until, MAX_TIME) if isinstance(until, timedelta) else time_of(until)
         if end is None or end <= now:
             raise UsageError(
@@ -135,6 +141,8 @@ class WhatIf(Rounds):
     ) -> JsonRecord:
         """Simulate removing all replicas from a store, without modifying the lake.
 
+        A host simulates nothing. It reads the lakes of its peers, and counts only the copies that it finds there.
+
         Args:
             store: Store name.
             until: End time, or a timedelta after the last round.
@@ -145,7 +153,8 @@ class WhatIf(Rounds):
         Returns:
             A `drain` record. `empty` is the time the store becomes empty, or None if that does not happen by `until` or
             more folders are `coming`. `lost_now` and `waiting` describe the changes and edits that an immediate shutdown
-            would lose.
+            would lose. At a host, `unread` names the hosts that could not be read, and `reported` has the part of `lost_now`
+            that they last reported having.
 
         Raises:
             UsageError: If the store is unknown or `until` is not after the last round.
@@ -155,44 +164,17 @@ class WhatIf(Rounds):
 
         org = self._org(org, store)
         reader = check_org_exists(self.answers(as_of, org), org)
-        names, state, keys = reader.views[org], reader.replication.restricted(organizations([org])), store_keys({org: [store]})
-        directory = {"draining": keys.node, "stores": state.node("stores")}
-        hosted = drain.hosted(store_state.replicas(state), lists=state.node("lists"), **directory)
-        replicas = [*state.evaluator.records(hosted, ["folder"])]
-        if replicas and store not in names.members:
-            raise RefusedError(
-                f"Cannot drain {store}: it is retired with {counted(len(replicas), 'replica')}. "
-                f"Run `pfspark store set {store} --not-retired` first."
-            )
-        names.prefetch(row["folder"] for row in replicas)
-        replicas.sort(key=lambda row: names.path(store, row["folder"]))
+        if (topology := reader.hosts.get(org)) and (topology.peers or topology.stores[store] != topology.local):
+            return drain_at_host(reader, org, store, self._end_time(reader, org, until))
+        holdings = Holdings(reader.replication.restricted(organizations([org])), org, store, reader.views[org])
         removing = [
             {"at": "0m", "remove_replica": {"store": store, "folder": row["folder"], "replica": store}}
-            for row in replicas
+            for row in holdings.replicas
             if row["is_listed"] and row["has_peer"]
         ]
         end = self._end_time(reader, org, until)
         found = whatif_baseline.released_replicas(reader, org, end, removing, head=self._head(as_of), progress=progress)
-        released = [each for each in found if each["store"] == store]
-        sole_copies = state.evaluator.records(drain.sole_copies(store_state.content(state), **directory), ["folder"])
-        planned = state.evaluator.matching(state.evaluator.run(drain.planned_replicas(state)), keys)
-        viewers = {row["folder"]: row["viewer"] for row in state.evaluator.records(planned, ["folder"])}
-        incoming = sorted({*_paths(state, org, viewers)})
-        is_emptied, now = len(released) == len(replicas) and not incoming, json_records.format_time(reader.at[org])
-        return {
-            "org": org,
-            "at": now,
-            "kind": "drain",
-            "store": store,
-            "until": json_records.format_time(end),
-            "replicas": len(replicas),
-            "empty": max((each["at"] for each in released), default=now) if is_emptied else None,
-            "released": [{"folder": each["folder"], "at": each["at"]} for each in released],
-            "needs_another": [names.path(store, row["folder"]) for row in replicas if not row["has_peer"]],
-            "coming": incoming,
-            "waiting": _pending(state, keys)["count"],
-            "lost_now": [{"folder": names.path(store, row["folder"]), "numbers": row["numbers"]} for row in sole_copies],
-        }
+        return holdings.record(reader.at[org], end, [each for each in found if each["store"] == store])
 
     def listers(self, org: str | None = None, as_of: When = None, *, folders: Collection[str] | None = None) -> dict[str, str]:
         """Choose a store at which to edit the replica list of each folder.
@@ -222,22 +204,3 @@ class WhatIf(Rounds):
 def _first_stores(replicas: DataFrame) -> DataFrame:
     named = replicas.where(F.col("folder") != HIERARCHY).select("store", F.explode(F.array("folder", "path")).alias("name"))
     return named.groupBy("name").agg(F.min("store").alias("store"))
-
-
-def _pending(state: ReplicationState, keys: Relation) -> JsonRecord:
-    """Return the `count` of the pending edits that match `keys`, and the time of the `latest`."""
-    rows: list[JsonRecord] = state.evaluator.collect(_edit_totals(state.restricted(keys).node("edits"))).to_pylist()
-    return rows[0] if rows else {"count": 0, "latest": None}
-
-
-@rule("count bigint, latest timestamp")
-def _edit_totals(edits: DataFrame) -> DataFrame:
-    return edits.agg(F.count("*").alias("count"), F.max("at").alias("latest"))
-
-
-def _paths(state: ReplicationState, org: str, viewers: Mapping[str, str]) -> Iterator[str]:
-    """Yield each folder's path at the store that `viewers` maps it to, or its ID if it has no path there."""
-    for viewer in {*viewers.values()}:
-        folders = [folder for folder, store in viewers.items() if store == viewer]
-        paths = {each: path for path, ids in folder_refs.paths_of(state, org, viewer, folders).items() for each in ids}
-        yield from (paths.get(folder, folder) for folder in folders)

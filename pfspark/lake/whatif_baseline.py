@@ -78,6 +78,7 @@ def _initial_state(reader: SnapshotReader, baseline: Baseline, *, head: Head | N
     """
     org = baseline.scenario.name
     state = reader.replication.restricted(organizations([org]))
+    state.replace("remote", ())  # only retired stores can be at other hosts
     if head:
         state.replace("taken", head.duplicates(head.state, {}))
     if head and org in head.reconfigured:

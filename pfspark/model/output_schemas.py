@@ -301,8 +301,13 @@ pending
 released | array<struct<folder:string,at:time>> | replicas erased during the simulation
 needs_another | array<string> | folders that need another replica first, because this store has the only active one
 coming | array<string> | folders assigned to the store for which it has no replica yet
-waiting | bigint | number of pending edits that exist only at this store
+waiting | bigint? | number of pending edits that exist only at this store; null if its host was not read
 lost_now | array<struct<folder:string,numbers:string>> | changes that no other store has and that would be lost with this store
+host? | string | host that runs the store; present if other hosts are involved. Nothing is then simulated, so `released` is \
+empty, `empty` is null unless the store is empty now, and `lost_now` counts only the copies just read from a lake
+unread? | array<string> | hosts whose lakes were not read. If `host` is one, the record shows what the store last reported
+reported? | array<struct<folder:string,numbers:string>> | the part of `lost_now` that other stores of `unread` hosts last \
+reported having
 """),
         _record(
             "status", "a summary of an organization's replication status", "status", f"""
@@ -319,8 +324,9 @@ ahead | string? | how far the organization's clock is ahead of the system time; 
 host? | string | name of this lake; present if the organization has hosts. The counts then describe this lake only
 equal_locally? | boolean | whether the replicas in this lake are in sync with each other
 equal_everywhere? | boolean? | whether the replicas of all hosts are in sync, as just read from their lakes; null if unknown
+kept? | bigint | number of released replicas that are not erased until a readable host has a copy of all their changes
 peers? | array<struct<host:string,reachable:boolean?,read_until:time?,lag_rounds:bigint?,lag_s:bigint?,awaited:boolean?,\
-error:string?>> | the other hosts, as in `host` records
+error:string?>> | the other hosts that have a store in service, as in `host` records
 """),
         _record(
             "host", "a lake that runs some of an organization's stores", "host list", """
@@ -336,6 +342,7 @@ read_until | time? | when that round ended, by its system clock
 lag_rounds | bigint? | number of its rounds with messages that this lake has not pulled; null if unknown
 lag_s | bigint? | age in seconds of the first such round; 0 if there is none, and null if unknown
 awaited | boolean? | whether this lake has messages that the host is not known to have pulled
+awaited_s | bigint? | age in seconds of the first such message; 0 if there is none, and null if it was not tried
 differences | array<string> | options, stores and links that it has configured differently
 error | string? | why the last attempt to read it failed or its messages are refused, with the next step
 """),
@@ -348,9 +355,10 @@ holds | bigint | number of changes that the replica has
 missing | bigint | number of missing changes that a peer reports having
 lost | bigint | number of missing changes that no peer still reports having
 since | time? | when the oldest gap was detected
-lacks | bigint | number of changes that other replicas have and this one lacks, whether detected or not
-peers | map<string,struct<believed:bigint,truth:bigint,heard:time?>> | for each peer, the reported and actual number of changes \
-that it lacks, and the time of last contact
+lacks | bigint? | number of changes that other replicas have and this one lacks, whether detected or not; null if a peer's host \
+was not read
+peers | map<string,struct<believed:bigint,truth:bigint?,heard:time?>> | for each peer, the reported and actual number of changes \
+that it lacks, and the time of last contact. The actual number is null if the peer's host was not read
 """),
         _record(
             "referral", "the stores to which a store refers readers of a folder", "referrals", f"""
@@ -471,6 +479,7 @@ changes | bigint | number of lost changes
 name | string | gauge name, such as pfspark_missing_numbers
 org | string? | organization name; null for a lake-wide gauge
 store | string? | store name; null if the gauge is not per store
+peer? | string | name of the other host; present if the gauge is per peer
 value | double | gauge value
 """),
         _record(

@@ -6,8 +6,8 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, REPLICA_PREFIX, Action, Listing, ReplicaStatus
-from pfspark.model.keys import ORIGIN_KEY, REPLICA_KEY, STORE_KEY
+from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, REPLICA_PREFIX, Action, Entry, Listing, ReplicaStatus
+from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.query import store_state
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import edit_refs
@@ -19,6 +19,31 @@ def sole_copies(content: DataFrame, *, draining: DataFrame, stores: DataFrame) -
     """Return the changes that the `draining` store holds and no other active store does. Messages in flight do not count."""
     own, others = (content.join(keys, list(STORE_KEY), "left_semi") for keys in (draining, _remaining(stores, draining)))
     return cnset.to_text(cnset.subtract(own, others, ORIGIN_KEY), ["folder"], "numbers")
+
+
+@rule("folder string, numbers string", needs=("content", "reported"))
+def unconfirmed_copies(content: DataFrame, *, reported: DataFrame, draining: DataFrame, stores: DataFrame) -> DataFrame:
+    """Return the part of `sole_copies` that another active store has `reported` having."""
+    remaining = _remaining(stores, draining)
+    own, others = (content.join(keys, list(STORE_KEY), "left_semi") for keys in (draining, remaining))
+    claimed = reported.join(remaining, list(STORE_KEY), "left_semi")
+    return cnset.to_text(cnset.intersect(cnset.subtract(own, others, ORIGIN_KEY), claimed, ORIGIN_KEY), ["folder"], "numbers")
+
+
+@rule("ranges", needs=("reports", "unread"))
+def reported_content(reports: DataFrame, *, unread: DataFrame) -> DataFrame:
+    """Return the changes that each `unread` store last reported having, given `store_state.reported_ranges`."""
+    theirs = reports.withColumn("store", F.col("peer")).join(unread, list(STORE_KEY), "left_semi")
+    applied, empty = (theirs.where(F.col("entry") == entry) for entry in (Entry.REPORTED, Entry.EMPTY))
+    return cnset.subtract(applied, empty, REPLICA_ORIGIN_KEY)
+
+
+@rule(like="lists", needs=("lists", "unread"))
+def presumed_lists(lists: DataFrame, *, unread: DataFrame) -> DataFrame:
+    """Return a copy of each replica list for the `unread` stores that it names, in place of the lists that they hold."""
+    named = lists.where((F.col("folder") != HIERARCHY) & (F.col("listing") != Listing.GONE))
+    holders = named.select(*FOLDER_KEY, F.col("peer").alias("store")).join(unread, list(STORE_KEY), "left_semi").distinct()
+    return holders.join(named.drop("store"), list(FOLDER_KEY)).select(*lists.columns).distinct()
 
 
 @rule("folder string, is_listed boolean, has_peer boolean")

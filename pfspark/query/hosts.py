@@ -1,17 +1,17 @@
-"""What a host can say about its peers: their lag, and whether their replicas equal its own."""
+"""What a host can say about its peers: their lag, their state, and whether their replicas equal its own."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import UTC, datetime
 
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.model.constants import HIERARCHY
-from pfspark.model.keys import FOLDER_KEY, STORE_KEY
+from pfspark.model.constants import HIERARCHY, Entry, ReplicaStatus
+from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import store_state
 from pfspark.query.json_records import format_time
@@ -20,14 +20,21 @@ from pfspark.replication.hosts.topology import Hosts
 from pfspark.replication.loading import load_state
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import ReplicationState, organizations
+from pfspark.rules import removal
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.dag import rule
+from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
 from pfspark.storage.failures import short_cause
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)
+
+HOLDINGS = ("replicas", "state")
+"""The tables that say which changes a store holds."""
+PLACEMENT = ("replicas", "lists", "folders", "edits")
+"""The tables that say which replicas a store has or is about to get."""
 
 
 def records(org: str, hosts: Hosts, snapshot: Snapshot, peers: Sequence[Peer]) -> Iterator[JsonRecord]:
@@ -38,12 +45,12 @@ def records(org: str, hosts: Hosts, snapshot: Snapshot, peers: Sequence[Peer]) -
         record = {
             "org": org, "kind": "host", "host": name, "lake": lake, "local": name == hosts.local, "stores": hosts.stores_of(name),
             "reachable": None, "round": None, "round_read": None, "read_until": None, "lag_rounds": None, "lag_s": None,
-            "awaited": None, "differences": [], "error": None,
+            "awaited": None, "awaited_s": None, "differences": [], "error": None,
         }  # fmt: skip
         if name == hosts.local:
             yield record | {"reachable": True, "round": snapshot.row.round}
         else:
-            yield record | _recorded(peer) | (_observed(peer, hosts.local) if name in by_name else {})
+            yield record | _recorded(peer) | (_observed(peer, hosts.local, snapshot) if name in by_name else {})
 
 
 def _recorded(peer: Peer) -> JsonRecord:
@@ -53,9 +60,11 @@ def _recorded(peer: Peer) -> JsonRecord:
     return {"round_read": peer.record.cursor.round, "read_until": format_time(ended) if peer.record.read_at else None}
 
 
-def _observed(peer: Peer, local: str) -> JsonRecord:
+def _observed(peer: Peer, local: str, snapshot: Snapshot) -> JsonRecord:
+    is_awaited = peer.record.sent > peer.acknowledged
+    outgoing = _lag(snapshot, cursors.key("sent", peer.org, peer.host), peer.acknowledged) if is_awaited else _NO_LAG
     record = {
-        "reachable": peer.snapshot is not None, "awaited": peer.record.sent > peer.acknowledged,
+        "reachable": peer.snapshot is not None, "awaited": is_awaited, "awaited_s": outgoing["lag_s"],
         "differences": list(peer.differences), "error": peer.error or peer.mismatch,
     }  # fmt: skip
     if peer.is_ahead:
@@ -75,9 +84,9 @@ _NO_LAG = {"lag_rounds": 0, "lag_s": 0}
 
 
 def _lag(snapshot: Snapshot, sent_key: str, after: int) -> JsonRecord:
-    """Count the unread rounds that have messages for this lake, and measure the age of the first.
+    """Count the unread rounds of a ledger that have messages for one host, and measure the age of the first.
 
-    The age compares two system clocks, so it is only displayed. No decision depends on it.
+    The age can compare two system clocks, so it is only displayed. No decision depends on it.
     """
     cached = snapshot.arrow(LEDGER, pc.field("round") > after, ["round", "ended", "cursors"])
     if cached is None:
@@ -97,6 +106,48 @@ def readable_states(state: ReplicationState, org: str, peers: Sequence[Peer]) ->
         for peer in peers
         if peer.org == org and peer.snapshot is not None and peer.error is None and not peer.is_ahead
     }
+
+
+def with_peers(state: ReplicationState, peers: Sequence[Peer], tables: Collection[str], scope: Relation) -> ReplicationState:
+    """Return the state with the `tables` extended by what each readable peer has committed about its own stores.
+
+    In the result, `remote` has only the stores whose host could not be read, so nothing may be concluded from their lack of rows.
+    `scope` has the (org) or (org, folder) keys to read.
+    """
+    combined, evaluator = state.restricted(scope), state.evaluator
+    unread = evaluator.collect(state.relation("remote")).to_pylist()
+    for org in sorted({peer.org for peer in peers}):
+        for host, theirs in readable_states(state, org, peers).items():
+            stores = [row for row in unread if (row["org"], row["host"]) == (org, host)]
+            own = theirs.restricted(scope).restricted(Relation.of(stores, "org string, store string"))
+            try:  # materialized here, so that a damaged peer cannot fail the query that follows
+                rows = evaluator.run_all({name: own.node(name) for name in tables})
+            except READ_ERRORS as error:
+                logger.warning("Cannot read the state of host %s: %s. Run `pfspark audit` there.", host, short_cause(error))
+                continue
+            for name in tables:
+                combined.append(name, rows[name])
+            unread = [row for row in unread if row not in stores]
+    combined.replace("remote", unread)
+    return combined
+
+
+def unread_stores(state: ReplicationState, org: str) -> dict[str, str]:
+    """Return the host of each store that a result of `with_peers` does not cover."""
+    rows = state.evaluator.collect(state.relation("remote")).to_pylist()
+    return {row["store"]: row["host"] for row in rows if row["org"] == org}
+
+
+def kept_replicas(state: ReplicationState, org: str, peers: Sequence[Peer]) -> int:
+    """Count the released replicas that cannot be erased, because no readable host has a copy of all their changes (D8)."""
+    evaluator = state.evaluator
+    released = evaluator.run(_released(state.restricted(organizations([org])).node("replicas")))
+    if released.is_empty:
+        return 0
+    everywhere = with_peers(state, peers, HOLDINGS, evaluator.run(_folder_keys(released.node)))
+    applied, empty = (store_state.held(everywhere, entry) for entry in (Entry.APPLIED, Entry.EMPTY))
+    erasable = evaluator.run(removal.erase(everywhere.node("replicas"), due=released.node, applied=applied, empty=empty))
+    return (released.count or 0) - (erasable.count or 0)
 
 
 def equal_everywhere(state: ReplicationState, org: str, hosts: Hosts, peers: Sequence[Peer]) -> bool | None:
@@ -126,6 +177,16 @@ def has_unknown_folders(state: ReplicationState, peer: Snapshot, org: str) -> bo
     """Return whether a peer has a folder that no local store knows."""
     theirs = load_state(peer, state.materializer).restricted(organizations([org]))
     return not state.evaluator.run(_unknown_folders(theirs.node("folders"), known=state.node("folders"))).is_empty
+
+
+@rule("keys")
+def _released(replicas: DataFrame) -> DataFrame:
+    return replicas.where(F.col("standing") == ReplicaStatus.DELETE_NOW).select(*REPLICA_KEY)
+
+
+@rule("org string, folder string")
+def _folder_keys(replicas: DataFrame) -> DataFrame:
+    return replicas.select(*FOLDER_KEY).distinct()
 
 
 @rule("org string, store string")

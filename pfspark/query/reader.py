@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 from operator import itemgetter
 from typing import Any
@@ -19,7 +19,7 @@ from pfspark.config.resources import conf_folder
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import time_before
-from pfspark.query import edits, gaps, hosts, json_records, records, status, store_state
+from pfspark.query import edits, gaps, hosts, json_records, peer_status, records, status, store_state
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.paging import history, paged
 from pfspark.replication.directory import clock_columns
@@ -67,6 +67,14 @@ class SnapshotReader:
         for name in sorted(self.hosts) if org is None else {org} & self.hosts.keys():
             yield from hosts.records(name, self.hosts[name], self.snapshot, self.peers)
 
+    def peer_records(self, org: str) -> list[JsonRecord]:
+        """Return the `host` records of the other hosts that have a store in service."""
+        return [each for each in self.host_records(org) if each["host"] in self.hosts[org].peers]
+
+    def with_peers(self, tables: Collection[str], scope: Relation) -> ReplicationState:
+        """Return the state within `scope`, with `tables` extended by the readable peers; see `hosts.with_peers`."""
+        return hosts.with_peers(self.replication, self.peers, tables, scope)
+
     def equal_everywhere(self, org: str) -> bool | None:
         """Return whether the replicas of an organization's hosts are in sync, or None if a peer cannot be read."""
         return hosts.equal_everywhere(self.replication, org, self.hosts[org], self.peers)
@@ -104,7 +112,10 @@ class SnapshotReader:
 
     def selection(self, asked: json_records.RecordFilter = json_records.ALL) -> records.Selection:
         """Return the stores and folders that match a filter, for the queries in `query.records`."""
-        return asked.selection(self.replication, self.at)
+        selection = asked.selection(self.replication, self.at)
+        if self.hosts:
+            selection.load_everywhere = partial(self.with_peers, hosts.HOLDINGS)
+        return selection
 
     def state(self, asked: json_records.RecordFilter = json_records.ALL) -> Iterator[JsonRecord]:
         """Yield each replica's CNSets, reported peer state and missing changes."""
@@ -144,10 +155,10 @@ class SnapshotReader:
             )  # fmt: skip
             if org in self.hosts:
                 everywhere = record["equal"] and self.equal_everywhere(org)
-                peers = [each for each in self.host_records(org) if not each["local"]]
+                peers = [{key: each[key] for key in PEER_SUMMARY} for each in self.peer_records(org)]
                 record |= {
                     "host": self.hosts[org].local, "equal_locally": record["equal"], "equal_everywhere": everywhere,
-                    "equal": bool(everywhere), "peers": [{key: each[key] for key in PEER_SUMMARY} for each in peers],
+                    "equal": bool(everywhere), "kept": hosts.kept_replicas(self.replication, org, self.peers), "peers": peers,
                 }  # fmt: skip
             yield record
 
@@ -176,7 +187,8 @@ class SnapshotReader:
     def overdue(self, age: timedelta, now: datetime | None) -> Iterator[str]:
         """Yield a message for each gap, pending edit or round that is overdue by more than `age`.
 
-        If `now` is None, each organization's own clock is used.
+        If `now` is None, each organization's own clock is used. A host also reports each peer that it cannot replicate with, and
+        messages that have not been pulled, in either direction, for `age`.
         """
         deadlines = {org: time_before(now or self.at[org], age) for org in self.views}
         late_rounds = (
@@ -185,7 +197,13 @@ class SnapshotReader:
             if (due := self.due(org)) and due < deadline
         )
         late = status.overdue_gaps(self.selected, deadlines), status.overdue_edits(self.selected, deadlines), late_rounds
-        for org, message in heapq.merge(*late, key=itemgetter(0)):
+        late_peers = (
+            (org, message)
+            for org in sorted(self.hosts)
+            for peer in self.peer_records(org)
+            for message in peer_status.overdue(peer, age)
+        )
+        for org, message in heapq.merge(*late, late_peers, key=itemgetter(0)):
             yield f"{org}: {message}"
 
     def edits(self) -> Iterator[JsonRecord]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -82,7 +82,9 @@ class Selection:
     """The folders and stores that a query covers.
 
     Attributes:
-        state: The state of the selected folders, at all stores.
+        state: The state of the selected folders, at all stores of this lake.
+        scope: The (org) or (org, folder) keys to which `state` is restricted.
+        load_everywhere: At a host, returns the holdings of all readable hosts within a scope; see `hosts.with_peers`.
         labels: A node with the selected keys (org, store, folder), the organization's time `at`, and the `path` and `id` of
             `folder_paths`.
     """
@@ -96,7 +98,9 @@ class Selection:
     ) -> None:
         """Select the organizations in `at`. `folders` has pairs of an organization and a path or ID; None selects all."""
         run = state.evaluator.run
-        self.state = state.restricted(organizations(at))
+        self.load_everywhere: Callable[[Relation], ReplicationState] | None = None
+        self.scope = organizations(at)
+        self.state = state.restricted(self.scope)
         viewers = self.state if store is None else self.state.restricted(Relation.of([{"store": store}], "store string"))
         labels = _labels(folder_paths(viewers), viewers.node("replicas"), times=times(at).node)
         if folders is not None:
@@ -104,7 +108,8 @@ class Selection:
             labels = _named(labels, names=names.node)
         self.labels = run(labels).node
         if folders is not None:
-            self.state = state.restricted(run(_folder_keys(self.labels)))
+            self.scope = run(_folder_keys(self.labels))
+            self.state = state.restricted(self.scope)
 
     def query(self, node: DataFrame, *values: str, order: tuple[str, ...] = _BY_PATH) -> Query:
         """Return a query that outputs the organization, time, store and folder of each row, then the columns `values`."""
@@ -217,10 +222,17 @@ def replicas(selection: Selection) -> Query:
     - `lacks` counts the changes that other replicas hold and this one does not, whether detected or not.
     - For each peer, `believed` counts this replica's changes that the peer has not reported having, and `truth` counts those that
       it actually lacks. `heard` is when the peer's last message arrived.
+
+    At a host, the peers include the replicas of other hosts. If one of their lakes cannot be read, `truth` and `lacks` are null.
     """
     state = selection.state
-    present, content, applied = store_state.replicas(state), materialized(store_state.content(state)), store_state.held(state)
+    known = selection.load_everywhere(selection.scope) if selection.load_everywhere else state
+    present, content, applied = store_state.replicas(known), materialized(store_state.content(known)), store_state.held(known)
     selected = in_folders(present, selection.labels)
+    if known is not state:
+        holders = in_folders(status.holders(store_state.replica_lists(state)), selected)
+        directory = {name: state.node(name) for name in ("remote", "stores")}
+        present = _with_listed(present, holders, unread=known.node("remote"), **directory)
     pairs = _pairs(selected, others=present, contacts=state.node("contacts"))
     reported = _reported(state.node("state"), replicas=selected, lives=state.node("lives"))
     node = _replica_status(
@@ -231,6 +243,8 @@ def replicas(selection: Selection) -> Query:
         lags=_lags(pairs, content=content, applied=applied, reported=reported),
         labels=selection.labels,
     )
+    if known is not state:
+        node = _with_unknowns(node, unread=known.node("remote"))
     return selection.query(node, "standing", "holds", "missing", "lost", "since", "lacks", "peers")
 
 
@@ -240,6 +254,29 @@ def _size() -> Column:
 
 def _of_peers(pairs: DataFrame, ranges: DataFrame) -> DataFrame:
     return pairs.join(ranges.withColumnRenamed("store", "peer"), [*FOLDER_KEY, "peer"])
+
+
+@rule("keys")
+def _with_listed(
+    replicas: DataFrame, holders: DataFrame, *, remote: DataFrame, unread: DataFrame, stores: DataFrame
+) -> DataFrame:
+    """Add the remote replicas that a list names. A removed one is added only if its host is `unread` and so may still have it."""
+    named = holders.select(*FOLDER_KEY, F.col("peer").alias("store"), "listing")
+    listed = named.where(F.col("listing") == Listing.LISTED).join(remote, list(STORE_KEY), "left_semi")
+    presumed = listed.unionByName(named.join(unread, list(STORE_KEY), "left_semi"))
+    return keys_of(replicas, presumed.join(stores.where("retired"), list(STORE_KEY), "left_anti"))
+
+
+@rule(amends="statuses", needs=("statuses", "unread"))
+def _with_unknowns(statuses: DataFrame, *, unread: DataFrame) -> DataFrame:
+    """Set the counts that depend on the `unread` stores to null."""
+
+    def masked(peer: Column, lag: Column) -> Column:
+        return F.when(F.array_contains("unread", peer), lag.withField("truth", F.lit(None).cast("bigint"))).otherwise(lag)
+
+    joined = statuses.join(unread.groupBy("org").agg(F.collect_set("store").alias("unread")), "org", "left")
+    lacks = F.when(F.arrays_overlap(F.map_keys("peers"), "unread"), None).otherwise(F.col("lacks"))
+    return joined.withColumns({"lacks": lacks, "peers": F.transform_values("peers", masked)}).select(*statuses.columns)
 
 
 @rule("recipients", adds="heard timestamp")

@@ -12,7 +12,7 @@ from pyspark.sql import functions as F
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, show_span
-from pfspark.query import json_records, store_state
+from pfspark.query import json_records, peer_status, store_state
 from pfspark.query.paths import folder_paths, with_paths
 from pfspark.replication.state import ReplicationState, times
 from pfspark.spark.dag import rule
@@ -43,10 +43,19 @@ def organization(
 def describe(record: Mapping[str, Any]) -> str:
     """Format a status record from `organization` as text."""
     sync_state = ("equal" if record["equal"] else "not equal") if record["played"] else "no rounds yet"
+    if record["played"] and peer_status.is_sync_unknown(record):
+        sync_state = peer_status.SYNC_UNKNOWN
+    replicas = counted(record["replicas"], "replica") + (f" at host {record['host']}" if "host" in record else "")
     amounts = [f"{record[name]:,} {name}" for name in ("missing", "lost") if record[name]]
     suspension = ["content suspended"] if record["suspended"] else []
     edits = [f"{counted(record['waiting'], 'edit')} waiting"] if record["waiting"] else []
-    return ", ".join([counted(record["replicas"], "replica"), sync_state, *suspension, *amounts, *edits]) + f", at {record['at']}"
+    summary = ", ".join([replicas, sync_state, *suspension, *amounts, *edits, f"at {record['at']}"])
+    return "; ".join([summary, *describe_peers(record)])
+
+
+def describe_peers(record: Mapping[str, Any]) -> list[str]:
+    """Format each peer of a status record as text. An organization that runs in one lake has none."""
+    return [f"{peer['host']}: {peer_status.describe(peer)}" for peer in record.get("peers", ())]
 
 
 def first_pending_edits(state: ReplicationState) -> dict[str, datetime | None]:

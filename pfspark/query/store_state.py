@@ -15,7 +15,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, PARENT, Entry, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.replication.state import ReplicationState
-from pfspark.rules import edit_refs, hierarchy, intake, items, source_ranking, startup, status
+from pfspark.rules import edit_refs, hierarchy, intake, items, source_ranking, startup, status, transfer
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import in_folders, union_all
 from pfspark.spark.dag import rule
@@ -149,11 +149,12 @@ def summary(state: ReplicationState) -> DataFrame:
 
     An organization has converged if its replicas are `equal` and show the same items, and all stores see one hierarchy. Equal
     content has equal winners, so items are compared only where one replica has expired a change that another still holds.
+    At a host, only the local stores are compared.
     """
-    present = replicas(state)
+    present, stores = replicas(state), transfer.local_only(state.node("stores"), remote=state.node("remote"))
     suspects = diverging(_content_of(state.node("state"), present), replicas=present, by=("origin", "cn_min", "cn_max"))
     winners = diverging(visible_items(state, suspects), replicas=present, by=("object", "version"))
-    return _with_convergence(totals(state), winners=winners, tree=state.node("tree"), stores=state.node("stores"))
+    return _with_convergence(totals(state), winners=winners, tree=state.node("tree"), stores=stores)
 
 
 @rule("keys")

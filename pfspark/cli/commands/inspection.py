@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from pfspark.cli import completion, options
 from pfspark.cli.output import progress, screen
-from pfspark.cli.output.formatting import is_settled
+from pfspark.cli.output.formatting import is_settled, needs_attention
 from pfspark.errors import UsageError, ViolationError
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, parse_duration
+
+if TYPE_CHECKING:
+    from pfspark.lake import Lake
 
 PANEL = "Inspection"
 
@@ -40,9 +43,9 @@ FolderFilter = Annotated[
 @commands.command(rich_help_panel=PANEL)
 def status(
     store: StoreFilter = None, folder: FolderFilter = None,
-    check: Annotated[bool, typer.Option("--check", help="Exit with code 3 if a gap, edit or round is overdue.")] = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit with code 3 if a gap, edit, round or peer is overdue.")] = False,
     max_age: Annotated[
-        str | None, typer.Option(help="Age at which --check treats a gap, edit or round as overdue.", show_default="0m")
+        str | None, typer.Option(help="Age at which --check treats a gap, edit, round or lag as overdue.", show_default="0m")
     ] = None,
     watch: Annotated[bool, typer.Option("--watch", help="Refresh on every change until Ctrl-C.")] = False,
     lake: options.LakeName = None, org: options.Org = None, as_of: options.AsOf = None, json: options.Json = False,
@@ -57,7 +60,7 @@ def status(
         raise UsageError("--check applies to whole organizations. Remove --store and --folder.")
     with options.open_lake(lake) as opened:
         opened.expect(store, folder, when, org=org)
-        for _ in progress.watch(opened.version, "waiting for a change") if watch else (0,):
+        for _ in progress.watch(_version_with_peers(opened, org), "waiting for a change") if watch else (0,):
             records = list(opened.status_lines(when, org=org))
             screen.print_records(records, json=json, empty_message="no organizations yet")
             replicas: Iterable[JsonRecord] = opened.lines("replicas", when, org=org, store=store, folder=folder)
@@ -65,10 +68,7 @@ def status(
             if total <= MAX_LISTED_REPLICAS or json or store or folder:
                 screen.print_records(replicas, json=json, show_orgs=len(records) > 1)
             else:
-                unsettled = [record for record in replicas if not is_settled(record)]
-                screen.print_records(unsettled, json=False, show_orgs=len(records) > 1)
-                others = counted(total - len(unsettled), "other replica")
-                screen.note((f"{others} in sync. Use --store, --folder or --json to list them.", "dim"))
+                _print_unsettled(replicas, show_orgs=len(records) > 1)
             for reason in opened.unfit.values():
                 screen.note(reason)
         overdue = opened.overdue(age, as_of=when, org=org) if check else []
@@ -76,6 +76,30 @@ def status(
         for message in overdue:
             screen.note((message, "yellow"))
         raise ViolationError(f"{counted(len(overdue), 'check')} overdue by more than {max_age or '0m'}. Run `pfspark why --all`.")
+
+
+def _version_with_peers(lake: Lake, org: str | None) -> Callable[[], object]:
+    """Return a function whose result changes with the lake and, at a host, with each round or error of a peer."""
+    if not lake.hosts(org=org):
+        return lake.version
+    return lambda: (lake.version(), [(record["round"], record["error"]) for record in lake.hosts(org=org)])
+
+
+def _print_unsettled(replicas: Iterable[JsonRecord], *, show_orgs: bool) -> None:
+    """List the replicas that need attention, and only count the others."""
+    listed, settled, unknown = [], 0, 0
+    for record in replicas:
+        if is_settled(record):
+            settled += 1
+        elif needs_attention(record):
+            listed.append(record)
+        else:
+            unknown += 1
+    screen.print_records(listed, json=False, show_orgs=show_orgs)
+    unverified = f", and {unknown:,} with a peer that could not be read" if unknown else ""
+    screen.note(
+        (f"{counted(settled, 'other replica')} in sync{unverified}. Use --store, --folder or --json to list them.", "dim")
+    )
 
 
 @commands.command(rich_help_panel=PANEL)

@@ -15,6 +15,7 @@ from pfspark.cli.output import formatting, progress, screen
 from pfspark.cli.run_results import ResultsFile, record_results
 from pfspark.errors import PfsparkError, UsageError
 from pfspark.model.units import NOW, counted, parse_duration, show_span
+from pfspark.query import peer_status
 
 if TYPE_CHECKING:
     from pfspark.lake import Lake
@@ -124,10 +125,23 @@ def wait(at_most: Annotated[str, typer.Option(help="Maximum time to wait.")] = "
     seconds = parse_duration(at_most).total_seconds()
     started = time.monotonic()
     with options.open_lake(lake, "waiting") as opened:
-        while not all(record["equal"] and not record["waiting"] for record in opened.status_lines()) or opened.unfit:
+        while (pending := [each for each in opened.status_lines() if not each["equal"] or each["waiting"]]) or opened.unfit:
             if time.monotonic() - started > seconds:
-                raise PfsparkError(f"Replicas are not in sync after {at_most}. Check `pfspark status` and `pfspark gaps`.")
+                raise PfsparkError(_timeout_message(pending, at_most))
             time.sleep(1)
+
+
+def _timeout_message(pending: list[dict[str, Any]], at_most: str) -> str:
+    """Describe the status records that `wait` was waiting for, with the lag or error of each peer."""
+    is_unknown = pending and all(peer_status.is_sync_unknown(record) and not record["waiting"] for record in pending)
+    peers = (peer for record in pending for peer in record.get("peers", ()))
+    return " ".join(
+        [
+            f"Replicas are not {'known to be ' if is_unknown else ''}in sync after {at_most}.",
+            *(peer["error"] or f"Host {peer['host']}: {peer_status.describe(peer)}." for peer in peers),
+            "Check `pfspark status` and `pfspark gaps`.",
+        ]
+    )
 
 
 def _serve_metrics(port: int | None) -> Callable[[Lake], object]:

@@ -96,7 +96,10 @@ def drain(
     ] = "7d",
     lake: options.LakeName = None, org: options.Org = None, as_of: options.AsOf = None, json: options.Json = False,
 ) -> None:  # fmt: skip
-    """Show what is needed to shut down a store without losing data. Does not modify the lake."""
+    """Show what is needed to shut down a store without losing data. Does not modify the lake.
+
+    At a host, the peers are read instead of simulated, so there is no forecast.
+    """
     when, end = options.round_or_time(as_of), options.time_or_duration(until)
     with options.open_lake(lake, "simulating") as opened:
         screen.print_records([opened.drain(store, until=end, as_of=when, org=org, progress=progress.update)], json=json)

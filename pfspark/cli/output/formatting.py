@@ -7,7 +7,8 @@ from datetime import timedelta
 
 from pfspark.model.constants import PlanAction, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import counted, show_duration, show_span
+from pfspark.model.units import counted, show_duration
+from pfspark.query import peer_status
 
 Part = str | tuple[str, str]
 """A string, or a string and its style."""
@@ -71,8 +72,8 @@ def _status(record: JsonRecord) -> Iterable[Part]:
     yield short_time(record["at"]), "dim"
     place = f" at host {record['host']}" if "host" in record else ""
     yield f"  {record['org']}{place}: {counted(record['replicas'], 'replica')}, "
-    if record["played"] and record.get("equal_everywhere", False) is None:
-        yield "sync with other hosts unknown", "yellow"
+    if record["played"] and peer_status.is_sync_unknown(record):
+        yield peer_status.SYNC_UNKNOWN, "yellow"
     elif record["played"]:
         yield ("in sync", "green") if record["equal"] else ("not in sync", "yellow")
     else:
@@ -83,20 +84,17 @@ def _status(record: JsonRecord) -> Iterable[Part]:
     yield f"; next round at {short_time(record['due'])}" if record["due"] else "; nothing due"
     if record["ahead"]:
         yield f"; clock is {record['ahead']} ahead of system time", "yellow"
+    if record.get("kept"):
+        yield f"; {counted(record['kept'], 'released replica')} kept until a readable host has a copy", "yellow"
     for peer in record.get("peers", ()):
         text, style = _peer_state(peer)
         yield f"; {peer['host']}: {text}", style
+    if any(peer["error"] for peer in record.get("peers", ())):
+        yield "; run `pfspark host list` for the error", "yellow"
 
 
 def _peer_state(record: JsonRecord) -> tuple[str, str]:
-    """Describe how far this lake has read a peer."""
-    last_read = f"last read as of {short_time(record['read_until'])}" if record["read_until"] else "never read"
-    if record["lag_rounds"] is None:
-        problem = {False: "unreachable", True: "refused", None: "not contacted"}[record["reachable"]]
-        return f"{problem}, {last_read}", "yellow"
-    lag = f"{counted(record['lag_rounds'], 'round')} unread for {show_span(timedelta(seconds=record['lag_s']))}"
-    parts = [lag] * bool(record["lag_rounds"]) + ["has not pulled from here"] * bool(record["awaited"])
-    return (", ".join(parts), "yellow") if parts else ("no lag", "")
+    return peer_status.describe(record), "" if peer_status.is_current(record) else "yellow"
 
 
 def _host(record: JsonRecord) -> Sequence[Part]:
@@ -107,14 +105,21 @@ def _host(record: JsonRecord) -> Sequence[Part]:
 
 def _drain(record: JsonRecord) -> Iterable[Part]:
     yield record["store"], "bold"
-    lost = [f"{each['numbers']} of {each['folder']}" for each in record["lost_now"]]
+    if "host" in record:
+        yield f" at host {record['host']}"
+    lost = _changes(record["lost_now"])
+    if record["waiting"] is None:
+        yield from _unread_drain(record)
+        return
     if record["waiting"]:
         lost.append(f"{counted(record['waiting'], 'pending edit')}")
     if not record["replicas"] and not record["coming"] and not lost:
         yield " has no replicas and can be shut down", "green"
         return
     yield f" has {counted(record['replicas'], 'replica')}"
-    if record["replicas"] and record["empty"]:
+    if "host" in record:
+        yield "; removal is not simulated across hosts", "dim"
+    elif record["replicas"] and record["empty"]:
         yield f"; if removal starts now, it finishes at {short_time(record['empty'])}"
     elif record["replicas"]:
         yield f"; {len(record['released'])} would be removed by {short_time(record['until'])}", "yellow"
@@ -122,10 +127,36 @@ def _drain(record: JsonRecord) -> Iterable[Part]:
         yield f"; first add another replica of {', '.join(record['needs_another'])}", "yellow"
     if record["coming"]:
         yield f"; it has pending replicas of {', '.join(record['coming'])}", "yellow"
-    if lost:
+    if lost and record.get("unread"):
+        yield f"; shutting it down now could lose {', '.join(lost)}; could not read {_hosts(record['unread'])}", "red"
+        yield from _reported_copies(record)
+    elif lost:
         yield f"; shutting it down now would lose {', '.join(lost)}, except for changes already in flight", "red"
     else:
         yield "; shutting it down now would lose nothing", "green"
+
+
+def _unread_drain(record: JsonRecord) -> Iterable[Part]:
+    yield f" is on {counted(record['replicas'], 'replica list')}"
+    yield f"; could not read {_hosts(record['unread'])}, so what a shutdown would lose is unknown", "yellow"
+    if record["needs_another"]:
+        yield f"; first add another replica of {', '.join(record['needs_another'])}", "yellow"
+    if record["lost_now"]:
+        yield f"; it last reported {', '.join(_changes(record['lost_now']))}, which no readable host has", "red"
+    yield from _reported_copies(record)
+
+
+def _reported_copies(record: JsonRecord) -> Iterable[Part]:
+    if record["reported"]:
+        yield f"; other stores there last reported having {', '.join(_changes(record['reported']))}", "yellow"
+
+
+def _changes(by_folder: Iterable[JsonRecord]) -> list[str]:
+    return [f"{each['numbers']} of {each['folder']}" for each in by_folder]
+
+
+def _hosts(names: Sequence[str]) -> str:
+    return f"{'host' if len(names) == 1 else 'hosts'} {join_stores(names)}"
 
 
 LINE_FORMATTERS: Mapping[str, Callable[[JsonRecord], Iterable[Part]]] = {
@@ -230,14 +261,20 @@ def _referral(record: JsonRecord) -> Sequence[Part]:
 
 def is_settled(record: JsonRecord) -> bool:
     """Return whether a replica is active and has exactly the same changes as its peers, whatever they have reported."""
-    behind = any(each["truth"] for each in record["peers"].values())
-    return record["standing"] == ReplicaStatus.ACTIVE and not (record["missing"] or record["lost"] or record["lacks"] or behind)
+    return record["lacks"] is not None and not needs_attention(record)
+
+
+def needs_attention(record: JsonRecord) -> bool:
+    """Return whether a replica is inactive or known to differ from a peer. For a peer that was not read, its report counts."""
+    behind = any(each["believed"] if each["truth"] is None else each["truth"] for each in record["peers"].values())
+    return record["standing"] != ReplicaStatus.ACTIVE or bool(record["missing"] or record["lost"] or record["lacks"] or behind)
 
 
 def _replica(record: JsonRecord) -> Sequence[Part]:
     behind = (
-        f"{peer} {each['truth']}" + (f" (reported {each['believed']})" if each["believed"] != each["truth"] else "")
-        for peer, each in record["peers"].items() if each["truth"] or each["believed"]
+        f"{peer} {'unknown' if each['truth'] is None else each['truth']}"
+        + (f" (reported {each['believed']})" if each["believed"] != each["truth"] else "")
+        for peer, each in record["peers"].items() if each["truth"] != 0 or each["believed"]
     )  # fmt: skip
     missing = (f"{record['missing']:,}", "yellow" if record["missing"] else "")
     return (
@@ -247,7 +284,7 @@ def _replica(record: JsonRecord) -> Sequence[Part]:
         f"{record['holds']:,}",
         missing,
         short_time(record["since"] or ""),
-        f"{record['lacks']:,}",
+        "unknown" if record["lacks"] is None else f"{record['lacks']:,}",
         join_stores(behind),
     )
 

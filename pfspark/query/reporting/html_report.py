@@ -19,7 +19,7 @@ from pfspark.errors import UsageError
 from pfspark.model.constants import MessageType
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import show_span
-from pfspark.query import json_records, store_state
+from pfspark.query import hosts, json_records, peer_status, store_state
 from pfspark.query.explain import lake_queries
 from pfspark.query.explain.reasons import counted
 from pfspark.query.paging import history
@@ -45,6 +45,8 @@ MAX_PLOTTED_DELIVERIES = 3_000
 """The maximum number of deliveries in the timeline. The latest are chosen."""
 MAX_CAUSES = 20
 TYPES = list(MessageType)
+PEER_TABLES = (*hosts.HOLDINGS, "array", "lists", "lives", "tree")
+"""The tables that a host reads from its peers for the status table."""
 
 
 @dataclass(frozen=True)
@@ -94,12 +96,14 @@ def report_data(reader: SnapshotReader, org: str) -> ReportData:
     at, row, stores = reader.at[org], reader.snapshot.row, reader.views[org].stores
     state = reader.replication.restricted(organizations([org]))
     evaluator = state.evaluator
-    gaps = evaluator.run(store_state.gaps(state)).node
-    replicas = with_paths(store_state.replicas(state), paths=folder_paths(state))
-    folders = evaluator.run(overview.folders(replicas, gaps=gaps, unequal=store_state.out_of_sync(state)))
+    known = reader.with_peers(PEER_TABLES, organizations([org])) if org in reader.hosts else state
+    gaps = evaluator.run(store_state.gaps(known)).node
+    replicas = with_paths(store_state.replicas(known), paths=folder_paths(known))
+    folders = evaluator.run(overview.folders(replicas, gaps=gaps, unequal=store_state.out_of_sync(known)))
     listed = _folders(evaluator, folders.node, stores, at)
     [totals] = evaluator.collect(store_state.totals(state)).to_pylist() or [store_state.EMPTY_SUMMARY]
-    since = evaluator.collect(overview.gaps_by_store(gaps))["missing_since"].drop_null().to_pylist()
+    local_gaps = gaps if known is state else store_state.gaps(state)
+    since = evaluator.collect(overview.gaps_by_store(local_gaps))["missing_since"].drop_null().to_pylist()
     why = lake_queries.why_records(reader, lake_queries.why(reader, org))
     return {
         "org": org,
@@ -110,13 +114,29 @@ def report_data(reader: SnapshotReader, org: str) -> ReportData:
         "stores": stores,
         "folders": list(listed.values()),
         "unlisted": (folders.count or 0) - len(listed),
-        "equal": reader.played[org] and totals["equal"],
+        "equal": reader.played[org] and totals["equal"] and (org not in reader.hosts or reader.equal_everywhere(org)),
         **{name: totals[name] for name in ("replicas", "missing", "lost", "waiting")},
         "oldest": show_span(at - min(since)) if since else None,
         "audit": last_audit(reader.snapshot),
-        "sets": list(_sets(evaluator, listed, stores, store_state.held(state), gaps)),
+        "sets": list(_sets(evaluator, listed, stores, store_state.held(known), gaps)),
         "causes": list(counted(why))[:MAX_CAUSES],
         **_history(reader, state, org),
+        **_hosts(reader, known, org),
+    }
+
+
+def _hosts(reader: SnapshotReader, known: ReplicationState, org: str) -> ReportData:
+    """Return this host, its peers, and the stores that `known` does not cover. One lake has none of them."""
+    if org not in reader.hosts:
+        return {"host": None, "peers": [], "unread": []}
+    topology = reader.hosts[org]
+    return {
+        "host": {"name": topology.local, "stores": topology.stores_of(topology.local)},
+        "peers": [
+            {**peer, "state": peer_status.describe(peer), "is_current": peer_status.is_current(peer)}
+            for peer in reader.peer_records(org)
+        ],
+        "unread": sorted(hosts.unread_stores(known, org).keys() - topology.retired),
     }
 
 

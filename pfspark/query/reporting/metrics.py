@@ -36,7 +36,15 @@ GAUGES: Mapping[str, tuple[str, tuple[str, ...]]] = {
     "rounds": ("Number of the last committed round.", ()),
     "round_seconds": ("Duration of the last round in seconds.", ()),
 }
-"""The help text and label names of each gauge, by name."""
+"""The help text and label names of each gauge, by name. At a host, they describe this lake and its own stores."""
+PEER_GAUGES: Mapping[str, tuple[str, str]] = {
+    "peer_reachable": ("1 if the ledger of the other host can be read, otherwise 0.", "reachable"),
+    "peer_error": ("1 if the other host is unreachable, refused or configured differently, otherwise 0.", "error"),
+    "peer_lag_rounds": ("Rounds of the other host with messages that this lake has not pulled. Absent if unknown.", "lag_rounds"),
+    "peer_lag_seconds": ("Age of the first round that this lake has not pulled, or 0. Absent if unknown.", "lag_s"),
+    "peer_awaited_seconds": ("Age of the first message that the other host is not known to have pulled, or 0.", "awaited_s"),
+}
+"""The help text and the key of the `host` record for each gauge that only hosts have. The labels are `org` and `peer`."""
 
 
 def gauge_values(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], float]]:
@@ -58,6 +66,7 @@ def gauge_values(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str
         if (due := reader.due(org)) is not None:
             yield "due_seconds", labels, due.timestamp()
     yield from _gaps(reader)
+    yield from _peers(reader)
 
 
 def samples(reader: SnapshotReader) -> Iterator[JsonRecord]:
@@ -68,6 +77,7 @@ def samples(reader: SnapshotReader) -> Iterator[JsonRecord]:
             "name": f"pfspark_{name}",
             "org": labels.get("org"),
             "store": labels.get("store"),
+            **({"peer": labels["peer"]} if "peer" in labels else {}),
             "value": value,
         }
 
@@ -77,12 +87,25 @@ def _gaps(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], floa
     rows = state.evaluator.collect(overview.gaps_by_store(store_state.gaps(state))).to_pylist()
     by_store = {(row["org"], row["store"]): row for row in rows}
     for org, names in reader.views.items():
-        at, gaps = reader.at[org], {store: by_store.get((org, store), {}) for store in names.stores}
+        hosts = reader.hosts.get(org)
+        stores = hosts.stores_of(hosts.local) if hosts else names.stores
+        at, gaps = reader.at[org], {store: by_store.get((org, store), {}) for store in stores}
         oldest = min([at, *(row.get("missing_since") or at for row in gaps.values())])
         yield "oldest_hole_seconds", {"org": org}, (at - oldest).total_seconds()
         for store, row in gaps.items():
             yield "missing_numbers", {"org": org, "store": store}, row.get("missing", 0)
             yield "lost_numbers", {"org": org, "store": store}, row.get("lost", 0)
+
+
+def _peers(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], float]]:
+    for org in sorted(reader.hosts):
+        for peer in reader.peer_records(org):
+            if peer["reachable"] is None:  # peers are not read for a past round
+                continue
+            values = {**peer, "error": peer["error"] is not None}
+            for name, (_, key) in PEER_GAUGES.items():
+                if values[key] is not None:
+                    yield name, {"org": org, "peer": peer["host"]}, int(values[key])
 
 
 class Metrics:
@@ -108,10 +131,16 @@ class Metrics:
 
     def update(self, reader: SnapshotReader) -> None:
         """Set the gauges to the reader's values, and remove the series that no longer exist."""
+        from prometheus_client import Gauge
+
+        values = [*gauge_values(reader)]  # reading the peers can be slow, and scrapes continue meanwhile
+        for name, (help_text, _) in PEER_GAUGES.items():
+            if reader.hosts and name not in self._gauges:
+                self._gauges[name] = Gauge(f"pfspark_{name}", help_text, ("org", "peer"), registry=self.registry)
         for name, gauge in self._gauges.items():
-            if GAUGES[name][1]:
+            if name in PEER_GAUGES or GAUGES[name][1]:
                 gauge.clear()
-        for name, labels, value in gauge_values(reader):
+        for name, labels, value in values:
             (self._gauges[name].labels(**labels) if labels else self._gauges[name]).set(value)
 
     def text(self) -> str:

@@ -6,7 +6,7 @@ from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset, cntext
-from pfspark.model.constants import BackfillStep, Entry, Flag, Outcome, ReplicaStatus
+from pfspark.model.constants import TRANSFER_REFUSALS, BackfillStep, Entry, Flag, Outcome, Reason, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.query.explain.why_queries import own_entries
 from pfspark.spark.dag import rule
@@ -70,8 +70,12 @@ def latest(sent: DataFrame, *, limit: int) -> DataFrame:
 
 @rule(like="sent", adds="lost string", needs=("sent",))
 def with_losses(sent: DataFrame, receipts: DataFrame) -> DataFrame:
-    """Add the reason why each delivery was lost, in transit or on arrival, as `lost`."""
-    lost = receipts.where(F.col("outcome") == Outcome.LOST)
+    """Add the reason why each delivery was lost, in transit or on arrival, as `lost`.
+
+    A delivery from another host that failed verification counts as lost too.
+    """
+    unverified = [str(reason) for reason in TRANSFER_REFUSALS if reason != Reason.NO_REPLICA_HERE]
+    lost = receipts.where((F.col("outcome") == Outcome.LOST) | F.col("reason").isin(unverified))
     losses = lost.select("org", "message_id", F.col("store").alias("peer"), F.col("reason").alias("lost"))
     return sent.join(losses, ["org", "message_id", "peer"], "left")
 

@@ -1,0 +1,48 @@
+"""Descriptions of a host's peers, from `host` and `status` records. Commands import this module before Spark starts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import timedelta
+from typing import Any
+
+from pfspark.model.units import counted, show_span
+
+SYNC_UNKNOWN = "sync with other hosts unknown"
+
+
+def is_sync_unknown(status: Mapping[str, Any]) -> bool:
+    """Return whether the hosts that could be read agree, but another one could not be read."""
+    return status.get("equal_everywhere", False) is None
+
+
+def is_current(peer: Mapping[str, Any]) -> bool:
+    """Return whether this lake and a peer have pulled all of each other's messages."""
+    return peer["lag_rounds"] == 0 and not peer["awaited"]
+
+
+def describe(peer: Mapping[str, Any]) -> str:
+    """Describe how far this lake and a peer have read each other."""
+    if peer["lag_rounds"] is None:
+        problem = {False: "unreachable", True: "refused", None: "not contacted"}[peer["reachable"]]
+        if not peer["read_until"]:
+            return f"{problem}, never read"
+        return f"{problem}, last read as of {peer['read_until'][:16].replace('T', ' ')}"
+    lag = f"{counted(peer['lag_rounds'], 'round')} unread for {_span(peer['lag_s'])}"
+    return ", ".join([lag] * bool(peer["lag_rounds"]) + ["has not pulled from here"] * bool(peer["awaited"])) or "no lag"
+
+
+def overdue(peer: Mapping[str, Any], age: timedelta) -> Iterator[str]:
+    """Yield the error of a `host` record, and a message for each direction in which messages have waited for `age`."""
+    host = peer["host"]
+    if peer["error"]:
+        yield peer["error"]
+    if peer["lag_rounds"] and peer["lag_s"] >= age.total_seconds():
+        rounds = counted(peer["lag_rounds"], "round")
+        yield f"Host {host} has {rounds} that this lake has not pulled for {_span(peer['lag_s'])}. Run `pfspark run` here."
+    if peer["awaited"] and not peer["error"] and peer["awaited_s"] >= age.total_seconds():
+        yield f"Host {host} has not pulled this lake's messages for {_span(peer['awaited_s'])}. Run `pfspark run` there."
+
+
+def _span(seconds: int) -> str:
+    return show_span(timedelta(seconds=seconds))
