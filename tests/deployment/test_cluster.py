@@ -1,18 +1,17 @@
 """The same backfill on separate executors, through Spark Connect, without the cache and on S3 gives the same tables."""
 
 import shutil
-import subprocess
-import sys
 
 import pytest
 
 from pfspark.lake import Lake
-from tests.deployment.test_connect import free_port, server, wait_for_port
+from tests.deployment.test_connect import server
 from tests.support import cluster
 from tests.support.lakes import failed_checks
-from tests.support.processes import ROOT, SPARK_HOME, python
+from tests.support.processes import ROOT, python
+from tests.support.s3 import s3_jars, s3_server
 
-__all__ = ["server"]
+__all__ = ["s3_jars", "s3_server", "server"]
 
 
 @pytest.fixture(scope="module")
@@ -103,15 +102,10 @@ def test_backfill_without_the_cache(directory, expected, spark, monkeypatch):
 ON_S3 = """
 import sys
 from pfspark import Lake
-from tests.support import cluster
+from tests.support import cluster, s3
 
 events, endpoint, *jars = sys.argv[1:]
-options = {
-    "endpoint": endpoint, "endpoint.region": "us-east-1", "path.style.access": "true", "input.stream.type": "classic",
-    "access.key": "test", "secret.key": "test",
-    "aws.credentials.provider": "org.apache.hadoop.fs.s3a.SimpleAWSCredentialsProvider",
-}
-settings = {f"spark.hadoop.fs.s3a.{name}": value for name, value in options.items()}
+settings = s3.spark_settings(endpoint)
 settings |= {f"spark.{process}.extraJavaOptions": "-XX:TieredStopAtLevel=1" for process in ("driver", "executor")}
 spark = cluster.start_cluster(events, jars=jars, settings=settings)
 cluster.run_backfill("s3a://mail/lake", spark)
@@ -120,40 +114,12 @@ spark.stop()
 """
 
 
-@pytest.fixture
-def s3_endpoint(tmp_path):
-    """An S3 server on loopback."""
-    port = free_port()
-    command = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)]
-    with (tmp_path / "s3.log").open("w") as log, subprocess.Popen(command, stdout=log, stderr=log) as process:
-        try:
-            wait_for_port(port, process)
-            yield f"http://127.0.0.1:{port}"
-        finally:
-            process.terminate()
-
-
-@pytest.fixture
-def s3_jars(pytestconfig):
-    """Hadoop's S3 connector and its dependencies (about 700 MB), downloaded once into pytest's cache."""
-    cache = pytestconfig.cache.mkdir("hadoop-aws")
-    if not (cache / "jars").exists():
-        version = next(SPARK_HOME.glob("jars/hadoop-client-api-*.jar")).stem.rpartition("-")[2]
-        ivy = ["java", "-cp", next(SPARK_HOME.glob("jars/ivy-*.jar")), "org.apache.ivy.Main", "-warn", "-cache", cache / "ivy"]
-        wanted = ["-confs", "default", "-dependency", "org.apache.hadoop", "hadoop-aws", version]
-        subprocess.run([*ivy, *wanted, "-retrieve", cache / "jars" / "[artifact].[ext]"], check=True)
-    return sorted(cache.glob("jars/*.jar"))
-
-
 @pytest.mark.s3
-def test_backfill_on_s3(s3_endpoint, s3_jars, with_gap, expected, spark, tmp_path):
-    import boto3
-
-    keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
-    bucket = boto3.resource("s3", endpoint_url=s3_endpoint, region_name="us-east-1", **keys).create_bucket(Bucket="mail")
+def test_backfill_on_s3(s3_server, s3_jars, with_gap, expected, spark, tmp_path):
+    bucket = s3_server.create_bucket("mail")
     for file in with_gap.glob("*/**/*.*"):
         bucket.upload_file(str(file), f"lake/{file.relative_to(with_gap)}")
-    run_script(ON_S3, tmp_path / "events", s3_endpoint, *s3_jars, AWS_EC2_METADATA_DISABLED="true")
+    run_script(ON_S3, tmp_path / "events", s3_server.endpoint, *s3_jars, AWS_EC2_METADATA_DISABLED="true")
     for key in (each.key for each in bucket.objects.all() if not each.key.endswith("/")):
         (tmp_path / key).parent.mkdir(parents=True, exist_ok=True)
         bucket.download_file(key, str(tmp_path / key))

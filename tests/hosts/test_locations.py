@@ -1,0 +1,142 @@
+"""Mail flows in both directions when the peer is read-only, on S3 or in a catalog schema."""
+
+import logging
+import os
+import shlex
+import sys
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+
+import pytest
+
+from pfspark.replication.hosts.peers import TIMEOUT_VARIABLE
+from pfspark.spark.runtime.installation import jar_files
+from pfspark.spark.session import open_session
+from tests.support import s3
+from tests.support.hosts import TWO, Sites, declaration, named
+from tests.support.lakes import failed_checks, read_only
+from tests.support.processes import kill, start_python
+from tests.support.s3 import s3_jars, s3_server
+from tests.support.selection import only
+
+__all__ = ["s3_jars", "s3_server"]
+
+PEER = {"redmond": "paris", "paris": "redmond"}
+EXIT_TIMEOUT_S = 600
+"""Turns a hang into a failure."""
+
+
+def two_hosts(spark, root, paris=None):
+    """Create redmond in a directory under `root`, and paris there or at the given location."""
+    declared = declaration(root, TWO, {"/Sales": ["PFS1", "PFS2"]})
+    if paris:
+        declared["hosts"]["paris"]["lake"] = paris
+    return Sites.create(spark, declared)
+
+
+def exchange_mail(sites, around_round=lambda host: nullcontext()):
+    """Send one mail in each direction in four rounds, and check that each lake holds both bodies."""
+
+    def step(host):
+        with around_round(host):
+            assert sites.step(host)
+
+    sites.post("PFS1", "/Sales", "from redmond")
+    step("redmond")
+    step("paris")
+    sites.post("PFS2", "/Sales", "from paris")
+    step("paris")
+    step("redmond")
+    for host, [store] in TWO.items():
+        items = sites[host].items(store, "/Sales").select("name", "hash").join(sites[host].table("content"), "hash")
+        assert sorted(map(tuple, items.select("name", "body").collect())) == named("from paris", "from redmond")
+
+
+def host_warnings(caplog):
+    return [text for name, level, text in caplog.record_tuples if level >= logging.WARNING and "hosts" in name.split(".")]
+
+
+@contextmanager
+def unchanged(directory):
+    """Assert that the block creates, changes and deletes nothing in a directory, not even temporarily."""
+
+    def listing():
+        return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in (directory, *directory.rglob("*"))}
+
+    before = listing()
+    yield
+    assert listing() == before
+
+
+@pytest.mark.parametrize("reader", only("cache", among=["cache", "spark"]))
+def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reader):
+    @contextmanager
+    def read_only_peer(host):
+        peer = sites.path(PEER[host])
+        with unchanged(peer), read_only(peer):
+            assert not os.access(peer / "content", os.W_OK)
+            yield
+
+    if reader == "spark":
+        monkeypatch.setenv("PFSPARK_CACHE_ROWS", "0")
+    with two_hosts(spark, tmp_path) as sites:
+        exchange_mail(sites, read_only_peer)
+        # The mount would hide a write whose failure is ignored.
+        sites.post("PFS1", "/Sales", "writable")
+        for host in TWO:
+            with unchanged(sites.path(PEER[host])):
+                assert sites.step(host)
+        assert sites.bodies("PFS2", "/Sales") == named("from paris", "from redmond", "writable")
+    assert host_warnings(caplog) == []
+
+
+@pytest.mark.lakes
+def test_host_in_a_catalog_schema(spark, tmp_path, caplog):
+    schema = "spark_catalog.paris"
+    try:
+        with two_hosts(spark, tmp_path, schema) as sites:
+            exchange_mail(sites)
+            assert failed_checks(sites["redmond"]) == set()
+    finally:
+        spark.sql(f"DROP SCHEMA IF EXISTS {schema} CASCADE")
+    assert host_warnings(caplog) == []
+
+
+def replicate_with_s3(root):
+    """Exchange mail with a lake on S3, wait until the server is stopped, and run another round. Print the warnings."""
+    handler = logging.StreamHandler(sys.stdout)
+    logging.getLogger("pfspark.replication").addHandler(handler)
+    spark = open_session()
+    assert spark.conf.get("spark.hadoop.fs.s3a.endpoint").startswith("http://127.0.0.1:")  # otherwise the connector uses AWS
+    with two_hosts(spark, Path(root), "s3a://mail/paris") as sites:
+        exchange_mail(sites)
+        print("exchanged", flush=True)
+        sys.stdin.readline()
+        os.environ[TIMEOUT_VARIABLE] = "5s"
+        sites.post("PFS1", "/Sales", "during the outage")
+        assert sites.step("redmond")
+        assert {record["host"]: record["reachable"] for record in sites["redmond"].hosts()} == {"paris": False, "redmond": True}
+
+
+@pytest.mark.s3
+def test_host_on_s3_and_its_outage(s3_server, s3_jars, spark, tmp_path, monkeypatch):
+    """The hosts run in another process, because the connector must be on the class path when the JVM starts."""
+    bucket = s3_server.create_bucket("mail")
+    settings = [f"--conf={name}={value}" for name, value in s3.spark_settings(s3_server.endpoint).items()]
+    class_path = os.pathsep.join(map(str, (*jar_files(), *s3_jars)))
+    monkeypatch.setenv("PYSPARK_SUBMIT_ARGS", shlex.join([*settings, "--driver-class-path", class_path, "pyspark-shell"]))
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    script = "import sys; from tests.hosts.test_locations import replicate_with_s3; replicate_with_s3(sys.argv[1])"
+    child = start_python(script, str(tmp_path))
+    try:
+        assert child.stdout.readline() == "exchanged\n"
+        assert any(each.key.endswith(".parquet") for each in bucket.objects.filter(Prefix="paris/content/part-"))
+        s3_server.stop()
+        output, _ = child.communicate("\n", timeout=EXIT_TIMEOUT_S)
+    finally:
+        kill(child)
+    assert child.returncode == 0
+    [warning] = output.splitlines()
+    assert warning.startswith("Host paris is unreachable at s3a://mail/paris: ")
+    with Sites(spark, declaration(tmp_path, TWO, {})) as sites:
+        assert sites.bodies("PFS1", "/Sales") == named("during the outage", "from paris", "from redmond")

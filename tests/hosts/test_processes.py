@@ -1,0 +1,142 @@
+"""Three processes, one per lake, run rounds at the same time and are killed at the commit points of a round.
+
+The processes share the JVM of the test session. They commit small tables themselves, so SIGKILL also ends the commits that are in
+progress. The integration set kills them at three points, and `--lakes` at all.
+"""
+
+import shutil
+import signal
+from collections import Counter
+from contextlib import ExitStack
+from datetime import timedelta
+
+import pytest
+
+from pfspark.lake import Lake
+from tests.support.hosts import THREE, Sites, declaration, named
+from tests.support.lakes import assert_state_is_consistent, counting_hook, failed_checks
+from tests.support.processes import kill
+from tests.support.shared_jvm import start_attached
+
+STORES = {host: store for host, [store] in THREE.items()}
+MAILS = [f"{kind} {store}" for kind in ("sent by", "pending at") for store in STORES.values()]
+CYCLE = timedelta(minutes=5)
+BEFORE_COMMIT, AFTER_COMMIT = ("before rounds", 2), ("after rounds", 2)
+"""The points around the ledger row that commits the round. The first row only claims a round number."""
+NEVER = ("never", 1)
+
+WORKER = """
+import os, signal, sys
+from pfspark.lake import Lake
+from tests.support.lakes import run_at
+from tests.support.shared_jvm import attach
+where, point, nth, *times = sys.argv[1:]
+
+def die():
+    print(point, nth, flush=True)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+with Lake.open(where, attach(), hook=run_at((point, int(nth)), die)) as lake:
+    print("ready", flush=True)
+    sys.stdin.readline()
+    for now in times:
+        lake.round(now)
+"""
+
+
+@pytest.fixture
+def sites(spark, tmp_path):
+    """Three closed lakes. The next round of each pulls a mail from both peers and sends one of its own."""
+    with Sites.create(spark, declaration(tmp_path, THREE, {"/Sales": list(STORES.values())})) as sites:
+        sites.settle()
+        for host, store in STORES.items():
+            sites.post(store, "/Sales", f"sent by {store}")
+            with sites.unreachable(*(THREE.keys() - {host})):
+                assert sites.step(host)
+        for store in STORES.values():
+            sites.post(store, "/Sales", f"pending at {store}")
+    with Sites(spark, sites.declared, sites.now + CYCLE) as reopened:
+        yield reopened
+
+
+def commit_points(sites, host):
+    """Return the commit points of a host's next round in the order in which they occur, by running it in a copy of the lake."""
+    points = []
+    copy = shutil.copytree(sites.path(host), sites.path(host).with_suffix(".copy"))
+    with Lake.open(copy, sites.spark, hook=counting_hook(points.append)) as lake:
+        lake.round(sites.now)
+    return points
+
+
+def run_together(sites, points, times):
+    """Run rounds at `times` in one process per host. Return the point at which each was killed, or `NEVER` if it finished."""
+    with ExitStack() as stack:
+        workers = []
+        for host, (point, nth) in zip(THREE, points, strict=True):
+            workers.append(start_attached(sites.spark, WORKER, str(sites.path(host)), point, str(nth), *map(str, times)))
+            stack.callback(kill, workers[-1])
+        assert [worker.stdout.readline() for worker in workers] == ["ready\n"] * len(workers)
+        for worker in workers:
+            print(file=worker.stdin, flush=True)
+        return [end_of(worker) for worker in workers]
+
+
+def end_of(worker):
+    point, _, nth = worker.stdout.read().strip().rpartition(" ")
+    assert worker.wait() == (-signal.SIGKILL if point else 0)
+    return (point, int(nth)) if point else NEVER
+
+
+def kill_at(sites, points):
+    """Kill each host's process at its point, and check that only a committed round has moved the cursors."""
+    before = [sites[host]._tables.snapshot().row.cursors for host in THREE]
+    killed = run_together(sites, points, [sites.now])
+    moved = [sites[host]._tables.snapshot().row.cursors != cursors for host, cursors in zip(THREE, before, strict=True)]
+    assert moved == [point == AFTER_COMMIT for point in killed], killed
+    return killed
+
+
+def assert_recovers(sites):
+    times = [sites.now + CYCLE, sites.now + 2 * CYCLE]
+    assert run_together(sites, [NEVER] * len(THREE), times) == [NEVER] * len(THREE)
+    sites.now = times[-1]
+    sites.settle()
+
+    def rows(host, table):
+        return sites[host].table(table).toArrow().to_pylist()
+
+    sent = [row for host, store in STORES.items() for row in rows(host, "messages") if row["store"] == store]
+    for host, store in STORES.items():
+        assert sites.bodies(store, "/Sales") == named(*MAILS)
+        assert sorted(row["name"] for row in rows(host, "changes") if row["hash"]) == sorted(MAILS)
+        assert sorted(row["body"].decode() for row in rows(host, "content")) == sorted(MAILS)
+        # A message that was lost, or pulled although its round never committed, would show here even if backfill had repaired it.
+        addressed = [row["message_id"] for row in sent if store in {each["store"] for each in row["recipients"]}]
+        received = Counter(row["message_id"] for row in rows(host, "receipts") if row["message_id"])
+        assert received == dict.fromkeys(addressed, 1)
+        assert [status["equal_everywhere"] for status in sites[host].status_lines()] == [True]
+        assert_state_is_consistent(sites[host])
+        assert failed_checks(sites[host]) == set()
+
+
+@pytest.mark.integration
+def test_hosts_converge_after_kills_around_the_commit_of_a_pull(sites):
+    points = [("after content", 1), BEFORE_COMMIT, AFTER_COMMIT]
+    assert kill_at(sites, points) == points
+    assert_recovers(sites)
+
+
+@pytest.mark.lakes
+def test_hosts_converge_after_kills_at_every_commit_point(sites):
+    """The hosts take turns with the points, and each new process starts from the files that the last one left."""
+    points, *others = (commit_points(sites, host) for host in THREE)
+    assert all(set(each) == set(points) for each in others)
+    assert {("after content", 2), ("after changes", 1), ("after messages", 1), ("after receipts", 1)} < set(points)
+    assert points[-2:] == [BEFORE_COMMIT, AFTER_COMMIT]
+    # Copied bodies survive a kill, so a host has each `content` point only once. In this order, every one is still reached.
+    remaining, killed = points + [AFTER_COMMIT] * (-len(points) % len(THREE)), []
+    while remaining:
+        killed += kill_at(sites, remaining[: len(THREE)])
+        del remaining[: len(THREE)]
+    assert set(killed) == set(points)
+    assert_recovers(sites)

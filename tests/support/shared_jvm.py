@@ -1,0 +1,32 @@
+"""Python processes that use the JVM of the test session, so that they can be killed and restarted without starting another."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+
+from pyspark import SparkConf, SparkContext
+from pyspark.java_gateway import launch_gateway
+from pyspark.sql import SparkSession
+
+from tests.support.processes import start_python
+
+
+def start_attached(spark: SparkSession, script: str, *args: str) -> subprocess.Popen[str]:
+    """Start a script that calls `attach` before it reads anything else from stdin."""
+    gateway = spark.sparkContext._gateway.gateway_parameters
+    child = start_python(script, *args)
+    print(json.dumps([gateway.port, gateway.auth_token]), file=child.stdin, flush=True)
+    return child
+
+
+def attach() -> SparkSession:
+    """Return a new session on the SparkContext of the process that called `start_attached`."""
+    port, token = json.loads(sys.stdin.readline())
+    os.environ.update(PYSPARK_GATEWAY_PORT=str(port), PYSPARK_GATEWAY_SECRET=token)
+    gateway = launch_gateway()
+    running = gateway.jvm.org.apache.spark.SparkContext.getOrCreate()
+    context = SparkContext(gateway=gateway, jsc=gateway.jvm.JavaSparkContext(running), conf=SparkConf(_jconf=running.getConf()))
+    return SparkSession(context).newSession()
