@@ -65,6 +65,8 @@ class Diagnostics(DataFrameQueries):
     ) -> DataFrame:
         """Explain whether changes have reached a store, why not, and what happens next.
 
+        For a store of another host, the result shows what this lake has sent to it and what it last reported.
+
         Args:
             item: Item name, change number (`PFS1:7`), CNSet or `@EDIT_ID`. Requires `folder`. Defaults to all missing
                 changes.
@@ -130,6 +132,8 @@ class Diagnostics(DataFrameQueries):
 
     def trace(self, item: str, *, folder: str, store: str | None = None, as_of: When = None, org: str | None = None) -> DataFrame:
         """Trace an item's changes as they are numbered, sent, delivered, lost, requested and applied.
+
+        A host lists only the events at its own stores, including the reports that they received about other hosts.
 
         Args:
             item: Item name, change number (`PFS1:7`), CNSet or `@EDIT_ID`.
@@ -255,6 +259,7 @@ class Diagnostics(DataFrameQueries):
         from pfspark.query import diff
         from pfspark.query.paths import folder_paths
 
+        self._check_queryable(store, org)
         old, new = self.answers(before, org), self.answers(after, org)
         at, evaluator = {**old.at, **new.at}, new.replication.evaluator
         earlier, later = (reader.replication.restricted(organizations(at)) for reader in (old, new))

@@ -16,6 +16,7 @@ from pfspark import cnset
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import When, round_or_time
 from pfspark.lake.edits import Edits
+from pfspark.lake.items import missing_body
 from pfspark.model import paths
 from pfspark.model.constants import ROOT, ReplicaStatus
 from pfspark.query import folder_refs
@@ -67,7 +68,7 @@ class Exports(Edits):
         Raises:
             UsageError: If the format, organization, store or folder is unknown.
             MailError: If the target cannot be written.
-            RefusedError: If the store has no active replica of any selected folder (R146).
+            RefusedError: If another host runs the store, or it has no active replica of any selected folder (R146).
             LakeError: If a body is missing or does not match its hash. No partial mbox, Maildir or tree remains.
         """
         from pfspark.storage.mail.trees import (
@@ -79,6 +80,7 @@ class Exports(Edits):
             raise UsageError(f"Invalid export format {form!r}. Use mbox, eml or maildir.")
         report = left_out or (lambda name, reason: None)
         org = self._org(org, store)
+        self._check_local(org, store)
         lookup = self._as_of(as_of, org)
         [root] = [ROOT] if recursive and folder in ("/", "\\") else folder_refs.resolve_folders(lookup, org, store, folder)
         around = RelatedFolders(lookup, org, store)
@@ -112,7 +114,8 @@ class Exports(Edits):
             [(count, size)] = visible.agg(F.count("item"), F.sum(F.when(F.col("hash").isNotNull(), F.col("size")))).collect()
             partitions = 1 + min(count, max(count // PAGE_ROWS, (size or 0) // limits.MAX_BYTES))
             ranges = visible.join(bodies, "hash", "left").repartitionByRange(partitions, "folder", label, number)
-            rows = ranges.sortWithinPartitions("folder", label, number).toLocalIterator()
+            ordered = ranges.sortWithinPartitions("folder", label, number).toLocalIterator()
+            rows = _with_bodies(ordered, at_host=self._hosts(org) is not None)
             if not recursive and form != "maildir":
                 return (mail.write_mbox if form == "mbox" else mail.write_eml)(_messages(rows, report), target)
             groups = groupby(rows, itemgetter("folder"))
@@ -133,6 +136,14 @@ def _with_ancestors(view: StoreView, folders: dict[str, str], active: Container[
     """Return the folders that have an active replica, and their ancestors. Other folders would look empty if exported."""
     needed = {ancestor for each in folders if each in active for ancestor in view.ancestors(each)}
     return [each for each in folders if each in needed]
+
+
+def _with_bodies(rows: Iterable[Row], *, at_host: bool) -> Iterator[Row]:
+    """Yield the rows, and raise LakeError at the first whose body is missing."""
+    for row in rows:
+        if row["hash"] is not None and row["body"] is None:
+            raise missing_body(row["item"], at_host=at_host)
+        yield row
 
 
 def _messages(rows: Iterable[Row], left_out: LeftOut, path: str | None = None) -> Iterator[Item]:
@@ -158,8 +169,6 @@ def _envelope(row: Row) -> bytes | None:
 
 def _verified_body(row: Row) -> bytes:
     item, body = row["item"], row["body"]
-    if body is None:
-        raise LakeError(f"The body of {item} is missing from the `content` table. Run `pfspark audit` to check all bodies.")
     if hashlib.sha256(body).hexdigest() != row["hash"]:
         raise LakeError(f"The body of {item} does not match its hash. Run `pfspark audit --repair-plan`.")
     return bytes(body)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
+from pfspark import cntext
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying
 from pfspark.lake.context import When, round_or_time
@@ -18,7 +19,9 @@ from pfspark.model.units import did_you_mean
 from pfspark.query import folder_refs, pending
 from pfspark.query.item_lookup import ItemLookup
 from pfspark.query.lookup import Lookup
+from pfspark.replication.hosts.topology import Hosts
 from pfspark.spark.conversion import rows_of
+from pfspark.spark.relation import Relation
 from pfspark.storage.snapshot import Snapshot
 
 
@@ -75,20 +78,30 @@ class Items(Edits):
 
         Raises:
             UsageError: If the organization, store or folder is unknown, or an argument is invalid.
-            RefusedError: If the store has no active replica, or the item is unknown, pending, ambiguous, deleted or has no body.
+            RefusedError: If the store belongs to another host or has no active replica, or the item is unknown, pending,
+                ambiguous, deleted or has no body.
             LakeError: If the requested round is not available, or the body is missing or does not match its hash.
         """
         org = self._org(org, store)
+        self._check_local(org, store)
         lookup = self._as_of(as_of, org)
         snapshot = self._tables.snapshot(round_or_time(as_of), org)
         [folder_id] = folder_refs.resolve_folders(lookup, org, store, folder)
         if item.startswith("@"):
             item = pending.resolve(lookup, org, item)
-        winner = _visible_item(lookup, org, store, folder_id, item, path=folder)
+        hosts = self._hosts(org)
+        try:
+            winner = _visible_item(lookup, org, store, folder_id, item, path=folder)
+        except RefusedError:
+            if hosts and cntext.is_number(item):
+                _check_transferred(lookup, snapshot, hosts, org, folder_id, item)
+            raise
         item_id, digest = winner["object"], winner["hash"]
         if digest is None:
             raise RefusedError(f"Item {item!r} has no body, like the items of a scenario. Use `pfspark modify` to give it one.")
-        return _verified_body(snapshot, item_id, digest)
+        if not (bodies := _stored_bodies(snapshot, digest)):
+            raise missing_body(item_id, at_host=hosts is not None)
+        return _verified_body(bodies, item_id, digest)
 
     def modify(
         self,
@@ -202,14 +215,37 @@ def _visible_item(lookup: Lookup, org: str, store: str, folder: str, item: str, 
     )
 
 
-def _verified_body(snapshot: Snapshot, item: str, digest: str) -> bytes:
-    """Return a body with this SHA-256. The `content` table allows duplicate rows, and any intact one will do."""
+def _check_transferred(lookup: Lookup, snapshot: Snapshot, hosts: Hosts, org: str, folder: str, version: str) -> None:
+    """Raise RefusedError if this lake has the change with the number `version`, but not its body."""
+    origin, _, number = version.rpartition(":")
+    key = {"org": org, "folder": folder, "origin": origin, "cn": int(number)}
+    wanted = Relation.of([key], "org string, folder string, origin string, cn bigint")
+    for row in lookup.records(lookup.evaluator.matching(lookup.state.relation("changes"), wanted), "object", "hash"):
+        if row["hash"] and not _stored_bodies(snapshot, row["hash"]):
+            host = hosts.stores.get(origin.partition("~")[0], hosts.local)
+            source = "another host" if host == hosts.local else f"host {host}, {hosts.lakes[host]}"
+            raise RefusedError(
+                f"This lake has no body for version {version} of item {row['object']}. Bodies of superseded versions are not "
+                f"transferred between hosts. Read the item with --as-of from the lake of {source}, or run `pfspark why`."
+            ) from None
+
+
+def _stored_bodies(snapshot: Snapshot, digest: str) -> list[bytes]:
     rows = snapshot.arrow("content", pc.field("hash") == digest, ["body"])
     if rows is None:
         rows = snapshot.read("content").where(F.col("hash") == digest).select("body").distinct().toArrow()
-    bodies: list[bytes] = rows["body"].drop_null().to_pylist()
-    if not bodies:
-        raise LakeError(f"The body of {item} is missing from the `content` table. Run `pfspark audit` to check all bodies.")
+    return list(rows["body"].drop_null().to_pylist())
+
+
+def missing_body(item: str, *, at_host: bool) -> LakeError:
+    """Return the error for a visible item that has no row in `content`."""
+    problem = f"The body of {item} is missing from the `content` table. Run `pfspark audit` to check all bodies."
+    superseded = " If this version was superseded at another host, its body was never transferred. Run `pfspark why`."
+    return LakeError(problem + (superseded if at_host else ""))
+
+
+def _verified_body(bodies: Iterable[bytes], item: str, digest: str) -> bytes:
+    """Return a body with this SHA-256. The `content` table allows duplicate rows, and any intact one will do."""
     for body in bodies:
         if hashlib.sha256(body).hexdigest() == digest:
             return body

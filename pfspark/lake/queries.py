@@ -257,6 +257,7 @@ class DataFrameQueries(RecordQueries):
         """
         if {org, store, folder} != {None}:
             org = self._org(org, store)
+        self._check_queryable(store, org)
         reader = self.answers(as_of, org)
         folder_ids = None if folder is None else folder_refs.resolve_query_folders(reader.replication, str(org), store, folder)
         return records.winning_changes(reader.selection_by_id(store, folder_ids), reader.conflict_methods).dataframe()
@@ -318,10 +319,15 @@ class DataFrameQueries(RecordQueries):
         """
         if {store, folder, site} != {None}:
             org = self._org(org, store)
+        self._check_queryable(store, org)
         reader = self.answers(as_of, org)
         sites = {(row["org"], row["store"]): row["site"] for row in reader.stores()}
         if site is not None and site not in sites.values():
             raise UsageError(f"Unknown site {site!r}.{did_you_mean(site, sorted(set(sites.values())))}")
+        if hosts := reader.hosts.get(str(org)):
+            selected = sorted(name for (_, name), each in sites.items() if each == site)
+            if selected and not {*selected} & {*hosts.stores_of(hosts.local)}:
+                self._check_local(str(org), selected[0])
         folder_ids = (
             folder_refs.resolve_query_folders(reader.replication, str(org), store, folder) if folder is not None else None
         )
@@ -355,8 +361,10 @@ class DataFrameQueries(RecordQueries):
     ) -> DataFrame:  # fmt: skip
         """Run a query filtered by store and folder.
 
-        Raise UsageError if the store or folder does not exist and the result is empty.
+        Raise UsageError if the store or folder does not exist and the result is empty, and RefusedError if another host runs the
+        store.
         """
+        self._check_queryable(store, org)
         rows = query(reader.selection(self._record_filter(reader, store, folder))).dataframe()
         try:
             self.expect(store, folder, as_of, org=org)

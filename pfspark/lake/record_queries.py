@@ -48,6 +48,8 @@ FILTERED_QUERIES: dict[str, Callable[[SnapshotReader, RecordFilter], Iterator[di
     "referrals": lambda reader, record_filter: reader.referrals(asked=record_filter),
 }
 """The record kinds whose queries push down the store and folder filter."""
+LOCAL_KINDS = (*FILTERED_QUERIES, "events")
+"""The record kinds that a lake has only for the stores that it runs."""
 
 
 class RecordQueries(Snapshots):
@@ -108,6 +110,7 @@ class RecordQueries(Snapshots):
             An iterator of dictionaries.
 
         Raises:
+            RefusedError: If another host runs the store, except for `messages` and `stores`.
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
@@ -115,6 +118,8 @@ class RecordQueries(Snapshots):
             raise UsageError(
                 f"Unknown record kind {kind!r}. Valid values: {', '.join(RECORD_QUERIES)}.{did_you_mean(kind, RECORD_QUERIES)}"
             )
+        if kind in LOCAL_KINDS:
+            self._check_queryable(store, org)
         reader = self.answers(as_of, org)
         selector = self._record_filter(reader, store, folder)
         if kind in FILTERED_QUERIES and (store, folder) != (None, None):
@@ -122,7 +127,7 @@ class RecordQueries(Snapshots):
         found: Iterable[JsonRecord] = RECORD_QUERIES[kind](reader)
         if kind == "rounds" and org is not None:
             found = (record for record in found if org in record["turns"])
-        return self._check_if_empty(filter(selector.matches, found), store, as_of, org, folder)
+        return self._check_if_empty(filter(selector.matches, found), store, as_of, org, folder, local=kind == "edits")
 
     def last_edits(
         self, most: int, as_of: When = None, *, org: str | None = None, store: str | None = None, folder: str | None = None,
@@ -148,14 +153,15 @@ class RecordQueries(Snapshots):
         reader = self.answers(as_of, org)
         selector = self._record_filter(reader, store, folder)
         found = reader.last_edits(lambda record: selector.matches(record) and outcome in (None, record["outcome"]), most)
-        return self._check_if_empty(found, store, as_of, org, folder)
+        return self._check_if_empty(found, store, as_of, org, folder, local=True)
 
     def _check_if_empty(
-        self, records: Iterator[JsonRecord], store: str | None, as_of: When, org: str | None, folder: str | None = None
-    ) -> Iterator[JsonRecord]:
-        """Return the records. If there are none, first check that the store and folder exist."""
+        self, records: Iterator[JsonRecord], store: str | None, as_of: When, org: str | None, folder: str | None = None, *,
+        local: bool = False,
+    ) -> Iterator[JsonRecord]:  # fmt: skip
+        """Return the records. If there are none, first check the store and folder; see `expect`."""
         if (nonempty := _nonempty(records)) is None:
-            self.expect(store, folder, as_of, org=org)
+            self.expect(store, folder, as_of, org=org, local=local)
         return nonempty or iter(())
 
 

@@ -18,6 +18,7 @@ from pfspark.query.folder_names import FolderNames
 from pfspark.query.json_records import RecordFilter
 from pfspark.query.lookup import Lookup
 from pfspark.query.reader import SnapshotReader
+from pfspark.query.remote_paths import local_viewers
 from pfspark.replication.directory import directory, policy_of
 from pfspark.replication.hosts import topology
 from pfspark.replication.hosts.peers import Peer
@@ -29,7 +30,9 @@ from pfspark.storage.snapshot import Snapshot
 class Snapshots(LakeContext):
     """The `Lake` methods that load snapshots for queries and validate store and folder filters."""
 
-    def expect(self, store: str | None, folder: str | None, as_of: When = None, *, org: str | None = None) -> None:
+    def expect(
+        self, store: str | None, folder: str | None, as_of: When = None, *, org: str | None = None, local: bool = False
+    ) -> None:
         """Check that a store and a folder exist.
 
         Args:
@@ -37,8 +40,10 @@ class Snapshots(LakeContext):
             folder: Path or ID that at least one store must know, or None to skip the check.
             as_of: Round number or time to query. Defaults to the current state.
             org: Organization to search. Defaults to all.
+            local: Also check that this lake runs the store.
 
         Raises:
+            RefusedError: If `local` is set and another host runs the store.
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
@@ -46,6 +51,8 @@ class Snapshots(LakeContext):
         stores = sorted({each for _, each in viewers})
         if store is not None and store not in stores:
             raise unknown_name("the store", store, stores)
+        if local:
+            self._check_queryable(store, org)
         if folder is not None and folder != HIERARCHY:
             lookup, name = Lookup(self._state(as_of, org)), folder_refs.normalize(folder)
             if not any(_exists(lookup, owner, viewer, name) for owner, viewer in viewers):
@@ -53,6 +60,14 @@ class Snapshots(LakeContext):
                     {path for owner, viewer in viewers for path in folder_refs.similar_paths(lookup, owner, viewer, name)}
                 )
                 raise folder_refs.unknown_folder(lookup, sorted({owner for owner, _ in viewers}), folder, paths)
+
+    def _check_queryable(self, store: str | None, org: str | None) -> None:
+        """Raise RefusedError if `store` selects only stores of other hosts. An empty result would suggest that they are empty."""
+        if store is None:
+            return
+        owners = sorted(owner for owner, name in self._directory("stores") if name == store and org in (None, owner))
+        if owners and all((hosts := self._hosts(owner)) and hosts.stores[store] != hosts.local for owner in owners):
+            self._check_local(owners[0], store)
 
     def answers(
         self,
@@ -148,17 +163,18 @@ def _folder_aliases(reader: SnapshotReader, folder: str) -> Iterator[tuple[str, 
 
     `folder` is an ID, or a path at any store. Stores can disagree about paths, so the names are the ID and each store's path.
     """
-    lookup = Lookup(reader.replication)
+    lookup, viewers = Lookup(reader.replication), local_viewers(reader.replication)
     for org, names in reader.views.items():
         if folder.startswith("@") or cntext.is_number(folder):
             named = {folder}
         else:
             named = {each for viewer in names.members for each in folder_refs.folders_at_path(lookup, org, viewer, folder)}
         names.prefetch(named)
-        for viewer, each in product(names.stores, named):
+        for store, each in product(names.stores, named):
+            viewer = viewers.get((org, store), store)
             if names.ancestors(viewer, each):
-                yield org, viewer, each
-                yield org, viewer, names.path(viewer, each)
+                yield org, store, each
+                yield org, store, names.path(viewer, each)
 
 
 def check_org_exists(reader: SnapshotReader, org: str) -> SnapshotReader:

@@ -159,6 +159,8 @@ class Reason(StrEnum):
 
 TRANSFER_REFUSALS = (Reason.WRONG_HOST, Reason.NO_REPLICA_HERE, Reason.DAMAGED_BODY, Reason.MISSING_BODY, Reason.MISSING_CHANGE)
 """The reasons for which a host refuses a message while pulling it. They are stored in the recipient's `lost` field."""
+VERIFICATION_FAILURES = tuple(reason for reason in TRANSFER_REFUSALS if reason != Reason.NO_REPLICA_HERE)
+"""The refusals that point to a problem in the lake from which the message was pulled."""
 
 
 class Cause(StrEnum):
@@ -189,6 +191,23 @@ class Cause(StrEnum):
     NOT_HEARD = "not_heard"
 
 
+class HostCause(StrEnum):
+    """The additional causes at a host. It knows only what it has sent to the stores of other hosts, and what they reported."""
+
+    NOT_LISTED = "not_listed"
+    """The remote store is not on this lake's copy of the replica list."""
+    REPORTED = "reported"
+    """The remote store is reported to have the change."""
+    NOT_PULLED = "not_pulled"
+    """This lake sent the change to the remote store, whose host is not known to have pulled that round."""
+    PULLED = "pulled"
+    """The remote store's host has pulled a message with the change, but the store has not reported having it."""
+    NOT_REPORTED = "not_reported"
+    """This lake has not sent the change to the remote store, and the store has not reported having it."""
+    NO_KNOWN_SOURCE = "no_known_source"
+    """No source advertises the change to a local store. It replaces `nobody_has_it` if another host has a replica."""
+
+
 class PlanAction(StrEnum):
     """The effect of applying an organization file on one object."""
 
@@ -214,6 +233,8 @@ class Hop(StrEnum):
     """The store holds a version derived from this one."""
     SETTLED = "settled"
     """The change had expired and was applied without content."""
+    REPORTED = "reported"
+    """The store received a report that a store of another host has the change."""
     HEARD = "heard"
     """The store detected that the change is missing."""
     SENT = "sent"

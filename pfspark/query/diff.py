@@ -11,7 +11,7 @@ from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.query import json_records, store_state
 from pfspark.replication.state import ReplicationState
-from pfspark.rules import state
+from pfspark.rules import state, transfer
 from pfspark.rules.dataframe_ops import materialized, union_all
 from pfspark.spark.dag import rule
 
@@ -38,7 +38,8 @@ def changed(before: ReplicationState, after: ReplicationState) -> DataFrame:
         ),
         _changed_ranges(*(each.node("array") for each in both), what="holes"),
     )
-    return materialized(union_all(*parts))
+    # The hierarchy's replica list is derived from the directory, so it also has rows for the stores of other hosts.
+    return materialized(transfer.local_only(union_all(*parts), remote=after.node("remote")))
 
 
 @rule(RECORD_SCHEMAS["diff"].ddl, adds="folder_id string, rank bigint")

@@ -17,7 +17,8 @@ from pfspark.model.keys import EDIT_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import records
 from pfspark.query.folder_names import FolderNames
-from pfspark.query.paths import folder_paths, with_paths
+from pfspark.query.paths import with_paths
+from pfspark.query.remote_paths import local_viewers, paths_at_all_stores
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
@@ -177,13 +178,15 @@ def _with_folder_names(
     names = names or {org: FolderNames(replication, org) for org in wanted}
     for org, ids in wanted.items():
         names[org].prefetch(ids)
+    viewers = local_viewers(replication) if wanted else {}
     for row in page:
-        fields = {} if row["folder"] is None else names[row["org"]].json_fields(row["store"], row["folder"])
+        viewer = viewers.get((row["org"], row["store"]), row["store"])
+        fields = {} if row["folder"] is None else names[row["org"]].json_fields(viewer, row["folder"])
         yield {**row, "path": fields.get("folder"), "id": fields.get("id")}
 
 
 def _streamed_messages(replication: ReplicationState, sent: Relation) -> Iterator[dict[str, Any]]:
-    rows = _sortable_messages(with_paths(sent.node, paths=folder_paths(replication)))
+    rows = _sortable_messages(with_paths(sent.node, paths=paths_at_all_stores(replication)))
     order = "org", "round", "store", "position", "path", "first", "to", "folder", "id_length", "message_id"
     return replication.evaluator.records(rows, order)
 

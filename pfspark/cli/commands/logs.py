@@ -90,7 +90,7 @@ def log_events(
         return
     _validate_follow(follow, as_of)
     with options.open_lake(lake) as opened:
-        opened.expect(store, folder, when, org=org)
+        opened.expect(store, folder, when, org=org, local=True)
         empty_message = EMPTY_MESSAGES["events"]
 
         def read_entries() -> Iterator[EventEntry]:

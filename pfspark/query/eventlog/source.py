@@ -16,6 +16,7 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.table import PREDECESSOR, RANGE
 from pfspark.query.eventlog import NEW_INCARNATION, REMOVED, Event, event_id_for, events
 from pfspark.query.paging import history
+from pfspark.replication.state import organizations
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 
@@ -42,7 +43,10 @@ def logs(reader: SnapshotReader) -> Iterator[events.EventLog]:
         tables = {name: history(reader.snapshot, evaluator, name, org).node for name in SOURCES}
         incarnations = evaluator.collect(_first_incarnations(tables["replicas"])).to_pylist()
         origins = evaluator.collect(_first_origins(tables["changes"], tables["messages"])).to_pylist()
-        yield events.EventLog(org, events.replids(incarnations, origins), read_events(evaluator, tables, names))
+        found = read_events(
+            evaluator, tables, names, remote=evaluator.matching(reader.replication.relation("remote"), organizations([org])).node
+        )
+        yield events.EventLog(org, events.replids(incarnations, origins), found)
 
 
 def event_records(reader: SnapshotReader) -> Iterator[JsonRecord]:
@@ -50,9 +54,16 @@ def event_records(reader: SnapshotReader) -> Iterator[JsonRecord]:
     return (record for log in logs(reader) for record, _ in log.lines())
 
 
-def read_events(evaluator: Evaluator, tables: Mapping[str, DataFrame], names: FolderNames) -> Iterator[Event]:
-    """Yield the events of one organization by time and store, incoming ones first. `tables` has a node for each of `SOURCES`."""
+def read_events(
+    evaluator: Evaluator, tables: Mapping[str, DataFrame], names: FolderNames, *, remote: DataFrame | None = None
+) -> Iterator[Event]:
+    """Yield the events of one organization by time and store, incoming ones first. `tables` has a node for each of `SOURCES`.
+
+    The organization's `remote` stores log their messages at their own hosts, so a pulled message has only an incoming event.
+    """
     logged = _message_events(tables["messages"], receipts=tables["receipts"])
+    if remote is not None:
+        logged = _at_local_stores(logged, remote=remote)
     result = _with_changes(logged, _replica_events(tables["replicas"]), changes=tables["changes"])
 
     def rows() -> Iterator[JsonRecord]:
@@ -87,6 +98,11 @@ def _message_events(messages: DataFrame, *, receipts: DataFrame) -> DataFrame:
     accepted = receipts.where((F.col("outcome") != Outcome.LOST) & F.col("reason").isNull()).select("at", "store", "message_id")
     received = accepted.join(messages.select(*content, F.col("store").alias("server")), "message_id")
     return sent.withColumns(_direction(incoming=False)).unionByName(received.withColumns(_direction(incoming=True)))
+
+
+@rule(needs=("logged", "remote"), amends="logged", inline=True)
+def _at_local_stores(logged: DataFrame, *, remote: DataFrame) -> DataFrame:
+    return logged.join(remote, "store", "left_anti")
 
 
 def _direction(*, incoming: bool) -> dict[str, Column]:

@@ -12,7 +12,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import HIERARCHY, Cause, Entry, MessageType, ReplicaStatus, TaskKind
+from pfspark.model.constants import HIERARCHY, VERIFICATION_FAILURES, Cause, Entry, MessageType, ReplicaStatus, TaskKind
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.query.explain import evidence
@@ -209,7 +209,9 @@ def first_cause(
         timed.select(*REPLICA_RANGE_KEY, times),
         evidence.select(*REPLICA_RANGE_KEY, *_evidence_flags()),
     ).where("n_asked > 0")
-    existing = segments.where("n_anywhere > 0 or is_given > 0 or n_open > 0 or is_nobody_has_it > 0 or is_on_its_way > 0")
+    existing = segments.where(
+        "n_anywhere > 0 or is_given > 0 or n_open > 0 or is_nobody_has_it > 0 or is_on_its_way > 0 or is_refused_here > 0"
+    )
     statuses = replicas.select(*REPLICA_KEY, "standing", F.col("at").alias("stood"))
     classified = (
         existing.join(statuses, list(REPLICA_KEY), "left")
@@ -292,12 +294,13 @@ def explain(causes: DataFrame, *, evidence: DataFrame, cycle: DataFrame, conditi
     )
     by, cited_at = F.col("by"), F.when(F.col("cause") != Cause.NOT_HEARD, F.col("cited.at"))
     of = {Cause.NOT_SENT: by, Cause.SUSPENDED: by, Cause.NOT_HEARD: by, Cause.WAITING_TO_ASK: F.col("source")}
+    failed = F.when(F.col("cause").isin(Cause.ASKED, Cause.WAITING_TO_ASK, Cause.NOBODY_HAS_IT), F.col("failed"))
     details = {
         "since": F.coalesce("stands_since", cited_at, "given"),
         "of": _by_cause(of, F.col("cited.of")),
-        "reason": F.col("cited.reason"),
+        "reason": F.coalesce(F.col("cited.reason"), failed["reason"]),
         "version": F.col("cited.version"),
-        "message_id": F.col("cited.message_id"),
+        "message_id": F.coalesce(F.col("cited.message_id"), failed["message_id"]),
         "at": _by_cause({Cause.NOBODY_HAS_IT: F.col("cited.at"), Cause.NOT_HEARD: F.col("cited.at")}),
         **_next_step(),
     }
@@ -333,7 +336,8 @@ def _next_step() -> dict[str, Column]:
 def _cited_evidence(causes: DataFrame, evidence: DataFrame) -> DataFrame:
     """Return each range's `cited` evidence, its assignment time (`given`) and the `source` of the next request.
 
-    Only the request that the backfill array records is cited, because a restore undoes later ones.
+    Only the request that the backfill array records is cited, because a restore undoes later ones. `failed` is the last
+    message with the range that failed verification at a pull. It explains a gap even though backfill is the cause.
     """
     is_general = F.col("of_cause").isNull()
     matched = cnset.within(
@@ -346,6 +350,7 @@ def _cited_evidence(causes: DataFrame, evidence: DataFrame) -> DataFrame:
         F.min(F.when((F.col("of_cause") == F.col("cause")) & is_current, F.struct(*EVIDENCE_COLUMNS))).alias("cited"),
         F.min(F.when(is_general, F.col("at"))).alias("given"),
         F.min(F.when(is_general, F.col("of"))).alias("source"),
+        F.max(F.when(F.col("reason").isin(*VERIFICATION_FAILURES), F.struct("at", "reason", "message_id"))).alias("failed"),
     )
 
 

@@ -40,7 +40,8 @@ def to_records(
         since = next(
             (at for key in (replica_key, folder_key) for other, at in reversed(before[key]) if _overlaps(other, span)), None
         )
-        before[replica_key].append((span, row["at"]))
+        if row["what"] != Hop.REPORTED:  # no later hop waits for a report
+            before[replica_key].append((span, row["at"]))
         if row["what"] == Hop.NUMBERED:
             before[folder_key].append((span, row["at"]))
         by = _send_trigger(row, since, cycles.get((org, row["store"])))
@@ -88,7 +89,7 @@ def latencies(records: Iterable[JsonRecord]) -> Iterator[tuple[str, int, JsonRec
             record["store"],
             record["what"] in SOURCE_HOPS or (record["what"] == Hop.ARRIVED and _is_request(record)),
         )
-        if started is None or is_source:
+        if started is None or is_source or record["what"] == Hop.REPORTED:
             continue
         if (record["waited"] or 0) >= (longest.get(store, record)["waited"] or 0):
             longest[store] = record
@@ -140,6 +141,7 @@ _DESCRIPTIONS: Mapping[Hop, Callable[[JsonRecord], str]] = {
     Hop.ARRIVED: lambda row: f"receives {_describe_message(row)} {row['peer']}",
     Hop.LOST: lambda row: f"does not receive {_describe_message(row)} {row['peer']}: {json_records.format_reason(row['reason'])}",
     Hop.REFUSED: lambda row: f"refuses {_describe_message(row)} {row['peer']}: {json_records.format_reason(row['reason'])}",
+    Hop.REPORTED: lambda row: f"receives a report that the change is present at {row['peer']}",
     Hop.HEARD: lambda row: "detects the missing change" + (f" from the status of {row['peer']}" if row["peer"] else ""),
     Hop.ASKED: _describe_request,
     Hop.ANSWERED: lambda row: f"sends a backfill response to {row['peer']}",
@@ -151,5 +153,6 @@ _DESCRIPTIONS: Mapping[Hop, Callable[[JsonRecord], str]] = {
 _RULES: Mapping[Hop, str] = {
     Hop.NUMBERED: "R31", Hop.SENT: "R46", Hop.ARRIVED: "R59", Hop.LOST: "R64", Hop.REFUSED: "R74", Hop.HEARD: "R76",
     Hop.ASKED: "R94", Hop.ANSWERED: "R129", Hop.APPLIED: "R75", Hop.SETTLED: "F56", Hop.SUPERSEDED: "F27", Hop.FORGOTTEN: "F8",
+    Hop.REPORTED: "R83",
 }  # fmt: skip
 """The ID of the rule behind each hop."""

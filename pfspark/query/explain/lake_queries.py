@@ -16,13 +16,15 @@ from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import TICK, did_you_mean
 from pfspark.query import folder_refs, store_state
-from pfspark.query.explain import hops, reasons, source_candidates, subjects, trace, why_queries
+from pfspark.query.explain import hops, hosts, reasons, remote_stores, source_candidates, subjects, trace, why_queries
 from pfspark.query.reader import SnapshotReader
+from pfspark.query.remote_paths import paths_at_all_stores
 from pfspark.replication import state_rebuild
 from pfspark.replication.loading import scan
 from pfspark.replication.restore_history import last_restores
-from pfspark.replication.state import organizations
+from pfspark.replication.state import ReplicationState, organizations
 from pfspark.rules import scope
+from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark import limits
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
@@ -41,8 +43,33 @@ def why(
         UsageError: If the folder or item is unknown.
     """
     orgs = [each for each in reader.views if org in (None, each)]
-    context = _context(reader, orgs)
+    context, statuses = _context(reader, orgs), hosts.read_statuses(reader)
+    with hosts.mentioning_hosts(statuses):
+        questions = context.state.evaluator.run(_questions(context.state, orgs, org, store, folder, item))
+        found = why_queries.compute_findings(context, questions)
+        described = reasons.describe(found.node)
+        if statuses:
+            found = _at_host(context, questions, described, hosts.relation(statuses))
+            described = found.node
+        if found.is_empty and folder is not None and item is not None:
+            raise _unknown_item(reader, questions.node, folder, item)
+    if found.is_empty:  # "nothing is missing" has no row that could carry these caveats
+        hosts.warn_if_behind(statuses)
+        hosts.warn_if_reported(statuses, org, store)
+    return described
+
+
+def _at_host(context: why_queries.Context, questions: Relation, described: DataFrame, statuses: Relation) -> Relation:
+    """Combine the `described` findings about local stores with those about the stores of other hosts."""
     state = context.state
+    local = hosts.at_local_stores(described, lists=store_state.replica_lists(state), statuses=statuses.node)
+    remote = remote_stores.explain(context, questions, statuses=statuses, paths=paths_at_all_stores(state))
+    return state.evaluator.run(union_all(local, remote.node))
+
+
+def _questions(
+    state: ReplicationState, orgs: Sequence[str], org: str | None, store: str | None, folder: str | None, item: str | None
+) -> DataFrame:
     stores = state.node("stores")
     expected = subjects.expected_replicas(store_state.replicas(state), store_state.replica_lists(state), stores=stores)
     if org is None or folder is None:
@@ -53,10 +80,7 @@ def why(
         ).node
         if store is None:
             questions = subjects.every_store(questions, expected=expected, stores=stores)
-    found = why_queries.compute_findings(context, state.evaluator.run(questions))
-    if found.is_empty and folder is not None and item is not None:
-        raise _unknown_item(reader, questions, folder, item)
-    return reasons.describe(found.node)
+    return questions
 
 
 def why_records(reader: SnapshotReader, described: DataFrame) -> Iterator[JsonRecord]:
@@ -110,20 +134,22 @@ def trace_item(
     Raises:
         UsageError: If the folder or item is unknown, or if there are too many events.
     """
-    state, evaluator = reader.replication, reader.replication.evaluator
-    questions = subjects.relation(
-        (org, "", each, item) for each in folder_refs.resolve_query_folders(state, org, None, folder)
-    ).node
+    state, evaluator, statuses = reader.replication, reader.replication.evaluator, hosts.read_statuses(reader)
+    with hosts.mentioning_hosts(statuses):
+        folder_ids = folder_refs.resolve_query_folders(state, org, None, folder)
+    questions = subjects.relation((org, "", each, item) for each in folder_ids).node
     folders = evaluator.run(scope.distinct_folders(questions))
     tables = {name: scan(reader.snapshot, name) for name in trace.SOURCE_TABLES}
     committed_rows = {
         name: (rows if name == "rounds" else evaluator.matching(rows, folders)).node for name, rows in tables.items()
     }
-    found = evaluator.run(
-        trace.traced(subjects.item_ranges(questions, changes=committed_rows["changes"]), *committed_rows.values())
-    )
+    ranges = subjects.item_ranges(questions, changes=committed_rows["changes"])
+    traced = trace.traced(ranges, *committed_rows.values())
+    inputs = {name: committed_rows[name] for name in ("messages", "state", "rounds")}
+    found = evaluator.run(trace.at_host(traced, ranges=ranges, remote=state.node("remote"), **inputs))
     if found.is_empty:
-        raise _unknown_item(reader, questions, folder, item)
+        with hosts.mentioning_hosts(statuses):
+            raise _unknown_item(reader, questions, folder, item)
     if found.largest > limits.MAX_ROWS:
         raise UsageError(f"The trace of {item!r} has more than {limits.MAX_ROWS:,} events. Specify fewer change numbers.")
     rows = evaluator.collect(found).to_pylist()
@@ -137,7 +163,8 @@ def trace_item(
     for number in first_and_last(requests):
         for source in sources(number, requests[number]):
             considered[number, source["store"], source["folder"]].append(source)
-    return hops.to_records(rows, reader.views, round_at, considered, _send_intervals(reader))
+    hosts.warn_if_behind(statuses)
+    return hosts.label_hops(hops.to_records(rows, reader.views, round_at, considered, _send_intervals(reader)), statuses)
 
 
 def first_and_last(rounds: Iterable[int]) -> set[int]:

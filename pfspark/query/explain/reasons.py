@@ -11,7 +11,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset, cntext
-from pfspark.model.constants import DELETED, HIERARCHY, Cause, Reason, ReplicaStatus
+from pfspark.model.constants import DELETED, HIERARCHY, VERIFICATION_FAILURES, Cause, HostCause, Reason, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.query import json_records
@@ -21,9 +21,14 @@ from pfspark.spark.dag import rule
 
 HELD_CAUSES = (Cause.HERE, Cause.SUPERSEDED, Cause.DELETED, Cause.EXPIRED, Cause.LOSER)
 """The causes that mean that the store has the change."""
-ORDER = {cause: index for index, cause in enumerate(Cause)}
+ORDER: Mapping[str, int] = {cause: index for index, cause in enumerate((*Cause, *HostCause))}
 SORT = ("is_edit", "org", "store", "range_folder", "rank", "creator", "life", "cn_min", "submitted", "edit_id", "folder_id")
 """The sort columns for the output of `describe`: ranges by replica, cause and number, then edits by store and age."""
+SORT_COLUMNS = (
+    "is_edit boolean, range_folder string, rank bigint, creator string, life bigint, cn_min bigint, submitted timestamp, "
+    "edit_id string, folder_id string"
+)
+"""The columns of `SORT` that the `why` record lacks."""
 
 
 class CauseText(NamedTuple):
@@ -46,7 +51,7 @@ class CauseText(NamedTuple):
 
 _PENDING = "Edit {edit_id} at {of} is waiting to be processed by a round."
 _REFUSED = "{of} refused edit {edit_id}: {refusal}."
-CAUSE_TEXTS: Mapping[Cause, CauseText] = {
+CAUSE_TEXTS: Mapping[str, CauseText] = {
     Cause.HERE: CauseText("{store} has {item}.", "R75", "{store} recorded {item} as applied", "state"),
     Cause.SUPERSEDED: CauseText(
         "{store} has {item}, but it is superseded by {version}.", "F27", "{version} is derived from {item}", "changes",
@@ -113,6 +118,12 @@ _NEXT_STEPS = {
     "ask_again": "If no response arrives, it will send another request to {next_of}",
     "hear": "It will be notified by a {next_type} message from {next_of}",
 }
+_FAILURE_ADVICE = {
+    Reason.DAMAGED_BODY: "The body at the sender's host is damaged. Run `pfspark audit --repair-plan` there.",
+    Reason.MISSING_BODY: "The sender's host no longer has the body. Run `pfspark audit` there.",
+    Reason.MISSING_CHANGE: "The sender's host has no row for the change. Run `pfspark audit` there.",
+    Reason.WRONG_HOST: "The message came from a lake that does not run its sender. Apply the same file at every host.",
+}
 _RETIRED = "{store} is retired. To reactivate it, run `pfspark store set {store} --not-retired`."
 _FIELD = re.compile(r"\{(\w+)\}")
 
@@ -120,8 +131,7 @@ _FIELD = re.compile(r"\{(\w+)\}")
 @rule(like="explained", adds="item string, edit_id string, submitted timestamp")
 def findings(explained: DataFrame, edits: DataFrame, *, conditions: DataFrame, grid: DataFrame) -> DataFrame:
     """Combine explained ranges and edits without a number. An edit at a store that is down has no predicted round."""
-    last = F.when(F.col("cn_max") > F.col("cn_min"), F.col("cn_max").cast("string"))
-    ranges = explained.withColumn("item", F.concat_ws("-", cnset.number_of("origin", "cn_min"), last))
+    ranges = explained.withColumn("item", range_text())
     down = conditions.where("down").select("org", F.col("store").alias("made_by"), "down")
     is_pending = F.col("reason").isNull()
     columns = {
@@ -135,7 +145,13 @@ def findings(explained: DataFrame, edits: DataFrame, *, conditions: DataFrame, g
         "next_of": F.col("made_by"),
     }
     joined = edits.join(down, ["org", "made_by"], "left").join(grid, "org")
-    return ranges.unionByName(joined.select(*REPLICA_KEY, "edit_id", "reason", *_named(columns)), allowMissingColumns=True)
+    return ranges.unionByName(joined.select(*REPLICA_KEY, "edit_id", "reason", *named(columns)), allowMissingColumns=True)
+
+
+def range_text() -> Column:
+    """Format a row's range as a CNSet."""
+    last = F.when(F.col("cn_max") > F.col("cn_min"), F.col("cn_max").cast("string"))
+    return F.concat_ws("-", cnset.number_of("origin", "cn_min"), last)
 
 
 @rule(
@@ -155,21 +171,17 @@ def annotated(
     return rows.join(stores.select(*STORE_KEY, "retired"), list(STORE_KEY), "left").join(times, "org")
 
 
-@rule(
-    RECORD_SCHEMAS["why"].ddl,
-    adds="is_edit boolean, range_folder string, rank bigint, creator string, life bigint, cn_min bigint, submitted timestamp, "
-    "edit_id string, folder_id string",
-)
+@rule(RECORD_SCHEMAS["why"].ddl, adds=SORT_COLUMNS)
 def describe(found: DataFrame) -> DataFrame:
     """Return `annotated` findings in the columns of the `why` record, followed by those that `SORT` needs."""
     is_held, is_range = F.col("cause").isin(*HELD_CAUSES), F.col("edit_id").isNull()
     retired = is_range & ~is_held & F.coalesce("retired", F.lit(True))
-    next_step = F.struct(*_named({name: F.col(f"next_{name}") for name in ("at", "what", "of")}))
+    next_step = F.struct(*named({name: F.col(f"next_{name}") for name in ("at", "what", "of")}))
     columns = {
         "at": F.col("now"),
         "folder": F.coalesce("path", "folder"),
         "here": is_held,
-        "says": F.concat_ws(" ", _wording("says"), F.when(retired, _text(_RETIRED))),
+        "says": F.concat_ws(" ", wording("says"), _failure_text(), F.when(retired, sentence(_RETIRED))),
         "next": F.when(F.col("next_what").isNotNull(), next_step),
         "because": _citations(),
         "is_edit": ~is_range,
@@ -179,24 +191,37 @@ def describe(found: DataFrame) -> DataFrame:
         "folder_id": F.col("folder"),
     }
     kept = (*STORE_KEY, "id", "item", "cause", "since", "creator", "cn_min", "submitted", "edit_id")
-    return _with_phrases(found).select(*kept, *_named(columns))
+    return _with_phrases(found).select(*kept, *named(columns))
 
 
 def _with_phrases(found: DataFrame) -> DataFrame:
     """Add the parts of sentences that the templates refer to."""
     is_own = cnset.store_of("origin") == F.col("store")
-    forgotten = _text("created {item} in an earlier incarnation of its replica and has no record of it")
+    forgotten = sentence("created {item} in an earlier incarnation of its replica and has no record of it")
     return found.withColumns(
         {
             "creator": cnset.store_of("origin"),
             "source": F.coalesce("of", F.lit("another store")),
             "refusal": F.translate(F.coalesce("reason", F.lit(str(Reason.NO_REPLICA_HERE))), "_", " "),
-            "unaware": F.when(is_own, forgotten).otherwise(_text("does not know that {item} exists")),
+            "unaware": F.when(is_own, forgotten).otherwise(sentence("does not know that {item} exists")),
             "since_then": F.when(is_own, " since").otherwise(""),
             "absence": _absence(),
             "outlook": _next_step_text(),
         }
     )
+
+
+def _has_failed() -> Column:
+    """Return whether the row's range was refused while it was pulled from another host."""
+    return F.col("edit_id").isNull() & F.col("reason").isin(*VERIFICATION_FAILURES)
+
+
+def _failure_text() -> Column:
+    """Describe a refusal at a pull, unless it is the cause itself, and what to do about it."""
+    sender = cnset.store_of(F.split_part("message_id", F.lit("/"), F.lit(2)))  # see `addressing.address`
+    refusal = F.format_string("%s refused the copy from %s: %s.", "store", sender, "refusal")
+    advice = F.coalesce(*(F.when(F.col("reason") == reason, text) for reason, text in _FAILURE_ADVICE.items()))
+    return F.when(_has_failed(), F.concat_ws(" ", F.when(F.col("cause") != Cause.REFUSED_HERE, refusal), advice))
 
 
 def _absence() -> Column:
@@ -219,16 +244,16 @@ def _absence() -> Column:
 
 def _next_step_text() -> Column:
     """Describe the next step and its time, if known."""
-    step = F.coalesce(*(F.when(F.col("next_what") == action, _text(template)) for action, template in _NEXT_STEPS.items()))
-    preempted = _text("The time of the next step is unknown because {hearer} may first learn that the folder was deleted.")
+    step = F.coalesce(*(F.when(F.col("next_what") == action, sentence(template)) for action, template in _NEXT_STEPS.items()))
+    preempted = sentence("The time of the next step is unknown because {hearer} may first learn that the folder was deleted.")
     return (
-        F.when(F.col("next_at").isNotNull(), F.format_string("%s at %s.", step, _iso_time("next_at")))
+        F.when(F.col("next_at").isNotNull(), F.format_string("%s at %s.", step, iso_time("next_at")))
         .when(F.col("hearer").isNotNull(), preempted)
         .otherwise("The time of the next step is unknown.")
     )
 
 
-def _iso_time(name: str) -> Column:
+def iso_time(name: str) -> Column:
     """Format a time like `json_records.format_time`. `date_format` would depend on the session's time zone."""
     micros = F.unix_micros(name)
     utc = F.timestamp_add("MICROSECOND", micros, F.expr("timestamp_ntz'1970-01-01 00:00:00'"))
@@ -241,14 +266,16 @@ def _citations() -> Column:
     """Return the deciding rules, each with its finding, the supporting table and the time of the supporting row."""
     cause = F.col("cause")
     no_replica = (cause == Cause.REFUSED) & (F.col("reason") == Reason.NO_REPLICA_HERE)
-    main = _citation(F.when(no_replica, "R1").otherwise(_wording("rule")), _wording("found"), _wording("table"), "since")
-    retry = _citation("R91", _text("{store} retries when attempt {attempt} times out"), "agenda", "since")
-    holder = _citation("Q10", _text("{of} was the last store to advertise the change"), "state", "at")
-    deletion = _citation("R140", _text("a deletion of the folder or an ancestor has yet to reach {hearer}"), F.col("heard_by"))
+    main = _citation(F.when(no_replica, "R1").otherwise(wording("rule")), wording("found"), wording("table"), "since")
+    retry = _citation("R91", sentence("{store} retries when attempt {attempt} times out"), "agenda", "since")
+    holder = _citation("Q10", sentence("{of} was the last store to advertise the change"), "state", "at")
+    deletion = _citation("R140", sentence("a deletion of the folder or an ancestor has yet to reach {hearer}"), F.col("heard_by"))
     carrier = F.when(F.col("message_id").isNotNull(), "messages").otherwise("agenda")
-    status = _citation("R85", _text("{next_of} will advertise the change in its next message to {store}"), carrier, "at")
+    status = _citation("R85", sentence("{next_of} will advertise the change in its next message to {store}"), carrier, "at")
+    failure = _citation("R74", sentence("{store} refused message {message_id}"), "receipts")
     citations = F.array(
         main,
+        F.when(_has_failed() & (cause != Cause.REFUSED_HERE), failure),
         F.when(cause == Cause.ASKED, retry),
         F.when((cause == Cause.NOBODY_HAS_IT) & F.col("of").isNotNull(), holder),
         F.when(F.col("hearer").isNotNull(), deletion),
@@ -261,20 +288,22 @@ def _citation(rule_id: str | Column, text: Column, table: str | Column, time: st
     # A pending edit belongs to no round, even if one ran at its time.
     number = F.when(F.col("cause") != Cause.NOT_TAKEN_IN, F.col(f"{time}_round")) if time else F.lit(None).cast("bigint")
     at = F.col(time) if time else F.lit(None).cast("timestamp")
-    return F.struct(*_named({"rule": F.lit(rule_id), "says": text, "table": F.lit(table), "round": number, "at": at}))
+    return F.struct(*named({"rule": F.lit(rule_id), "says": text, "table": F.lit(table), "round": number, "at": at}))
 
 
-def _wording(field: str) -> Column:
-    """Return a field of `CAUSE_TEXTS` for the row's cause."""
-    return F.coalesce(*(F.when(F.col("cause") == cause, _text(getattr(texts, field))) for cause, texts in CAUSE_TEXTS.items()))
+def wording(field: str, by_cause: Mapping[str, CauseText] = CAUSE_TEXTS) -> Column:
+    """Return a field of the `CauseText` for the row's cause."""
+    return F.coalesce(*(F.when(F.col("cause") == cause, sentence(getattr(texts, field))) for cause, texts in by_cause.items()))
 
 
-def _text(template: str) -> Column:
+def sentence(template: str) -> Column:
+    """Fill in a template that names columns in braces."""
     fields = _FIELD.findall(template)
     return F.format_string(_FIELD.sub("%s", template), *fields) if fields else F.lit(template)
 
 
-def _named(columns: Mapping[str, Column]) -> list[Column]:
+def named(columns: Mapping[str, Column]) -> list[Column]:
+    """Alias each column with its key."""
     return [column.alias(name) for name, column in columns.items()]
 
 
@@ -327,9 +356,7 @@ def counted(found: Iterable[JsonRecord]) -> Iterator[JsonRecord]:
         }
         for (org, cause), why_record in oldest.items()
     )
-    return iter(
-        sorted(causes, key=lambda why_record: (why_record["org"], why_record["since"] or "", ORDER[Cause(why_record["cause"])]))
-    )
+    return iter(sorted(causes, key=lambda why_record: (why_record["org"], why_record["since"] or "", ORDER[why_record["cause"]])))
 
 
 def _age(why_record: JsonRecord) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from pfspark.model.constants import BackfillStep, Entry, Flag, Hop, MessageType,
 from pfspark.model.keys import FOLDER_KEY, MESSAGE_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.query.explain.why_queries import own_entries
 from pfspark.query.gaps import requests_with_source
+from pfspark.rules import transfer
 from pfspark.spark.dag import rule
 
 SOURCE_TABLES = ("changes", "messages", "receipts", "backfill", "agenda", "state", "rounds")
@@ -29,13 +30,40 @@ HOP_COLUMNS = {
     "reason": "string", "since": "timestamp", "due": "timestamp", "round": "bigint",
 }  # fmt: skip
 """The columns of a hop, with their types."""
+_HOPS = ", ".join(f"{name} {kind}" for name, kind in HOP_COLUMNS.items())
 RESPONSE_TYPES = (MessageType.HIERARCHY_RESPONSE, MessageType.CONTENT_RESPONSE)
 
 
-@rule(", ".join(f"{name} {kind}" for name, kind in HOP_COLUMNS.items()), drives=("ranges",))
+@rule(_HOPS, drives=("ranges",))
 def traced(ranges: DataFrame, *tables: DataFrame) -> DataFrame:
     """Run `hops` as a rule. `tables` are in the order of `SOURCE_TABLES`."""
     return hops(ranges, dict(zip(SOURCE_TABLES, tables, strict=True)))
+
+
+@rule(needs=("ranges", "remote"), amends="found")
+def at_host(
+    found: DataFrame, *, ranges: DataFrame, messages: DataFrame, state: DataFrame, rounds: DataFrame, remote: DataFrame
+) -> DataFrame:
+    """Adapt the hops of `traced` to a lake that does not run the `remote` stores. Every remaining hop happened in this lake.
+
+    Pulled changes and messages are dated with the pull, so they do not show when a number was assigned or a message was sent.
+    The same holds for a local store's own changes that come back after a rejoin. Instead, a `reported` hop shows when a local
+    store learned that a remote one has the change. A message to a remote store has no known arrival time.
+    """
+    numbers, peers = cnset.canonical(ranges, ORIGIN_KEY), remote.select("org", F.col("store").alias("peer"), "host")
+    local = transfer.local_only(found, remote=remote)
+    pulled = _message_ranges(numbers, messages.join(remote, list(STORE_KEY), "left_semi"), "at")
+    assigned = cnset.subtract(local.where(F.col("what") == Hop.NUMBERED), pulled, [*ORIGIN_KEY, "at"])
+    recorded = _without_restores(state, rounds.where("kind = 'restored'").select(F.col("round").alias("restored")))
+    reports = recorded.where(F.col("entry") == Entry.REPORTED).withColumn("peer", cnset.store_of("about"))
+    reported = _intersect(numbers, reports.join(peers, ["org", "peer"]), "at", "store", "peer")
+    is_known = F.col("host").isNull() | F.col("attempt").isNotNull()  # with an attempt, `until` is the time of the retry
+    others = local.where(F.col("what") != Hop.NUMBERED).join(peers, ["org", "peer"], "left")
+    return (
+        _hop(others.withColumn("until", F.when(is_known, F.col("until"))), F.col("what"))
+        .unionByName(_hop(assigned, Hop.NUMBERED, store=cnset.store_of("origin")))
+        .unionByName(_hop(cnset.canonical(reported, [*ORIGIN_KEY, "at", "store", "peer"]), Hop.REPORTED))
+    )
 
 
 def hops(ranges: DataFrame, tables: Mapping[str, DataFrame]) -> DataFrame:

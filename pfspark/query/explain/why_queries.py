@@ -18,7 +18,7 @@ from pfspark.model.keys import MESSAGE_KEY, REPLICA_KEY, REPLICA_RANGE_KEY
 from pfspark.query import store_state
 from pfspark.query.explain import causes, pending_deletions, reasons, subjects
 from pfspark.query.gaps import requests_with_source
-from pfspark.query.paths import folder_paths
+from pfspark.query.remote_paths import paths_at_all_stores
 from pfspark.replication import resubmission
 from pfspark.replication.state import ReplicationState, times
 from pfspark.rules import scope
@@ -86,7 +86,7 @@ def compute_findings(context: Context, questions: Relation, *, all_refusals: boo
     return evaluator.run(
         reasons.annotated(
             found,
-            paths=folder_paths(state),
+            paths=paths_at_all_stores(state),
             tree=state.node("tree"),
             stores=state.node("stores"),
             rounds=context.rounds,
