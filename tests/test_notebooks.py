@@ -147,6 +147,18 @@ def test_databricks_notebook_queries_catalog_lake_as_of_round(spark: SparkSessio
         spark.sql(f"DROP SCHEMA {namespace['schema']} CASCADE")
 
 
+@pytest.mark.lakes
+def test_sites_notebook_rebuilds_a_lost_lake(spark: SparkSession) -> None:
+    namespace = run("09_losing_a_site.py")
+    expected = {"invoice": b"Payable in 30 days", "offer": b"Ten units at list price"}
+    assert namespace["replicated"] == expected
+    assert namespace["peers"].set_index("host")["reachable"].to_dict() == {"paris": True, "redmond": False}
+    assert namespace["surviving"] == namespace["rebuilt"] == expected | {"reply": b"We accept"}
+    assert namespace["held"]["PFS1 before the loss"] == "PFS1:1-3"
+    assert namespace["held"]["PFS1 rebuilt"] == namespace["held"]["PFS2"] == "PFS1:1-2,PFS2:1"
+    assert namespace["incarnation"] == 2
+
+
 def test_every_notebook_has_goals_and_two_exercises() -> None:
     for notebook in sorted(NOTEBOOKS.glob("*.py")):
         text = notebook.read_text()

@@ -60,6 +60,7 @@ SLOW_NOTEBOOKS = (
     "06_why_is_it_not_here",
     "07_what_if",
     "08_databricks",
+    "09_losing_a_site",
 )
 """Notebooks that take minutes on a newly started server."""
 EXPECTED: dict[str, tuple[str, object]] = {
@@ -71,6 +72,7 @@ EXPECTED: dict[str, tuple[str, object]] = {
     "06_why_is_it_not_here": ("list(story['cause'])", ["not_heard", "waiting_to_ask", "waiting_to_ask", "asked", "here"]),
     "07_what_if": ("list(outcomes['variant'])", ["baseline", "extra post", "post and outage", "post and 1h timeout"]),
     "08_databricks": ("now", {"PFS1": 2, "PFS2": 2}),
+    "09_losing_a_site": ("sorted(rebuilt)", ["invoice", "offer", "reply"]),
 }
 """An expression to evaluate after each notebook, and its expected value."""
 RUN = """

@@ -6,20 +6,18 @@ import os
 import shlex
 import tempfile
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from itertools import chain, count
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pfspark import cntext
 from pfspark.cli import options
 from pfspark.cli.output import screen
+from pfspark.cli.output.narrator import Narrator
 from pfspark.errors import ViolationError
-from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import counted
 
 if TYPE_CHECKING:
     from pfspark.lake import Lake
@@ -36,11 +34,23 @@ DAY, EVENING, NIGHT = slice(0, 14), slice(14, 23), slice(23, None)
 
 
 @commands.command(rich_help_panel="Getting started")
-def demo(lake: options.LakeName = None, json: options.Json = False) -> None:
+def demo(
+    lake: options.LakeName = None,
+    json: options.Json = False,
+    sites: Annotated[
+        bool,
+        typer.Option("--sites", help="Replicate among three lakes, delete one and rebuild it. --lake names their directory."),
+    ] = False,
+) -> None:
     """Replicate a mail folder across three stores and recover from an outage."""
+    if sites:
+        from pfspark.cli import sites_demo
+
+        sites_demo.run(_unused_name(lake or "demo-sites"), json=json)
+        return
     started = time.monotonic()
     where = _unused_name(lake or "demo-lake")
-    narrator = _Narrator(narrate=not json)
+    narrator = Narrator(SITES, narrate=not json)
     narrator.panel(
         "pfspark demo",
         "Three stores replicate one mail folder: PFS1 and PFS2 in Redmond, and PFS3 in Paris. Every store accepts writes.",
@@ -72,7 +82,7 @@ def demo(lake: options.LakeName = None, json: options.Json = False) -> None:
 class _Walkthrough:
     """The steps of the demo."""
 
-    def __init__(self, lake: Lake, folder: Path, narrator: _Narrator) -> None:
+    def __init__(self, lake: Lake, folder: Path, narrator: Narrator) -> None:
         from pfspark.config.resources import conf_folder
         from pfspark.storage import mail
 
@@ -168,52 +178,6 @@ class _Walkthrough:
         in_sync = len(records) == len(SITES) and len({record["applied"] for record in records}) == 1
         self._narrator.print_state(records, f"{FOLDER} is " + ("in sync" if in_sync else "not in sync"))
         return in_sync
-
-
-class _Narrator:
-    """The demo's output: narrated text, or only JSON records if `narrate` is false."""
-
-    def __init__(self, *, narrate: bool) -> None:
-        self._narrate = narrate
-
-    def panel(self, title: str, *paragraphs: str) -> None:
-        from rich.panel import Panel
-        from rich.text import Text
-
-        width = min(screen.console().width, screen.PARAGRAPH_WIDTH)
-        if self._narrate:
-            screen.show(Panel(Text("\n").join(map(screen.text, paragraphs)), title=title, title_align="left", width=width))
-
-    def chapter(self, title: str, text: str) -> None:
-        if self._narrate:
-            screen.print_line()
-            screen.print_line((title, "bold"))
-            screen.print_paragraph(text)
-
-    def print_records(self, records: Iterable[JsonRecord]) -> None:
-        screen.print_records(records, json=not self._narrate)
-
-    def print_import(self, counts: Mapping[str, int], store: str, at: datetime) -> None:
-        if self._narrate:
-            screen.print_line((f"{at:%Y-%m-%d %H:%M}", "dim"), f"  {counted(counts['posted'], 'email')} imported at {store}")
-        else:
-            screen.print_counts("import", counts, json=True)
-
-    def print_state(self, records: Sequence[JsonRecord], title: str = "") -> None:
-        """Print the applied CNSets in the given state records."""
-        if self._narrate:
-            sets = [(record["store"], record["applied"], cntext.size(cntext.parse(record["applied"]))) for record in records]
-            rows = [(store, SITES[store], applied, counted(mails, "email")) for store, applied, mails in sets]
-            screen.print_table(("store", "site", "holds", ""), rows, title)
-        else:
-            self.print_records(records)
-
-    def next_steps(self, title: str, *commands: str) -> None:
-        if self._narrate:
-            screen.print_line()
-            screen.print_line((title, "bold"))
-            for command in commands:
-                screen.print_line(f"  {command}")
 
 
 def _unused_name(lake: str) -> str:

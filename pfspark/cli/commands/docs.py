@@ -22,7 +22,7 @@ from pfspark.model.units import did_you_mean
 
 TOPICS = (
     "concepts", "tutorial", "import-export", "outlook", "mail-export", "troubleshooting",
-    "event-logs", "scenarios", "configuration", "tables", "sql", "deployment",
+    "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
     "operations", "performance", "architecture",
 )  # fmt: skip
 """The pages in `pfspark/docs`, in reading order."""
