@@ -131,9 +131,9 @@ class Lake(Organizations, Items, Imports, Exports, WhatIf, Diagnostics, Maintena
 
     def __repr__(self) -> str:
         try:
-            # Debuggers and shells call this implicitly, so it must not start Spark or query a large lake.
-            has_session = not callable(self._tables.session)
-            if has_session and self._tables.uses_delta_rs and scan(self._tables.snapshot(), "changes").is_cached:
+            # Debuggers and shells call this implicitly, so it must not start Spark, query a large lake or wait for a peer.
+            is_quick = not callable(self._tables.session) and self._tables.uses_delta_rs
+            if is_quick and not any(map(self._hosts, self.organizations)) and scan(self._tables.snapshot(), "changes").is_cached:
                 return display.as_text(self.where, self._tables.snapshot().row.round, list(self.status_lines()))
             if self._tables.ledger() is not None:
                 return f"Lake({self.where!r}) after round {self._tables.last_round()}"

@@ -224,7 +224,7 @@ explanation
 id? | string | folder ID; present if the path is ambiguous at the store
 item | string | change numbers as a CNSet
 round | bigint? | round of the event; null for a restore or if the ledger no longer records it
-what | string | numbered, sent, arrived, lost, refused, heard, asked, answered, applied, settled, superseded, forgotten
+what | string | numbered, sent, arrived, lost, refused, heard, asked, answered, applied, settled, superseded, forgotten, reported
 peer | string? | the recipient (sent, answered), sender (arrived, lost, refused), reporting store (heard) or backfill source \
 (asked)
 says | string | description of the event

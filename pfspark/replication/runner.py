@@ -106,7 +106,8 @@ class Runner:
             until: Stop at this time.
             until_quiet: Stop when only recurring tasks remain, or only timeouts while a peer may still reply.
             by_now: Stop when all work due by the system time is done. Work due since the last cycle runs in a round at that time.
-            on_idle: In real time, called with each organization's next due time whenever those times change.
+            on_idle: In real time, called with each organization's next due time whenever those times or the problems of
+                the peers change.
         """
         self.exchange.reset()
         deadlines: dict[str, datetime] = {}
@@ -118,15 +119,15 @@ class Runner:
             while (result := self._run_selected(on_grid)).turns:
                 yield result
             return
-        reported: Mapping[str, datetime] | None = None
+        reported: object = None
         while True:
             result = self._round(datetime.now(UTC))
             if result.turns:
                 yield result
                 continue
             due = self.due()
-            if due != reported:
-                reported = due
+            if (current := (due, self.exchange.problems)) != reported:
+                reported = current
                 on_idle(due)
             time.sleep(POLL_INTERVAL_S)
 

@@ -168,7 +168,9 @@ def test_commands_never_show_an_unread_peer_as_in_sync(settled, run, monkeypatch
     assert status_of(lake, lake.status()["round"])["equal_everywhere"] is None
     with settled.unreachable("paris"):
         assert token() != before
-        assert "2 replicas at host redmond, sync with other hosts unknown" in repr(lake) and "paris: unreachable" in repr(lake)
+        shown = lake._repr_html_()
+        assert "2 replicas at host redmond, sync with other hosts unknown" in shown and "paris: unreachable" in shown
+        assert "paris" not in repr(lake)  # debuggers call it implicitly, so it must not wait for a peer
         assert not lake.status()["converged"]
         [row] = lake.replicas(folder="/Sales").collect()
         assert (row["lacks"], row["peers"]["PFS2"]["truth"]) == (None, None)

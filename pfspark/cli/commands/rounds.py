@@ -105,9 +105,13 @@ def run(
             if isinstance(end, datetime | timedelta):
                 progress.update(at - first_time, end if isinstance(end, timedelta) else end - first_time)
 
+        def on_idle(due: Mapping[str, datetime]) -> None:
+            _report_next_due(due)
+            update_metrics(opened)  # a peer can fail while no round runs
+
         if end is None and not until_quiet:
             _warn_if_clock_ahead(opened)  # a real-time run ends only on Ctrl-C, so warn now
-        count = opened.run(end, until_quiet, on_round, resting=_report_next_due)
+        count = opened.run(end, until_quiet, on_round, resting=on_idle)
         screen.note(f"{counted(count, 'round')} completed")
         if until_quiet:
             _report_awaited(opened)
@@ -176,6 +180,8 @@ def _report_awaited(lake: Lake) -> None:
     for record in lake.hosts():
         if record["awaited"] and not record["error"]:
             screen.note(f"Host {record['host']} has not pulled all messages yet. Run rounds there, then here again.")
+        elif record["lag_rounds"] is None and record["error"]:
+            screen.note(f"Timeouts are held back for host {record['host']}. To let them expire, use --until with a duration.")
 
 
 def _report_invalid(lake: Lake) -> None:

@@ -60,6 +60,11 @@ class Exchange:
         self._failed.clear()
         self._warnings.clear()
 
+    @property
+    def problems(self) -> frozenset[str]:
+        """The warnings that applied when the peers were last read."""
+        return frozenset(problem for problems in self._warnings.values() for problem in problems)
+
     def peers(self, head: Head) -> list[Peer]:
         """Read the peers of the organizations that can run, and warn about each problem once."""
         self._failed = {key: entry for key, entry in self._failed.items() if time.monotonic() < entry[0]}
@@ -102,7 +107,7 @@ class Exchange:
                 except READ_ERRORS as failure:
                     self._fail(peer, failure)
             findings = examine(self._of(org, peers))
-        return findings and rejoining.recover(head, org, self._of(org, peers), findings, now)
+        return rejoining.recover(head, org, self._of(org, peers), findings, now) if findings else None
 
     def pull(
         self, head: Head, state: ReplicationState, peers: Sequence[Peer], round_times: Mapping[str, datetime], *, dry_run: bool
