@@ -508,8 +508,8 @@ tables | map<string,struct<rows:bigint,digest:string?>?> | row count and SHA-256
 """),
         _record(
             "remedy", "a suggested repair for a failed audit check", "audit", """
-what | string | repair type: `take back`, `set aside`, `read anew` or `new life`
-target | string | table, body or store to repair
+what | string | repair type: `take back`, `set aside`, `fetch body`, `replace file`, `read anew` or `new life`
+target | string | table, file, body or store to repair
 says | string | reason for the repair
 command | string | command that performs the repair
 org | string? | organization name, if the target is a store

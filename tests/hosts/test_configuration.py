@@ -90,7 +90,7 @@ def test_lake_and_stores_keep_their_hosts(tmp_path):
         lake.store("PFS1", host="paris")
     with pytest.raises(UsageError, match="Only a new lake can rejoin"):
         lake.apply(declared, rejoin=True)
-    with pytest.raises(UsageError, match="Store PFS9 has no host. Specify one of: paris, redmond"):
+    with pytest.raises(UsageError, match=r"Store PFS9 has no host\. Specify one of: paris, redmond"):
         lake.store("PFS9", "paris")
     lake.organization(profile="exchange_2003")
     lake.suspend()

@@ -15,6 +15,7 @@ from pfspark.cli.commands import inspection
 from pfspark.cli.output import formatting
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError
+from pfspark.lake import display
 from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, Metrics, samples
 from tests.support.hosts import Sites, declaration, named
 from tests.support.output_validation import assert_declared
@@ -168,7 +169,7 @@ def test_commands_never_show_an_unread_peer_as_in_sync(settled, run, monkeypatch
     assert status_of(lake, lake.status()["round"])["equal_everywhere"] is None
     with settled.unreachable("paris"):
         assert token() != before
-        shown = lake._repr_html_()
+        shown = display.as_text(lake.where, 1, list(lake.status_lines()))
         assert "2 replicas at host redmond, sync with other hosts unknown" in shown and "paris: unreachable" in shown
         assert "paris" not in repr(lake)  # debuggers call it implicitly, so it must not wait for a peer
         assert not lake.status()["converged"]

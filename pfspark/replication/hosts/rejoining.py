@@ -140,7 +140,7 @@ def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now
     restored = tuple(RestoredStore(org, store, last.round) for store in stores)
     if not findings.withdrawn.is_empty:
         [first] = evaluator.collect(rollback.first_round(findings.withdrawn.node))["first"].to_pylist()
-        restored = tuple(replace(each, to=first - 1) for each in restored)
+        restored = tuple(replace(each, to=_undone_since(head.snapshot, org, first - 1)) for each in restored)
         _resubmit(head, org, findings, now)
         rewritten = {"changes": (findings.withdrawn.largest, _remove_changes(head, findings.withdrawn))}
         backup = _state_without(head, org, findings.withdrawn, restored)
@@ -159,6 +159,14 @@ def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now
     recovery.follow_merge_policy(state, {org: head.policies[org].policy.hierarchy_merge})
     _report(hosts.local, peers, findings)
     return Recovery(recovery.restored_rows(state, org, stores, now) | {"receipts": receipts}, restored, entries, rewritten)
+
+
+def _undone_since(snapshot: Snapshot, org: str, number: int) -> int:
+    """Extend a span of undone rounds that starts after `number` by the earlier restores in it, which stay in effect."""
+    for restored_in, stores in sorted(snapshot.restores.items(), reverse=True):
+        if restored_in > number:
+            number = min([number, *(each.to for each in stores if each.org == org)])
+    return number
 
 
 def _with_resume_points(entries: cursors.Cursors, peers: Sequence[Peer], number: int) -> dict[str, int]:
