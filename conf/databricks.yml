@@ -150,6 +150,9 @@ resources:
         - task_key: databricks
           notebook_task:
             notebook_path: ./notebooks/08_databricks.py
+        - task_key: losing_a_site
+          notebook_task:
+            notebook_path: ./notebooks/09_losing_a_site.py
 
 targets:
   dev:

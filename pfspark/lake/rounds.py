@@ -152,7 +152,7 @@ class Rounds(DataFrameQueries):
         return max(last_round_times(snapshot).get(name, at) - at, timedelta(0))
 
     def said(self, played: RoundResult) -> Iterator[JsonRecord]:
-        """List the refusals and sent messages of a round.
+        """List the refusals and messages of a round. At a host, these include the messages that it pulled.
 
         Args:
             played: Result of `round` or `restore`.

@@ -460,7 +460,7 @@ deleted? | bigint | number of emails skipped because the mail client flagged the
 incomplete? | bigint | number of emails read with a loss; these are listed on stderr
 """),
         _record(
-            "export", "the result of a mail export", "export", """
+            "export", "the result of a mail export", "export, demo", """
 mails | bigint | number of emails exported
 target | string | output file or directory
 skipped_folders | bigint | number of folders without an active replica at the store; these are listed on stderr
