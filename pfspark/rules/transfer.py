@@ -127,16 +127,52 @@ def absent_bodies(hashes: DataFrame, *, present: DataFrame) -> DataFrame:
     return hashes.join(present.select("hash"), "hash", "left_anti")
 
 
-@rule(like="content", needs=("content", "hashes"), inline=True)
-def with_hashes(content: DataFrame, *, hashes: DataFrame) -> DataFrame:
-    """Return the rows of `content` whose hash is in `hashes`."""
-    return content.join(hashes.select("hash"), "hash", "left_semi")
+@rule("hash string, rows bigint, first timestamp, last timestamp", drives=("hashes",))
+def survey(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
+    """Compare the wanted `hashes` with a peer's `content` in one shuffle, without reading a body.
+
+    The row without a hash sums up the wanted bodies: their number of `rows`, and when the `first` and the `last` were added. Each
+    other body has a row of its own, and so has each wanted hash that the peer lacks, with zero `rows`.
+    """
+    wanted = hashes.select("hash", F.lit(None).cast("timestamp").alias("at"), F.lit(0).alias("rows"))
+    both = wanted.unionByName(content.where("hash is not null").select("hash", "at", F.lit(1).alias("rows")))
+    by_hash = both.groupBy("hash").agg(
+        (F.min("rows") == 0).alias("wanted"),
+        F.sum("rows").alias("rows"),
+        F.min("at").alias("first"),
+        F.max("at").alias("last"),
+        F.count("at").alias("dated"),
+    )
+    exception = F.when(~F.col("wanted") | (F.col("rows") == 0), F.col("hash"))
+    # A scan by time also returns the rows that an external writer left undated, so such a surplus body has no `first`.
+    first = F.when(exception.isNull() | (F.col("dated") == F.col("rows")), F.col("first"))
+    return by_hash.groupBy(exception.alias("hash")).agg(
+        F.sum("rows").alias("rows"), F.min(first).alias("first"), F.max("last").alias("last")
+    )
 
 
-@rule("first timestamp, last timestamp")
-def time_span(content: DataFrame) -> DataFrame:
-    """Return the first and last time at which the bodies were added."""
-    return content.agg(F.min("at").alias("first"), F.max("at").alias("last"))
+@rule(like="surveyed")
+def wanted_total(surveyed: DataFrame) -> DataFrame:
+    """Return the row of a `survey` that sums up the wanted bodies, if the peer has any."""
+    return surveyed.where("hash is null")
+
+
+@rule(HASHES)
+def not_offered(surveyed: DataFrame) -> DataFrame:
+    """Return the wanted hashes of a `survey` that the peer lacks."""
+    return surveyed.where("rows = 0").select("hash")
+
+
+@rule(HASHES)
+def surplus(surveyed: DataFrame, *, total: DataFrame) -> DataFrame:
+    """Return the other hashes of a `survey` that may have been added between the first and the last wanted body."""
+    span = F.broadcast(total.select(F.col("first").alias("_first"), F.col("last").alias("_last")))
+    return (
+        surveyed.where("hash is not null and rows > 0")
+        .crossJoin(span)
+        .where("first is null or (first <= _last and last >= _first)")
+        .select("hash")
+    )
 
 
 @rule(like="content", inline=True)

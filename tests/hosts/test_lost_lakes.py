@@ -53,7 +53,7 @@ def assert_all_hold(sites, *names):
 
 
 @pytest.mark.integration
-@pytest.mark.rule("F8", "R132")
+@pytest.mark.rule("R132")
 def test_rollback_is_noticed_before_a_number_is_reused(sites, caplog):
     sites.post("PFS1", "/Sales", "pending in the backup")
     backup = sites.backup("redmond")
@@ -69,8 +69,6 @@ def test_rollback_is_noticed_before_a_number_is_reused(sites, caplog):
     assert_state_is_consistent(sites["redmond"])
 
 
-@pytest.mark.integration
-@pytest.mark.rule("F8")
 def test_numbers_reused_after_an_unnoticed_rollback_are_withdrawn_at_every_host(spark, tmp_path):
     with settled(spark, tmp_path, THREE) as sites:
         backup = sites.backup("redmond")
@@ -138,7 +136,6 @@ def test_lake_rejoins_twice_above_every_known_incarnation(sites, is_reachable):
 
 
 @pytest.mark.integration
-@pytest.mark.rule("D6", "D8")
 @pytest.mark.parametrize("slow", ["redmond", pytest.param("paris", marks=pytest.mark.lakes)])
 def test_replica_is_erased_only_while_a_peer_confirms_a_copy(sites, slow):
     sites.now += timedelta(hours=1)

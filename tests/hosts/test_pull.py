@@ -10,7 +10,11 @@ import pyarrow.compute as pc
 import pytest
 
 from pfspark.lake import Lake
+from pfspark.replication.hosts.bodies import HASHES, copy_bodies
 from pfspark.spark.conversion import rows_of
+from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
+from pfspark.spark.relation import Relation
+from pfspark.storage.tables import Tables
 from tests.support.hosts import START, THREE, TWO, Sites, declaration, named
 from tests.support.lakes import assert_state_is_consistent, failed_checks
 
@@ -181,6 +185,31 @@ def test_pull_runs_on_executors_without_the_cache(spark, tmp_path, monkeypatch):
             sites.step("paris")
         assert column(sites["paris"], "content", "body") == [b"a", b"b"]
         assert refusals(sites["paris"]) == [("PFS2", "damaged_body")]
+
+
+@pytest.mark.integration
+def test_bulk_copy_takes_exactly_the_wanted_intact_bodies(spark, tmp_path, monkeypatch):
+    def row(text, body=None, minute=1):
+        at = None if minute is None else START + timedelta(minutes=minute)
+        return {
+            "hash": hashlib.sha256(text.encode()).hexdigest(),
+            "body": (body or text).encode(),
+            "size": len(body or text),
+            "at": at,
+        }
+
+    good = [row(f"mail {index:04}") for index in range(PUSHED_KEYS + 1)]
+    others = [row("earlier", minute=0), row("meanwhile"), row("undated", minute=None), row("undated", minute=9)]
+    damaged, missing = row("damaged", "dam4ged"), row("missing")
+    source = Tables.create(spark, tmp_path / "source")
+    source.append("content", rows_of("content", [*good, *others, damaged]))
+    monkeypatch.setenv("PFSPARK_CACHE_ROWS", "0")
+    evaluator = Evaluator(spark)
+    for name, failing in {"intact": [missing], "damaged": [missing, damaged]}.items():
+        target = Tables.create(spark, tmp_path / name)
+        failed = copy_bodies(evaluator, source.snapshot(), target.snapshot(), Relation.of([*good, *failing], HASHES))
+        assert sorted(evaluator.collect(failed)["hash"].to_pylist()) == sorted(each["hash"] for each in failing)
+        assert sorted(target.arrow("content")["body"].to_pylist()) == [each["body"] for each in good]
 
 
 @pytest.mark.integration

@@ -24,7 +24,6 @@ def message(name, *stores, **columns):
     return {**KEY, "message_id": name, "store": "A", "sender": "A", "recipients": recipients, "flags": [], **columns}
 
 
-@pytest.mark.rule("D6", "F62")
 @pytest.mark.parametrize("peer_year", [2020, 2030])
 def test_reply_is_fresh_if_the_peer_had_read_the_request_whatever_its_clock_shows(spark, peer_year):
     sent = {"type": "0x10", "flags": ["delete_pending", "acknowledge"], "at": BEGAN.replace(year=peer_year)}

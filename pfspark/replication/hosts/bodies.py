@@ -13,11 +13,12 @@ from pyspark.sql import functions as F
 from pfspark.replication.loading import scan
 from pfspark.rules import transfer
 from pfspark.spark.conversion import struct
-from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage.snapshot import Snapshot
 
 HASHES = struct(transfer.HASHES)
+LOCATIONS = struct("hash string, at timestamp")
 
 
 def content_of(snapshot: Snapshot) -> Relation:
@@ -33,7 +34,7 @@ def stored_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) ->
 def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, *, dry_run: bool = False) -> Relation:
     """Append the intact bodies with these `hashes` to the target lake, in one commit. Return the hashes that were not copied.
 
-    Bodies beyond the limits of the driver's cache are read, verified and written in a single pass on the executors.
+    More than `PUSHED_KEYS` bodies of a large table are read, verified and written in a single pass on the executors.
 
     Raises:
         LakeError: If the source cannot be read or the target cannot be written. Nothing is appended.
@@ -41,36 +42,40 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     """
     if hashes.is_empty:
         return hashes
-    now = datetime.now(UTC)
-    intact = transfer.verified(
-        _select(evaluator, content_of(source), hashes), clock=Relation.of([{"now": now}], "now timestamp").node
-    )
-    copied = evaluator.view(intact)
-    if copied.rows is not None and not dry_run:
-        if not copied.is_empty:
-            target.tables.append("content", copied.rows)
-    elif not dry_run:
-        target.tables.append("content", evaluator.frame(copied))
-        copied = _filtered(content_of(target), partial(_added_between, first=now, last=now))
-    return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.select(HASHES).node))
-
-
-def _select(evaluator: Evaluator, content: Relation, hashes: Relation) -> DataFrame:
-    """Return the bodies with the given hashes, reading as few others as possible.
-
-    Hashes are random, so they cannot exclude files, but the time at which a body was added can. A first pass finds that time
-    span without reading any body. If most bodies in it are wanted, excluding the others avoids a shuffle of all bodies.
-    """
+    content, now = content_of(source), datetime.now(UTC)
+    verify = partial(transfer.verified, clock=Relation.of([{"now": now}], "now timestamp").node)
     if content.is_cached:
-        return evaluator.matching(content, hashes).node
-    located = evaluator.matching(content.select(struct("hash string, at timestamp")), hashes)
-    [span] = evaluator.collect(transfer.time_span(located.node)).to_pylist() or [{"first": None, "last": None}]
-    candidates = _filtered(content, partial(_added_between, **span))
-    if not hashes.is_cached:
-        surplus = evaluator.run(transfer.absent_bodies(candidates.select(HASHES).node, present=hashes.node))
-        if surplus.largest < hashes.largest:
-            return candidates.node if surplus.is_empty else transfer.absent_bodies(candidates.node, present=surplus.node)
-    return evaluator.matching(candidates, hashes).node
+        intact = evaluator.run(verify(evaluator.matching(content, hashes).node))
+    else:
+        # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
+        located = content.select(LOCATIONS)
+        is_bulk = hashes.largest > PUSHED_KEYS
+        surveyed = evaluator.run(
+            transfer.survey(hashes.node, content=(located if is_bulk else evaluator.matching(located, hashes)).node)
+        )
+        total = evaluator.run(transfer.wanted_total(surveyed.node))
+        if total.is_empty:
+            return hashes
+        [span] = evaluator.collect(total).to_pylist()
+        candidates = _filtered(content, partial(_added_between, first=span["first"], last=span["last"]))
+        if is_bulk and not dry_run:
+            bodies = _select(evaluator, candidates, hashes, evaluator.run(transfer.surplus(surveyed.node, total=total.node)))
+            target.tables.append("content", evaluator.frame(evaluator.plan(verify(bodies))))
+            copied = _filtered(content_of(target), lambda rows: rows.where(F.col("at") == F.lit(now))).select(HASHES)
+            if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
+                return evaluator.run(transfer.not_offered(surveyed.node))
+            return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
+        intact = evaluator.run(verify(evaluator.matching(candidates, hashes).node))
+    if not dry_run and not intact.is_empty:
+        target.tables.append("content", evaluator.frame(intact) if intact.rows is None else intact.rows)
+    return evaluator.run(transfer.absent_bodies(hashes.node, present=intact.select(HASHES).node))
+
+
+def _select(evaluator: Evaluator, candidates: Relation, hashes: Relation, surplus: Relation) -> DataFrame:
+    """Return the candidates with the given hashes. If most are wanted, excluding the `surplus` avoids a shuffle of all bodies."""
+    if surplus.largest >= hashes.largest:
+        return evaluator.matching(candidates, hashes).node
+    return candidates.node if surplus.is_empty else transfer.absent_bodies(candidates.node, present=surplus.node)
 
 
 def _added_between(content: DataFrame, *, first: datetime | None, last: datetime | None) -> DataFrame:

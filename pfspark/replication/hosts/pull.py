@@ -106,6 +106,8 @@ class Puller:
         needed = evaluator.run(transfer.at_replicas(offer.wanted.node, replicas=replicas))
         known = self._changes_in(state.relation("changes"), needed)
         offered = self._changes_in(scan(offer.snapshot, "changes"), needed)
+        if not needed.is_empty:  # a large result is written to scratch storage only once, as `new`
+            offered = evaluator.view(offered).node
         rows = evaluator.run_all({"known": known, "new": transfer.new_changes(offered, known=known, clocks=self._clocks)})
         changes = rows["new"].union(rows["known"]).node
         failed = self._copy_bodies(offer, evaluator.run(transfer.body_hashes(changes)), sources)
