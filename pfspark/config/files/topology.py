@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import permutations
@@ -27,15 +28,22 @@ class Link:
     delay: timedelta = timedelta(0)
 
 
+@contextmanager
+def _named_table(kind: str, name: str) -> Iterator[None]:
+    """Validate the name of a store or host, and name its table in the errors of the block."""
+    with values.error_context(f"{kind}s.{name if name.isprintable() else repr(name)}"):
+        if not cntext.is_store_name(name):
+            raise UsageError(
+                f"Invalid {kind} name. Use up to 64 letters, digits, '.', '_' or '-', starting with a letter or digit."
+            )
+        yield
+
+
 def parse_stores(table: Mapping[str, Any], model: type[grammar.Store]) -> dict[str, dict[str, Any]]:
     """Return the specified settings of each store, by store name."""
     stores = {}
     for name, data in table.items():
-        with values.error_context(f"stores.{name if name.isprintable() else repr(name)}"):
-            if not cntext.is_store_name(name):
-                raise UsageError(
-                    "Invalid store name. Use up to 64 letters, digits, '.', '_' or '-', starting with a letter or digit."
-                )
+        with _named_table("store", name):
             stores[name] = model.read(data).specified()
     return stores
 
@@ -44,11 +52,7 @@ def parse_hosts(table: Mapping[str, Any]) -> dict[str, str]:
     """Return the location of each host's lake, by host name."""
     lakes = {}
     for name, data in table.items():
-        with values.error_context(f"hosts.{name if name.isprintable() else repr(name)}"):
-            if not cntext.is_store_name(name):
-                raise UsageError(
-                    "Invalid host name. Use up to 64 letters, digits, '.', '_' or '-', starting with a letter or digit."
-                )
+        with _named_table("host", name):
             lakes[name] = grammar.Host.read(data).lake
             if _CREDENTIALS.match(lakes[name]):
                 raise UsageError("The lake's URL contains credentials or a query. Put credentials into the Spark configuration.")
