@@ -243,3 +243,5 @@ targets:
               job_cluster_key: pfspark
             - task_key: databricks
               job_cluster_key: pfspark
+            - task_key: losing_a_site
+              job_cluster_key: pfspark
