@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -175,7 +176,8 @@ def test_idle_polling_takes_no_lock_and_loads_state_once(
 
     with Lake.open(path, spark) as lake:
         monkeypatch.setattr(runner, "Head", counting_head)
-        monkeypatch.setattr(runner.time, "sleep", fake_sleep)
+        # Patching `time.sleep` itself would let Py4J's finalizer thread take the interrupt, and the loop would never end.
+        monkeypatch.setattr(runner, "time", SimpleNamespace(sleep=fake_sleep))
         with pytest.raises(KeyboardInterrupt):
             next(lake._runner.run(on_idle=idle_calls.append))
     assert writers == [None] * 5
