@@ -27,41 +27,28 @@ class Hosting:
     """The hosts that an organization has after a plan. The default is an organization in one lake.
 
     Attributes:
-        local: The name of this lake.
-        lakes: The location of each host's lake.
-        before: The same before the plan.
-        stores: The host of each store.
-        retired: The stores that are out of service.
-        rejoined: Whether this lake replaces a lost one.
+        hosts: The hosts as a round will see them.
+        before: The location of each host's lake before the plan.
         skips_folders: Why the declared folders are not edited in this lake, or None if they are.
     """
 
-    local: str | None = None
-    lakes: Mapping[str, str] = field(default_factory=dict)
+    hosts: Hosts | None = None
     before: Mapping[str, str] = field(default_factory=dict)
-    stores: Mapping[str, str] = field(default_factory=dict)
-    retired: frozenset[str] = frozenset()
-    rejoined: bool = False
     skips_folders: str | None = None
-
-    @property
-    def hosts(self) -> Hosts | None:
-        """The hosts as a round will see them."""
-        return Hosts(self.local, self.lakes, self.stores, self.retired, self.rejoined) if self.local else None
 
     def columns(self) -> dict[str, Any]:
         """Return the host columns of the organization's directory row."""
-        if self.local is None:
+        if (hosts := self.hosts) is None:
             return {"host": None, "hosts": None, "rejoined": None}
-        return {"host": self.local, "hosts": json.dumps(self.lakes, sort_keys=True), "rejoined": self.rejoined}
+        return {"host": hosts.local, "hosts": json.dumps(hosts.lakes, sort_keys=True), "rejoined": hosts.rejoined}
 
     def is_local(self, store: str) -> bool:
         """Return whether this lake runs a store."""
-        return self.stores.get(store, self.local) == self.local
+        return self.hosts is None or self.hosts.stores.get(store, self.hosts.local) == self.hosts.local
 
     def with_hosts(self, stores: Mapping[str, Row]) -> dict[str, Row]:
         """Return the declared stores, each with its host if the organization has hosts."""
-        return {name: {**row, "host": self.stores[name]} if self.local else row for name, row in stores.items()}
+        return {name: {**row, "host": self.hosts.stores[name]} if self.hosts else row for name, row in stores.items()}
 
     def editing_at(self, store: str | None, candidates: Sequence[str]) -> Hosting:
         """Decide whether folders are edited here: at `store`, or else at the first of the `candidates`.
@@ -72,13 +59,12 @@ class Hosting:
             RefusedError: If `store` belongs to another host.
         """
         editor = store or next(iter(candidates), None)
-        if editor is None or self.is_local(editor) or self.skips_folders:
+        if self.hosts is None or editor is None or self.is_local(editor) or self.skips_folders:
             return self
+        host = self.hosts.stores[editor]
         if store:
-            raise RefusedError(
-                f"Store {store} belongs to host {self.stores[store]}. Apply the file there, or choose a local store."
-            )
-        return replace(self, skips_folders=f"folders are edited at host {self.stores[editor]} and arrive by replication")
+            raise RefusedError(f"Store {store} belongs to host {host}. Apply the file there, or choose a local store.")
+        return replace(self, skips_folders=f"folders are edited at host {host} and arrive by replication")
 
 
 def directory_of(source: Document, file: str) -> Path:
@@ -141,15 +127,14 @@ def plan(
         check_store(name, settings.get("host"), current, is_new=name not in stores)
     placement = {**current.stores, **{name: row["host"] for name, row in declared.stores.items() if "host" in row}}
     rows = {**stores, **declared.stores}
-    return Hosting(
+    hosts = Hosts(
         local=local,
         lakes={name: lake for name, lake in lakes.items() if not prune or name in (local, *declared.hosts, *placement.values())},
-        before=before,
         stores=placement,
         retired=frozenset(name for name, row in rows.items() if row.get("retired")),
         rejoined=rejoin or bool(entry and entry["rejoined"]),
-        skips_folders="a rejoining lake receives its folders by backfill" if rejoin else None,
     )
+    return Hosting(hosts, before, "a rejoining lake receives its folders by backfill" if rejoin else None)
 
 
 def check_store(name: str, host: str | None, hosts: Hosts | None, *, is_new: bool) -> None:

@@ -10,7 +10,7 @@ from pfspark.lake.host_planning import Hosting
 from pfspark.lake.queries import DataFrameQueries
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import hosts as host_queries
-from pfspark.replication.hosts.peers import READ_ERRORS, Peer, name_in_use
+from pfspark.replication.hosts.peers import READ_ERRORS, Peer
 from pfspark.storage.failures import short_cause
 
 logger = logging.getLogger(__name__)
@@ -43,12 +43,12 @@ class HostQueries(DataFrameQueries):
         Raises:
             RefusedError: If a peer knows another lake under this host's name, and this one does not rejoin.
         """
-        if not is_new or hosting.local is None or hosting.rejoined:
+        if not is_new or hosting.hosts is None or hosting.hosts.rejoined:
             return hosting
         peers = self._read_peers(org, hosting)
         for peer in peers:
-            if peer.error == (message := name_in_use(peer.host, hosting.local)):
-                raise RefusedError(message)
+            if peer.knows_another_lake:
+                raise RefusedError(peer.error)
         if not hosting.skips_folders and (peer_name := self._peer_with_unknown_folders(org, peers)):
             return replace(hosting, skips_folders=f"host {peer_name} already has folders, which arrive by replication")
         return hosting
@@ -57,7 +57,8 @@ class HostQueries(DataFrameQueries):
         """Raise RefusedError if creating or pruning folders could duplicate or delete folders that have not arrived yet."""
         peers = self._read_peers(org, hosting)
         name = self._peer_with_unknown_folders(org, peers)
-        if name is None and hosting.rejoined and not self._current().exists(self._current().where("folders", org=org)):
+        has_rejoined = hosting.hosts is not None and hosting.hosts.rejoined
+        if name is None and has_rejoined and not self._current().exists(self._current().where("folders", org=org)):
             name = next((peer.host for peer in peers if peer.snapshot is None), None)
         if name is not None:
             raise RefusedError(

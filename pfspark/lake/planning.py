@@ -197,7 +197,8 @@ def _plan_organization(
 
 
 def _plan_hosts(declared: OrganizationSpec, existing: OrganizationState) -> Iterator[Change]:
-    before, after = existing.hosting.before, existing.hosting.lakes
+    before, hosts = existing.hosting.before, existing.hosting.hosts
+    after, in_use = (hosts.lakes, {*hosts.stores.values()}) if hosts else ({}, set())
     for name in {**after, **before}:
         old_values, new_values = ({"lake": lakes[name]} if name in lakes else {} for lakes in (before, after))
         if name not in after:
@@ -205,7 +206,7 @@ def _plan_hosts(declared: OrganizationSpec, existing: OrganizationState) -> Iter
         elif name in declared.hosts:
             yield _change("host", name, old_values, new_values, is_new=name not in before)
         else:
-            yield _kept("host", name, old_values, "a store refers to it" if name in existing.hosting.stores.values() else None)
+            yield _kept("host", name, old_values, "a store refers to it" if name in in_use else None)
 
 
 def _plan_stores(

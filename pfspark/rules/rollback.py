@@ -13,6 +13,8 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, PARENT, Outcome, Reason, ReplicaStatus
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.table import CHANGE_COUNTS
+from pfspark.rules.dataframe_ops import union_all
+from pfspark.rules.transitions import EXACT_JSON
 from pfspark.spark.dag import rule
 
 MEANING = ("object", "action", "name", "properties", "predecessors", "size", "hash", "made_at", "edit_id")
@@ -20,12 +22,9 @@ MEANING = ("object", "action", "name", "properties", "predecessors", "size", "ha
 
 
 @rule("life bigint")
-def highest_life(*labels: DataFrame, remote: DataFrame) -> DataFrame:
-    """Return the highest incarnation in the `label` columns, ignoring the stores of other hosts."""
-    named = labels[0]
-    for more in labels[1:]:
-        named = named.unionByName(more)
-    local = named.distinct().withColumn("store", cnset.store_of("label")).join(remote, list(STORE_KEY), "left_anti")
+def highest_life(labels: DataFrame, *, remote: DataFrame) -> DataFrame:
+    """Return the highest incarnation among the `labels`, ignoring the stores of other hosts."""
+    local = labels.distinct().withColumn("store", cnset.store_of("label")).join(remote, list(STORE_KEY), "left_anti")
     return local.agg(F.max(cnset.life_of("label")).alias("life"))
 
 
@@ -51,7 +50,7 @@ def originated(changes: DataFrame, *, stores: DataFrame) -> DataFrame:
 
 
 def _with_meaning(changes: DataFrame) -> DataFrame:
-    text = F.to_json(F.struct(*MEANING), {"timestampFormat": "yyyy-MM-dd HH:mm:ss.SSSSSS"})
+    text = F.to_json(F.struct(*MEANING), EXACT_JSON)
     return changes.withColumn("_meaning", F.sha2(text, 256))
 
 
@@ -97,9 +96,7 @@ def with_dependents(withdrawn: DataFrame, *, changes: DataFrame) -> DataFrame:
         changes.join(folders, list(FOLDER_KEY), "left_semi"),
         placed.join(folders.withColumnRenamed("folder", "_parent"), ["org", "_parent"], "left_semi"),
     )
-    keys = withdrawn.select(*CHANGE_KEY)
-    for each in dependents:
-        keys = keys.unionByName(each.select(*CHANGE_KEY))
+    keys = union_all(*(each.select(*CHANGE_KEY) for each in (withdrawn, *dependents)))
     return changes.join(keys, list(CHANGE_KEY), "left_semi")
 
 

@@ -49,6 +49,7 @@ class Peer:
         error: Why its messages cannot be pulled, with the next step.
         differences: The parts of its policy and directory that differ from this lake's.
         is_ahead: Whether the peer has read rounds that this lake has lost, so that new incarnations must start.
+        knows_another_lake: Whether the peer has read another lake under this host's name.
     """
 
     org: str
@@ -62,6 +63,7 @@ class Peer:
     error: str | None = None
     differences: tuple[str, ...] = ()
     is_ahead: bool = False
+    knows_another_lake: bool = False
 
     @property
     def withdrawn(self) -> int:
@@ -207,7 +209,7 @@ class PeerReader:
             return peer
         if digests.get(1) == cursor.lake or (hosts.rejoined and not peer.record.abandoned):
             return replace(peer, is_ahead=True)
-        return replace(peer, error=name_in_use(peer.host, hosts.local))
+        return replace(peer, error=_name_in_use(peer.host, hosts.local), knows_another_lake=True)
 
 
 def _check_our_cursor(peer: Peer, digests: Mapping[int, str]) -> Peer:
@@ -229,7 +231,7 @@ def _check_our_cursor(peer: Peer, digests: Mapping[int, str]) -> Peer:
     return replace(peer, error=f"Host {peer.host} at {peer.lake} {problem}")
 
 
-def name_in_use(peer: str, local: str) -> str:
+def _name_in_use(peer: str, local: str) -> str:
     """Return the message for a new lake whose host name a peer knows from another lake."""
     return (
         f"Host {peer} knows another lake under the name {local}, so this lake cannot replicate with it. To replace a lost lake, "

@@ -121,7 +121,8 @@ def _life_floor(head: Head, org: str, peers: Sequence[Peer], *, is_complete: boo
         for name in LABEL_COLUMNS
         for each in LABEL_COLUMNS[name]
     ]
-    known = head.state.evaluator.collect(rollback.highest_life(*labels, remote=head.state.node("remote")))["life"].drop_null()
+    highest = rollback.highest_life(union_all(*labels), remote=head.state.node("remote"))
+    known = head.state.evaluator.collect(highest)["life"].drop_null()
     floors = [1, head.snapshot.row.cursors.get(cursors.key(cursors.LIFE_FLOOR, org), 0), *known.to_pylist()]
     if not is_complete and len(others) < len(head.hosts[org].peers):
         floors.append(int((datetime.now(UTC) - LIFE_EPOCH).total_seconds()))
