@@ -15,6 +15,7 @@ from pfspark.model.constants import HIERARCHY
 from pfspark.model.keys import REPLICA_ORIGIN_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import STORED_AS
+from pfspark.model.table import EXACT_JSON
 from pfspark.replication.directory import DIRECTORY, directory, object_merge_organizations, policies_of
 from pfspark.replication.loading import load_state, scan
 from pfspark.replication.recovery import follow_merge_policy
@@ -22,7 +23,6 @@ from pfspark.replication.round_times import reconfigured_since_last_round
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.replication.state_rebuild import pending_edits
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.rules.transitions import EXACT_JSON
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+EXACT_JSON = {"timestampFormat": "yyyy-MM-dd HH:mm:ss.SSSSSS"}
+"""By default, `to_json` rounds times to milliseconds."""
+
 RANGE = "struct<origin:string,cn_min:bigint,cn_max:bigint>"
 STAMP = "struct<at:timestamp,origin:string,cn:bigint>"
 PROPERTY = f"struct<name:string,value:string,stamp:{STAMP}>"

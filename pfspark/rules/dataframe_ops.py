@@ -9,7 +9,9 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.keys import ORIGIN_KEY, REPLICA_KEY
-from pfspark.spark.dag import rule
+from pfspark.spark.dag import Pushdown, rule
+
+BY_RANGES = Pushdown("changes", "ranges", ORIGIN_KEY, "cn", lambda row: (row["cn_min"], row["cn_max"]))
 
 
 @rule(drives=("changed",), amends="view")
@@ -36,7 +38,7 @@ def outside_folders(rows: DataFrame, keys: DataFrame) -> DataFrame:
     return rows.join(keys.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
 
 
-@rule(like="changes", needs=("changes", "ranges"))
+@rule(like="changes", needs=("changes", "ranges"), pushdown=BY_RANGES)
 def in_ranges(changes: DataFrame, ranges: DataFrame) -> DataFrame:
     """Return the changes whose number falls in one of `ranges`. Each appears once, even if several stores have the range."""
     bounds = ranges.select(*(F.col(name).alias(f"_{name}") for name in (*ORIGIN_KEY, "cn_min", "cn_max")))

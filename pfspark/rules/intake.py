@@ -39,15 +39,24 @@ BITS = 64
 """The number of change numbers in one bitmap word."""
 
 
+def _targets() -> Column:
+    return F.array("folder", "item", F.col("properties")[PARENT])
+
+
+@rule(like="edits", probed=True)
+def with_references(edits: DataFrame) -> DataFrame:
+    """Return the edits that use an `@edit_id` as their folder, parent or item."""
+    return edits.where(F.exists(_targets(), lambda target: target.startswith("@")))
+
+
 @rule("names", needs=("changes", "edits"))
 def referenced_ids(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
     """Return the object ID for each `@edit_id` that `edits` use as their folder, parent or item.
 
     Edit IDs are not remembered forever, so one can be ingested twice. It then resolves to the latest object.
     """
-    reference = F.explode(F.array("folder", "item", F.col("properties")[PARENT]))
-    references = edits.select("org", reference.alias("_said")).where(F.startswith("_said", F.lit("@")))
-    referenced = changes.join(references.selectExpr("org", "substring(_said, 2) as edit_id"), ["org", "edit_id"], "left_semi")
+    references = edits.select("org", F.explode(_targets()).alias("_target")).where(F.startswith("_target", F.lit("@")))
+    referenced = changes.join(references.selectExpr("org", "substring(_target, 2) as edit_id"), ["org", "edit_id"], "left_semi")
     return referenced.groupBy("org", "edit_id").agg(F.max_by("object", F.struct("at", "object")).alias("object"))
 
 

@@ -12,9 +12,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, PARENT, Outcome, Reason, ReplicaStatus
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
-from pfspark.model.table import CHANGE_COUNTS
-from pfspark.rules.dataframe_ops import union_all
-from pfspark.rules.transitions import EXACT_JSON
+from pfspark.model.table import CHANGE_COUNTS, EXACT_JSON
 from pfspark.spark.dag import rule
 
 MEANING = ("object", "action", "name", "properties", "predecessors", "size", "hash", "made_at", "edit_id")
@@ -96,7 +94,9 @@ def with_dependents(withdrawn: DataFrame, *, changes: DataFrame) -> DataFrame:
         changes.join(folders, list(FOLDER_KEY), "left_semi"),
         placed.join(folders.withColumnRenamed("folder", "_parent"), ["org", "_parent"], "left_semi"),
     )
-    keys = union_all(*(each.select(*CHANGE_KEY) for each in (withdrawn, *dependents)))
+    keys = withdrawn.select(*CHANGE_KEY)
+    for each in dependents:
+        keys = keys.unionByName(each.select(*CHANGE_KEY))
     return changes.join(keys, list(CHANGE_KEY), "left_semi")
 
 

@@ -6,18 +6,23 @@ the round's new rows; `invariants` checks the whole state.
 
 from __future__ import annotations
 
+import sys
+
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.keys import ORIGIN_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
-from pfspark.spark.dag import rule
+from pfspark.spark.dag import Pushdown, rule
+
+_LATEST = Pushdown("changes", "issued", ORIGIN_KEY, "cn", lambda row: (row["cn_min"] - 1, sys.maxsize))
 
 
-@rule("last_given", needs=("changes", "issued"), inline=True)
+@rule("last_given", needs=("changes", "issued"), inline=True, pushdown=_LATEST)
 def last_assigned(changes: DataFrame, *, issued: DataFrame) -> DataFrame:
-    """Return the `last` change number in `changes` of each origin that has `issued` new ones."""
-    return changes.join(issued, list(ORIGIN_KEY), "left_semi").groupBy(*ORIGIN_KEY).agg(F.max("cn").alias("last"))
+    """Return the `last` change number in `changes` of each origin that has `issued` new ones, unless they skip a number."""
+    latest = changes.join(issued.select(*ORIGIN_KEY, "cn_min"), list(ORIGIN_KEY)).where("cn >= cn_min - 1")
+    return latest.groupBy(*ORIGIN_KEY).agg(F.max("cn").alias("last"))
 
 
 @rule("violations", inline=True)

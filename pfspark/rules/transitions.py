@@ -15,12 +15,10 @@ from pfspark import cnset
 from pfspark.model.constants import ReplicaStatus
 from pfspark.model.keys import CNSET_KEY, EDIT_KEY, MESSAGE_KEY, REPLICA_KEY
 from pfspark.model.state_schemas import VIEWS
+from pfspark.model.table import EXACT_JSON
 from pfspark.spark.dag import rule
 
 DELETED = "deleted boolean"
-
-EXACT_JSON = {"timestampFormat": "yyyy-MM-dd HH:mm:ss.SSSSSS"}
-"""By default, `to_json` rounds times to milliseconds."""
 
 
 @rule(like="log")

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from pyspark.sql import DataFrame
 
@@ -26,6 +26,24 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _PHASE: ContextVar[str] = ContextVar("_PHASE", default="")
+
+
+class Pushdown(NamedTuple):
+    """A range join in a rule, from which `spark.pushdown` derives a filter. Rows that fail it must not affect the result.
+
+    Attributes:
+        table: The parameter to filter.
+        keys: The parameter to which it is joined.
+        equal: The columns that are equal in both.
+        column: The column of `table` that lies within the bounds.
+        bounds: Returns the lowest and the highest value for a row of `keys`.
+    """
+
+    table: str
+    keys: str
+    equal: tuple[str, ...]
+    column: str
+    bounds: Callable[[Mapping[str, Any]], tuple[int, int]]
 
 
 @dataclass(frozen=True)
@@ -48,6 +66,7 @@ class Rule:
         inline: Fuse the rule into the plans that read it, and materialize it only if it is a graph output. Intended for
             projections and joins with small tables.
         probed: The rule is an inline filter of one input, and the scheduler checks whether it is empty (`spark.probes`).
+        pushdown: A filter that lets Delta skip files of an input that is not cached.
     """
 
     name: str
@@ -61,6 +80,7 @@ class Rule:
     inline: bool
     probed: bool
     adds: str
+    pushdown: Pushdown | None
 
 
 @dataclass(frozen=True, eq=False)
@@ -118,6 +138,7 @@ def rule(
     amends: str = "",
     inline: bool = False,
     probed: bool = False,
+    pushdown: Pushdown | None = None,
 ) -> Callable[[Callable[P, DataFrame]], Callable[P, DataFrame]]:
     """Declare a function as a rule. See `Rule` for the parameters."""
 
@@ -126,7 +147,9 @@ def rule(
         positional = [each.name for each in signature.parameters.values() if each.kind != inspect.Parameter.KEYWORD_ONLY]
         name = f"{body.__module__.rpartition('.')[2]}.{body.__name__}"
         driving = drives or (() if needs else tuple(positional))
-        declared = Rule(name, body, signature, returns, like or amends, driving, needs, amends, inline or probed, probed, adds)
+        declared = Rule(
+            name, body, signature, returns, like or amends, driving, needs, amends, inline or probed, probed, adds, pushdown
+        )
         RULES[name] = declared
 
         @wraps(body)

@@ -28,6 +28,7 @@ from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, Session, struct
 from pfspark.spark.dag import Node, node
 from pfspark.spark.probes import Probe, plan_probes
+from pfspark.spark.pushdown import narrowed
 from pfspark.spark.relation import Relation, conformed
 from pfspark.spark.step import Input, Step
 from pfspark.spark.threads import inheriting_thread_pool
@@ -224,8 +225,12 @@ class Execution:
 
     def _fused(self, step: Node) -> Relation:
         """Return the step as a lazy relation, to be fused into the plans that read it."""
-        largest = self._largest(step.inputs)
-        return Relation(lambda spark: step.call(lambda each: self.results[each].frame(spark)), largest=largest, fused=step)
+        largest, inputs = self._largest(step.inputs), {each: self.results[each] for each in step.inputs}
+        if step.rule and (pushdown := step.rule.pushdown):
+            table, keys = step.inputs_for([pushdown.table, pushdown.keys])
+            if inputs[table].rows is None:
+                inputs[table] = narrowed(inputs[table], inputs[keys], pushdown)
+        return Relation(lambda spark: step.call(lambda each: inputs[each].frame(spark)), largest=largest, fused=step)
 
     def _largest(self, inputs: Iterable[Node]) -> int:
         """Return the row count of the largest table that the given nodes read."""

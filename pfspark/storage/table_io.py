@@ -55,7 +55,7 @@ logger = logging.getLogger(__name__)
 TXN_APP_ID = "pfspark"
 """The `txnAppId` under which round numbers are recorded in the Delta logs."""
 MAX_ROWS_PER_FILE = 500_000
-"""Maximum number of rows in one file of a rewritten table."""
+"""Maximum number of rows in one file of a round table. A larger file would be read by a single task."""
 MAX_LEDGER_FILES = 50
 """Ledger file count that triggers compaction. Reading this many takes 50 ms, and compacting all tables half a second."""
 MAX_ATTEMPTS = 6
@@ -303,7 +303,7 @@ class TableIO:
                     return
                 except DeltaRsUnsupportedError as error:
                     logger.info("Appending to %s with Spark, because delta-rs cannot write it: %s", name, error)
-            options = {} if round is None else {"userMetadata": str(round)}
+            options = {} if round is None else {"userMetadata": str(round), "maxRecordsPerFile": str(MAX_ROWS_PER_FILE)}
             self.save(name, self.to_dataframe(name, rows, round), "append", options)
 
     def rewrite(self, name: str, rows: DataFrame, round: int) -> None:

@@ -177,7 +177,9 @@ def test_edit_references_resolve_to_object_ids(spark: SparkSession) -> None:
     }
     rows = [*((*row, 2) for row in created), ("o", None, "of a start", 2), ("o", "item", "what it became first", 1)]
     changes = frame_of(spark, rows, "org string, edit_id string, object string, at bigint")
-    found = intake.referenced_ids(changes, edits=edits(spark, cases)).collect()
+    referring = intake.with_references(edits(spark, cases))
+    assert {row["edit_id"] for row in referring.collect()} == {"post", "modify", "move"}
+    found = intake.referenced_ids(changes, edits=referring).collect()
     assert {(row["org"], row["edit_id"]): row["object"] for row in found} == {
         ("o", name): f"{name} of o" for name in ("folder", "item", "parent")
     }

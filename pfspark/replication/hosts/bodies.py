@@ -42,33 +42,44 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     """
     if hashes.is_empty:
         return hashes
-    content, now = content_of(source), datetime.now(UTC)
-    verify = partial(transfer.verified, clock=Relation.of([{"now": now}], "now timestamp").node)
+    content = content_of(source)
     if content.is_cached:
-        intact = evaluator.run(verify(evaluator.matching(content, hashes).node))
-    else:
-        # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
-        located = content.select(LOCATIONS)
-        is_bulk = hashes.largest > PUSHED_KEYS
-        surveyed = evaluator.run(
-            transfer.survey(hashes.node, content=(located if is_bulk else evaluator.matching(located, hashes)).node)
-        )
-        total = evaluator.run(transfer.wanted_total(surveyed.node))
-        if total.is_empty:
-            return hashes
-        [span] = evaluator.collect(total).to_pylist()
-        candidates = _filtered(content, partial(_added_between, first=span["first"], last=span["last"]))
-        if is_bulk and not dry_run:
-            bodies = _select(evaluator, candidates, hashes, evaluator.run(transfer.surplus(surveyed.node, total=total.node)))
-            target.tables.append("content", evaluator.frame(evaluator.plan(verify(bodies))))
-            copied = _filtered(content_of(target), lambda rows: rows.where(F.col("at") == F.lit(now))).select(HASHES)
-            if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
-                return evaluator.run(transfer.not_offered(surveyed.node))
-            return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
-        intact = evaluator.run(verify(evaluator.matching(candidates, hashes).node))
+        return _copy_few(evaluator, content, target, hashes, dry_run=dry_run)
+    # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
+    located, is_bulk = content.select(LOCATIONS), hashes.largest > PUSHED_KEYS
+    located = located if is_bulk else evaluator.matching(located, hashes)
+    surveyed = evaluator.run(transfer.survey(hashes.node, content=located.node))
+    total = evaluator.run(transfer.wanted_total(surveyed.node))
+    if total.is_empty:
+        return hashes
+    [span] = evaluator.collect(total).to_pylist()
+    candidates = _filtered(content, partial(_added_between, first=span["first"], last=span["last"]))
+    if dry_run or not is_bulk:
+        return _copy_few(evaluator, candidates, target, hashes, dry_run=dry_run)
+    surplus = evaluator.run(transfer.surplus(surveyed.node, total=total.node))
+    copied = _stream(evaluator, _select(evaluator, candidates, hashes, surplus), target)
+    if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
+        return evaluator.run(transfer.not_offered(surveyed.node))
+    return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
+
+
+def _copy_few(evaluator: Evaluator, candidates: Relation, target: Snapshot, hashes: Relation, *, dry_run: bool) -> Relation:
+    """Materialize the intact bodies with these hashes and append them. Return the other hashes."""
+    intact = evaluator.run(_verified(evaluator.matching(candidates, hashes).node, datetime.now(UTC)))
     if not dry_run and not intact.is_empty:
         target.tables.append("content", evaluator.frame(intact) if intact.rows is None else intact.rows)
     return evaluator.run(transfer.absent_bodies(hashes.node, present=intact.select(HASHES).node))
+
+
+def _stream(evaluator: Evaluator, bodies: DataFrame, target: Snapshot) -> Relation:
+    """Verify and append bodies in a single pass. Return a scan of the hashes that were written."""
+    now = datetime.now(UTC)
+    target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
+    return _filtered(content_of(target), lambda rows: rows.where(F.col("at") == F.lit(now))).select(HASHES)
+
+
+def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
+    return transfer.verified(bodies, clock=Relation.of([{"now": now}], "now timestamp").node)
 
 
 def _select(evaluator: Evaluator, candidates: Relation, hashes: Relation, surplus: Relation) -> DataFrame:

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import logging
-import operator
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from functools import reduce
-from typing import Any
 
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import Entry, Flag, MessageType, Reason
-from pfspark.model.keys import ORIGIN_KEY
 from pfspark.replication.hosts.bodies import HASHES, copy_bodies, stored_hashes
 from pfspark.replication.hosts.peers import READ_ERRORS, Peer
 from pfspark.replication.hosts.topology import Hosts
@@ -25,8 +21,9 @@ from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.replication.tree_rebuild import of_hierarchy
 from pfspark.rules import receiving, sending, transfer
 from pfspark.rules import state as state_rules
-from pfspark.rules.dataframe_ops import in_ranges, union_all
+from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges, union_all
 from pfspark.spark.conversion import schema_of
+from pfspark.spark.pushdown import narrowed
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
 from pfspark.storage.failures import as_damage_error, short_cause
@@ -36,8 +33,6 @@ from pfspark.storage.snapshot import Snapshot
 logger = logging.getLogger(__name__)
 
 MESSAGES = schema_of("messages", ("round",))
-MAX_PUSHED_RANGES = 100
-"""The maximum number of ranges that also become a filter on `changes`, which lets Delta skip files."""
 
 
 @dataclass(frozen=True)
@@ -120,10 +115,8 @@ class Puller:
         return Pulled(messages.select(MESSAGES), rows["new"])
 
     def _changes_in(self, changes: Relation, ranges: Relation) -> DataFrame:
-        rows = changes.select(SCHEMAS["changes"])
-        if ranges.rows is not None and 0 < ranges.largest <= MAX_PUSHED_RANGES:
-            rows = _pruned(rows, ranges.rows.to_pylist())
-        return in_ranges(rows.node, ranges.node)
+        """Select by ranges. The input is narrowed here, so that cached rows and lazy plans benefit too."""
+        return in_ranges(narrowed(changes.select(SCHEMAS["changes"]), ranges, BY_RANGES).node, ranges.node)
 
     def _copy_bodies(self, offer: Offer, hashes: Relation, sources: Sequence[Peer]) -> DataFrame:
         """Copy the bodies that this lake lacks. Return the hashes of those that could not be copied, each with the reason."""
@@ -186,18 +179,3 @@ def _rounds_after(snapshot: Snapshot, name: str, after: int) -> Relation:
     if rows.rows is not None:
         return Relation.of(rows.rows.filter(pc.field("round") > after), rows.columns)
     return Relation(lambda spark: rows.frame(spark).where(F.col("round") > after), schema=rows.schema)
-
-
-def _pruned(changes: Relation, ranges: Sequence[Mapping[str, Any]]) -> Relation:
-    """Filter a scan of `changes` by ranges, which a join cannot push down to the files."""
-
-    def condition(column: Any) -> Any:
-        def matches(each: Mapping[str, Any]) -> Any:
-            same_origin = reduce(operator.and_, (column(name) == each[name] for name in ORIGIN_KEY))
-            return same_origin & (column("cn") >= each["cn_min"]) & (column("cn") <= each["cn_max"])
-
-        return reduce(operator.or_, map(matches, ranges))
-
-    if changes.rows is not None:
-        return Relation.of(changes.rows.filter(condition(pc.field)), changes.columns)
-    return Relation(lambda spark: changes.frame(spark).where(condition(F.col)), schema=changes.schema, scratch=changes.scratch)

@@ -40,7 +40,7 @@ class HierarchyEdits:
 @phase
 def ingest_folder_edits(inputs: RoundInputs, merged: MergedHierarchy, lifecycle: Lifecycle, clock: DataFrame) -> HierarchyEdits:
     """Validate, number and apply the folder edits of users and the automatic edits of delete-pending replicas."""
-    names = intake.referenced_ids(inputs.changes, edits=inputs.edits)
+    names = intake.referenced_ids(inputs.changes, edits=intake.with_references(inputs.edits))
     received = intake.receive(
         inputs.edits,
         duplicates=intake.duplicate_ids(inputs.edits), ingested=inputs.taken, stores=inputs.stores, replicas=inputs.replicas,

@@ -1,0 +1,36 @@
+"""Filters that a join with a few rows implies. Spark cannot derive them, and without them Delta reads every file."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Mapping
+from functools import reduce
+from typing import Any
+
+import pyarrow.compute as pc
+from pyspark.sql import functions as F
+
+from pfspark.spark.dag import Pushdown
+from pfspark.spark.relation import Relation
+
+MAX_PUSHED_ROWS = 100
+"""The maximum number of rows that become a filter."""
+
+
+def narrowed(table: Relation, keys: Relation, join: Pushdown) -> Relation:
+    """Drop the rows of `table` that match no row of `keys`, if these are few and on the driver."""
+    if keys.rows is None or not 0 < keys.rows.num_rows <= MAX_PUSHED_ROWS:
+        return table
+    rows = keys.rows.to_pylist()
+
+    def matches(column: Callable[[str], Any], row: Mapping[str, Any]) -> Any:
+        low, high = join.bounds(row)
+        within = (column(join.column) >= low) & (column(join.column) <= high)
+        return reduce(operator.and_, (column(name) == row[name] for name in join.equal), within)
+
+    def for_any(column: Callable[[str], Any]) -> Any:
+        return reduce(operator.or_, (matches(column, row) for row in rows))
+
+    if table.rows is not None:
+        return Relation.of(table.rows.filter(for_any(pc.field)), table.columns)
+    return Relation(lambda spark: table.frame(spark).where(for_any(F.col)), schema=table.schema, scratch=table.scratch)
