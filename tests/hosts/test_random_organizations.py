@@ -115,13 +115,8 @@ def content(lakes):
     return sorted(items), sorted(trees)
 
 
-CASES = [
-    pytest.param(1, 2, 1, marks=pytest.mark.integration),
-    *(pytest.param(*case, marks=pytest.mark.lakes) for case in [(2, 3, 0), (3, 3, 1), (4, 2, 0)]),
-]
-
-
-@pytest.mark.parametrize(("seed", "lakes", "skew_hours"), CASES)
+@pytest.mark.lakes
+@pytest.mark.parametrize(("seed", "lakes", "skew_hours"), [(1, 2, 1), (2, 3, 0), (3, 3, 1), (4, 2, 0)])
 def test_hosts_converge_like_one_lake(spark, tmp_path, pytestconfig, seed, lakes, skew_hours):
     hosts = ["redmond", "paris", "tokyo"][:lakes]
     twins = Twins(spark, tmp_path, random.Random(1000 * pytestconfig.getoption("--seed") + seed), hosts)
