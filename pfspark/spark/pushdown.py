@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import reduce
 from typing import Any
 
@@ -29,8 +29,14 @@ def narrowed(table: Relation, keys: Relation, join: Pushdown) -> Relation:
         return reduce(operator.and_, (column(name) == row[name] for name in join.equal), within)
 
     def for_any(column: Callable[[str], Any]) -> Any:
-        return reduce(operator.or_, (matches(column, row) for row in rows))
+        return any_of([matches(column, row) for row in rows])
 
     if table.rows is not None:
         return Relation.of(table.rows.filter(for_any(pc.field)), table.columns)
     return Relation(lambda spark: table.frame(spark).where(for_any(F.col)), schema=table.schema, scratch=table.scratch)
+
+
+def any_of(conditions: Sequence[Any]) -> Any:
+    """Combine conditions with OR in a balanced tree. A chain would exceed the nesting depth that Spark Connect can encode."""
+    middle = len(conditions) // 2
+    return any_of(conditions[:middle]) | any_of(conditions[middle:]) if middle else conditions[0]

@@ -136,7 +136,7 @@ def test_lake_rejoins_twice_above_every_known_incarnation(sites, is_reachable):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("slow", ["redmond", pytest.param("paris", marks=pytest.mark.lakes)])
+@pytest.mark.parametrize("slow", ["redmond", "paris"])
 def test_replica_is_erased_only_while_a_peer_confirms_a_copy(sites, slow):
     sites.now += timedelta(hours=1)
     sites.behind[slow] = timedelta(hours=1)

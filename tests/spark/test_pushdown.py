@@ -1,6 +1,7 @@
 """A filter that is pushed into a scan changes no result."""
 
 import pytest
+from pyspark.sql.connect import functions as connect
 
 from pfspark.rules import round_invariants
 from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges
@@ -24,6 +25,12 @@ def test_cached_rows_are_narrowed_only_by_few_keys(monkeypatch):
     ]
     monkeypatch.setattr(pushdown, "MAX_PUSHED_ROWS", 1)
     assert pushdown.narrowed(STORED, ranges((1, 1), (4, 9)), BY_RANGES) is STORED
+
+
+def test_spark_connect_can_encode_the_longest_filter():
+    conditions = [connect.col("cn") == number for number in range(pushdown.MAX_PUSHED_ROWS)]
+    encoded = pushdown.any_of(conditions)._expr.to_plan(None)
+    assert str(encoded).count('"cn"') == pushdown.MAX_PUSHED_ROWS
 
 
 def test_files_outside_the_ranges_are_not_opened(spark, tmp_path):
