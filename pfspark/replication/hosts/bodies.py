@@ -44,7 +44,7 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
         return hashes
     content = content_of(source)
     if content.is_cached:
-        return _copy_few(evaluator, content, target, hashes, dry_run=dry_run)
+        return _copy_materialized(evaluator, content, target, hashes, dry_run=dry_run)
     # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
     located, is_bulk = content.select(LOCATIONS), hashes.largest > PUSHED_KEYS
     located = located if is_bulk else evaluator.matching(located, hashes)
@@ -55,7 +55,7 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     [span] = evaluator.collect(total).to_pylist()
     candidates = _filtered(content, partial(_added_between, first=span["first"], last=span["last"]))
     if dry_run or not is_bulk:
-        return _copy_few(evaluator, candidates, target, hashes, dry_run=dry_run)
+        return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
     surplus = evaluator.run(transfer.surplus(surveyed.node, total=total.node))
     copied = _stream(evaluator, _select(evaluator, candidates, hashes, surplus), target)
     if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
@@ -63,7 +63,9 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
 
 
-def _copy_few(evaluator: Evaluator, candidates: Relation, target: Snapshot, hashes: Relation, *, dry_run: bool) -> Relation:
+def _copy_materialized(
+    evaluator: Evaluator, candidates: Relation, target: Snapshot, hashes: Relation, *, dry_run: bool
+) -> Relation:
     """Materialize the intact bodies with these hashes and append them. Return the other hashes."""
     intact = evaluator.run(_verified(evaluator.matching(candidates, hashes).node, datetime.now(UTC)))
     if not dry_run and not intact.is_empty:
