@@ -41,11 +41,10 @@ def run_script(script, *arguments, **environment):
 ON_CLUSTER = """
 import os, signal, sys, threading, time
 from pathlib import Path
-from tests.support import cluster
+from tests.support import cluster, processes
 
 lake = Path(sys.argv[1])
-quick = {f"spark.{process}.extraJavaOptions": "-XX:TieredStopAtLevel=1" for process in ("driver", "executor")}
-spark = cluster.start_cluster(sys.argv[2], settings=quick)
+spark = cluster.start_cluster(sys.argv[2], settings=processes.SHORT_LIVED)
 
 def kill_executor_in_first_round():
     while not any(lake.glob("_scratch/*/_SUCCESS")):
@@ -102,12 +101,10 @@ def test_backfill_without_the_cache(directory, expected, spark, monkeypatch):
 ON_S3 = """
 import sys
 from pfspark import Lake
-from tests.support import cluster, s3
+from tests.support import cluster, processes, s3
 
 events, endpoint, *jars = sys.argv[1:]
-settings = s3.spark_settings(endpoint)
-settings |= {f"spark.{process}.extraJavaOptions": "-XX:TieredStopAtLevel=1" for process in ("driver", "executor")}
-spark = cluster.start_cluster(events, jars=jars, settings=settings)
+spark = cluster.start_cluster(events, jars=jars, settings=processes.SHORT_LIVED | s3.spark_settings(endpoint))
 cluster.run_backfill("s3a://mail/lake", spark)
 assert Lake.open("s3a://mail/lake", spark).sql("SELECT * FROM backfill_array").count() == 0
 spark.stop()

@@ -17,7 +17,7 @@ from pfspark.lake import Lake
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
 from pfspark.spark.runtime.tuning import SMALL_SETTINGS
-from tests.support.processes import ROOT, SMALL, SPARK_HOME, environment, pfspark, python, spark_submit
+from tests.support.processes import ROOT, SHORT_LIVED, SPARK_HOME, environment, pfspark, python, spark_submit
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -88,10 +88,8 @@ def server(spark: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     """The URL of a Spark Connect server with Delta. Depends on `spark`, which downloads the jars."""
     port = free_port()
     settings = {
-        **SMALL, **SMALL_SETTINGS,
+        **SHORT_LIVED, **SMALL_SETTINGS,
         **FOR_SMALL_LAKES,
-        "spark.buffer.pageSize": "256k",  # each small sort or join clears a page, 32 MB by default
-        "spark.driver.extraJavaOptions": "-XX:+UseParallelGC",
         "spark.connect.grpc.binding.address": "127.0.0.1",
         "spark.connect.grpc.binding.port": str(port),
         "spark.driver.bindAddress": "127.0.0.1",

@@ -18,7 +18,7 @@ from packaging.requirements import Requirement
 from pfspark.lake import Lake
 from pfspark.spark.runtime.installation import jar_files
 from pfspark.storage.mail import files, processes
-from tests.support.processes import PFSPARK, ROOT, SMALL, SPARK_HOME, environment, spark_submit
+from tests.support.processes import PFSPARK, ROOT, SHORT_LIVED, SPARK_HOME, environment, spark_submit
 
 pytestmark = pytest.mark.integration
 
@@ -33,7 +33,7 @@ def test_play_round_and_run_as_batch_jobs(spark: object, tmp_path: Path) -> None
     lake = str(tmp_path / "lake")
 
     def job_records(*args: str) -> list[dict[str, object]]:
-        done = subprocess.run(spark_submit(str(script), *args), env=env, capture_output=True, text=True)
+        done = subprocess.run(spark_submit(str(script), *args), env=env, cwd=tmp_path, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr[-3000:]
         return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
 
@@ -107,7 +107,7 @@ def test_archive_ships_package_and_dependencies_to_workers(tmp_path: Path) -> No
     for package in ("pfspark", "pyarrow"):
         assert subprocess.run([bare, "-c", f"import {package}"], env=env, cwd=tmp_path, capture_output=True).returncode == 1
 
-    settings = SMALL | {
+    settings = SHORT_LIVED | {
         "spark.master": "local-cluster[1,1,1024]",
         "spark.executor.extraClassPath": os.pathsep.join(map(str, jar_files())),
         "spark.executorEnv.PYTHONPATH": "deps",

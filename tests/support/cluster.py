@@ -38,6 +38,7 @@ def start_cluster(events, executors=2, jars=(), settings=None):
         "spark.driver.extraClassPath": class_path,
         "spark.executor.extraClassPath": class_path,
         "spark.databricks.delta.snapshotPartitions": "1",
+        "spark.sql.warehouse.dir": Path(events).with_name("warehouse").as_uri(),
         "spark.ui.showConsoleProgress": "false",
         "spark.eventLog.enabled": "true",
         "spark.eventLog.dir": Path(events).as_uri(),

@@ -28,6 +28,15 @@ DELTA = {
 }
 """The settings that pfspark requires of an external session."""
 SMALL = DELTA | {"spark.sql.shuffle.partitions": "2", "spark.ui.enabled": "false"}
+QUICK_JVM = "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=512m -XX:+UseParallelGC"
+SHORT_LIVED = SMALL | {
+    "spark.driver.extraJavaOptions": QUICK_JVM,
+    "spark.executor.extraJavaOptions": QUICK_JVM,
+    "spark.buffer.pageSize": "256k",  # each small sort or join clears a page, 32 MB by default
+    "spark.databricks.delta.snapshotPartitions": "1",
+    "spark.sql.codegen.cache.maxEntries": "5000",
+}
+"""Settings for JVMs that one test starts. They exit before the optimizing JIT compiler has repaid its CPU time."""
 
 
 def environment(**overrides: str) -> dict[str, str]:
@@ -111,6 +120,6 @@ def with_delta(settings: Mapping[str, str]) -> list[str]:
     return jars + [arg for name, value in settings.items() for arg in ("--conf", f"{name}={value}")]
 
 
-def spark_submit(*args: str, settings: Mapping[str, str] = SMALL) -> list[str]:
+def spark_submit(*args: str, settings: Mapping[str, str] = SHORT_LIVED) -> list[str]:
     """Return a spark-submit command line with Delta enabled."""
     return [str(SPARK_HOME / "bin" / "spark-submit"), *with_delta(settings), *args]
