@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
+from pfspark.spark import prepared
 from pfspark.spark.session import open_session
 from pfspark.storage import delta_rs
 from tests.support.lake_fixtures import (
@@ -63,6 +64,7 @@ LONG = (
     "test_connect",
     "test_submit",
     "test_catalog",
+    "test_cluster",
     "test_two_commands",
     "test_processes",
     "test_lost_lakes",
@@ -95,6 +97,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--shrink", action="store_true", help="minimize the first failing case of a randomized test (slow)")
     group.addoption("--kills", type=int, default=1, help="number of times to kill a writer at random (default: 1)")
     group.addoption("--writers", type=int, default=3, help="concurrent writer processes per lake (default: 3)")
+    group.addoption("--integration", action="store_true", help="also run the integration set")
     group.addoption("--lakes", action="store_true", help="also run the integration set and the optional long tests")
     group.addoption("--s3", action="store_true", help="also run the tests that start an S3 server on loopback")
     group.addoption(
@@ -155,6 +158,9 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadSco
 
 @pytest.fixture(scope="session")
 def spark() -> Iterator[SparkSession]:
-    session = open_session(lasting=True)
-    yield session
-    session.stop()
+    """A session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(prepared, "CAPACITY", 3 * prepared.CAPACITY)
+        session = open_session(lasting=True, memory="5g")
+        yield session
+        session.stop()

@@ -47,7 +47,7 @@ def test_session_is_tuned_and_bound_to_loopback(spark: SparkSession) -> None:
         "spark.databricks.delta.snapshotPartitions": "1",
         "spark.driver.bindAddress": "127.0.0.1",
         "spark.driver.host": "127.0.0.1",
-        "spark.driver.memory": "2g",
+        "spark.driver.memory": "5g",
         "spark.sql.adaptive.enabled": "false",
         "spark.sql.codegen.cache.maxEntries": "5000",
         "spark.sql.session.timeZone": "UTC",
@@ -55,6 +55,13 @@ def test_session_is_tuned_and_bound_to_loopback(spark: SparkSession) -> None:
         "spark.ui.enabled": "false",
     }
     assert {name: spark.conf.get(name) for name in expected} == expected
+
+
+def test_heap_size_comes_from_the_argument_the_environment_or_the_default(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PFSPARK_MEMORY", raising=False)
+    assert session._heap(None) == "2g"
+    monkeypatch.setenv("PFSPARK_MEMORY", "3g")
+    assert (session._heap(None), session._heap("4g")) == ("3g", "4g")
 
 
 def test_jvm_listens_only_on_loopback(spark: SparkSession) -> None:

@@ -21,7 +21,9 @@ def is_selected(item: pytest.Item) -> bool:
     if item.get_closest_marker("s3"):  # they need extra packages, so nothing else selects them
         return bool(config.getoption("--s3"))
     marker = next((mark.name for mark in item.iter_markers() if mark.name in ("integration", "lakes")), None)
-    if marker is None or config.getoption("--lakes") or marker in re.findall(r"\w+", config.getoption("-m")):
+    if marker is None or config.getoption("--lakes") or config.getoption(f"--{marker}"):
+        return True
+    if marker in re.findall(r"\w+", config.getoption("-m")):
         return True
     name = item.nodeid.partition("::")[2]
     return any(
