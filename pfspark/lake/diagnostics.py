@@ -25,7 +25,7 @@ from pfspark.spark.relation import Relation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 
 if TYPE_CHECKING:
-    from pfspark.query.eventlog.events import EventLog
+    from pfspark.query.event_log import EventLog
     from pfspark.query.reporting.html_report import Page
 from pfspark.lake.queries import DataFrameQueries
 from pfspark.lake.snapshots import check_org_exists
@@ -50,9 +50,9 @@ class Diagnostics(DataFrameQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        from pfspark.query.eventlog import source
+        from pfspark.query import event_source
 
-        return source.logs(self.answers(as_of, org))
+        return event_source.logs(self.answers(as_of, org))
 
     def why(
         self,

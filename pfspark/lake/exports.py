@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from pyspark.sql import Row
 from pyspark.sql import functions as F
 
-from pfspark import cnset
+from pfspark import cnset, mail
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import When, round_or_time
 from pfspark.lake.edits import Edits
@@ -26,10 +26,9 @@ from pfspark.spark import limits
 from pfspark.spark.evaluator import PAGE_ROWS
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.tuning import persisted
-from pfspark.storage import mail
 
 if TYPE_CHECKING:
-    from pfspark.storage.mail.writing import Item
+    from pfspark.mail.writing import Item
 
 LeftOut = Callable[[str, str], object]
 
@@ -71,7 +70,7 @@ class Exports(Edits):
             RefusedError: If another host runs the store, or it has no active replica of any selected folder (R146).
             LakeError: If a body is missing or does not match its hash. No partial mbox, Maildir or tree remains.
         """
-        from pfspark.storage.mail.trees import (
+        from pfspark.mail.trees import (
             TreeFolder,
             write_tree,  # Other commands need not load the mail modules.
         )

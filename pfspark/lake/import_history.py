@@ -10,10 +10,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
+from pfspark import mail
 from pfspark.lake.edits import Edits
 from pfspark.model import edit_ids
 from pfspark.model.constants import HIERARCHY, Action
-from pfspark.storage import mail
 
 CHUNK_ROWS = 10_000
 
@@ -40,7 +40,7 @@ class ImportHistory(Edits):
         A message's identity is its hash without client flags and mbox quoting. Older releases put the hash of the stored bytes in
         the edit ID instead. Only the bodies of messages with one of the given (subject, Message-ID) pairs are read.
         """
-        from pfspark.storage.mail.identity import canonical
+        from pfspark.mail.identity import canonical
 
         candidates: dict[str, list[tuple[str, bytes | None]]] = {}
         for edit, properties in self._named(org, {subject for subject, _ in headers}):

@@ -17,6 +17,7 @@ import pyarrow as pa
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from pfspark import mail
 from pfspark.errors import MailError
 from pfspark.lake import edit_validation
 from pfspark.lake.context import When
@@ -26,10 +27,9 @@ from pfspark.model.constants import Action
 from pfspark.model.paths import escape_name, slash_path
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.runtime.tuning import persisted
-from pfspark.storage import mail
 
 if TYPE_CHECKING:
-    from pfspark.storage.mail.selection import Selection
+    from pfspark.mail.selection import Selection
 
 LOCAL_BATCH_BYTES = 64 * 2**20
 Progress = Callable[[int, int], object]
@@ -81,10 +81,10 @@ class Imports(Folders, ImportHistory):
             RefusedError: If the store is retired or has no replica of the folder. Nothing is imported.
         """
         # Imported here so that other commands do not load the mail parsers.
-        from pfspark.storage.mail.discovery import discover
-        from pfspark.storage.mail.files import extent
-        from pfspark.storage.mail.register import Register
-        from pfspark.storage.mail.selection import Selection
+        from pfspark.mail.discovery import discover
+        from pfspark.mail.files import extent
+        from pfspark.mail.register import Register
+        from pfspark.mail.selection import Selection
 
         found = discover([paths] if isinstance(paths, str | os.PathLike) else paths)
         org, when = self._org(org, store), self._checked_time(at)
@@ -152,7 +152,7 @@ class Imports(Folders, ImportHistory):
 
     def _import_with_spark(self, selection: Selection, posting: mail.Import | None, progress: Progress) -> None:
         """Parse and write on the executors. The driver receives the hashes and two headers of one batch at a time."""
-        from pfspark.storage.mail.selection import COLUMNS, HEADERS
+        from pfspark.mail.selection import COLUMNS, HEADERS
 
         spark, key = self._tables.spark, ["no", "position"]
         for mails in mail.read_batches(spark, selection.sources, progress=progress):

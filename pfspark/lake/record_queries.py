@@ -18,9 +18,9 @@ from pfspark.replication.directory import directory, policies_of
 
 
 def _events(reader: SnapshotReader) -> Iterator[JsonRecord]:
-    from pfspark.query.eventlog import source  # imported lazily, because most commands do not need it
+    from pfspark.query import event_source  # imported lazily, because most commands do not need it
 
-    return source.event_records(reader)
+    return event_source.event_records(reader)
 
 
 RECORD_QUERIES: dict[str, Callable[[SnapshotReader], Iterator[dict[str, Any]]]] = {

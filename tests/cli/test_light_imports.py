@@ -22,7 +22,7 @@ HEAVY = (
     "pfspark.query.explain.lake_queries",
     "pfspark.query.reporting.html_report",
     "pfspark.cli.commands.maintenance",
-    "pfspark.storage.mail.rows",
+    "pfspark.mail.rows",
 )
 PANDAS_SCRIPT = """
 import sys

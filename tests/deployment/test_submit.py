@@ -16,8 +16,8 @@ from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
 
 from pfspark.lake import Lake
+from pfspark.mail import files, processes
 from pfspark.spark.runtime.installation import jar_files
-from pfspark.storage.mail import files, processes
 from tests.support.processes import PFSPARK, ROOT, SHORT_LIVED, SPARK_HOME, environment, spark_submit
 
 pytestmark = pytest.mark.integration
@@ -70,7 +70,7 @@ sys.stdout = open(os.devnull)  # read-only, so printing the round raises an OSEr
 PARSE_ON_EXECUTORS = """
 import sys
 from pathlib import Path
-from pfspark.storage.mail import executors, files
+from pfspark.mail import executors, files
 from pfspark.spark.session import open_session
 
 print("parsed", executors.read(open_session(), files.find([Path(sys.argv[1])])).where("sha256 is not null").count())

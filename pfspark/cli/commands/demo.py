@@ -83,8 +83,8 @@ class _Walkthrough:
     """The steps of the demo."""
 
     def __init__(self, lake: Lake, folder: Path, narrator: Narrator) -> None:
+        from pfspark import mail
         from pfspark.config.resources import conf_folder
-        from pfspark.storage import mail
 
         self._lake = lake
         self._folder = folder
@@ -158,7 +158,7 @@ class _Walkthrough:
         self._narrator.print_state([record for record in records if (record["store"], record["folder"]) == ("PFS3", FOLDER)])
 
     def _import(self, store: str, part: slice, at: datetime) -> None:
-        from pfspark.storage import mail
+        from pfspark import mail
 
         file = self._folder / f"{part.start}.mbox"
         mail.write_mbox(self._mails[part], file)

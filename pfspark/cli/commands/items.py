@@ -97,7 +97,7 @@ def import_mail(
 
     Skips previously imported emails. Exits with code 1 if any file or email cannot be imported.
     """
-    from pfspark.storage.mail.discovery import discover
+    from pfspark.mail.discovery import discover
 
     at = options.parse_now(now)
     ignored = len(discover(paths).ignored)  # also rejects invalid input before the lake is opened

@@ -23,7 +23,7 @@ from pfspark.model.units import parse_time, time_before
 
 if TYPE_CHECKING:
     from pfspark.lake import Lake
-    from pfspark.query.eventlog.events import EventLog
+    from pfspark.query.event_log import EventLog
 
 T = TypeVar("T")
 EventEntry = tuple[dict[str, Any], str]
@@ -258,8 +258,8 @@ def _print_events(entries: Iterable[EventEntry], *, json: bool, empty_message: s
 
 def _read_server_log(file: str, table: Iterable[str], date_order: str | None, encoding: str | None) -> EventLog:
     """Read an exported log, and report assumptions and skipped input on stderr."""
-    from pfspark.query.eventlog import decode, parse
-    from pfspark.query.eventlog.events import EventLog
+    from pfspark.eventlog import decode, parse
+    from pfspark.query.event_log import EventLog
 
     pairs = [each.strip().partition("=") for each in table]
     try:

@@ -11,7 +11,7 @@ import pytest
 
 from pfspark.cli.daemon.protocol import Channel
 from pfspark.config.resources import conf_folder
-from pfspark.storage.mail import files, processes
+from pfspark.mail import files, processes
 from tests.support.processes import python
 
 

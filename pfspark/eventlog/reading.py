@@ -1,0 +1,156 @@
+"""Read the replication events of an exported log and account for everything else in it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from pfspark import cntext
+from pfspark.errors import EventLogError
+from pfspark.eventlog.csv_format import csv_records
+from pfspark.eventlog.dates import DateParser, proven_orders
+from pfspark.eventlog.decoding import EXPORT_HINT
+from pfspark.eventlog.description import ITEM_TIME, OPENING, Description, parse_count
+from pfspark.eventlog.event import HIERARCHY_EVENT_IDS, INCOMING, OUTGOING, REMOVED, Event
+from pfspark.eventlog.powershell_format import powershell_records
+from pfspark.eventlog.records import Line, Record
+from pfspark.eventlog.text_format import text_records
+from pfspark.eventlog.xml_format import xml_records
+
+# Exchange 2003 and later log incoming content as 3030.
+_REPLICATION_IDS = {str(id) for id in (*INCOMING.values(), *OUTGOING.values(), *HIERARCHY_EVENT_IDS.values(), REMOVED, 3030)}
+_LISTED_LINES = 5
+
+
+@dataclass
+class ParsedLog:
+    """The result of reading a log.
+
+    Attributes:
+        events: The replication events, in file order.
+        unrelated: The first line of each record that is not a replication event.
+        unreadable: The first line of each replication record whose description is missing or not recognized.
+        undated: The first line of each event whose date and time are incomplete or in an unknown format.
+        unrecognized: Text in or between events that belongs to no known field.
+        assumptions: Notices about an assumed date order.
+    """
+
+    events: list[Event] = field(default_factory=list)
+    unrelated: list[int] = field(default_factory=list)
+    unreadable: list[int] = field(default_factory=list)
+    undated: list[int] = field(default_factory=list)
+    unrecognized: list[Line] = field(default_factory=list)
+    assumptions: list[str] = field(default_factory=list)
+
+    def notices(self) -> Iterator[str]:
+        """Yield a message for each assumption and each kind of skipped input."""
+        yield from self.assumptions
+        if self.unrelated:
+            yield f"Skipped {_locate(self.unrelated, 'unrelated record')}."
+        if self.unreadable:
+            yield f"Skipped {_unreadable(self.unreadable)}"
+        if self.undated:
+            yield f"Cannot read the time of {_locate(self.undated, 'event')}. Use numeric dates with a time, or export as XML."
+        if self.unrecognized:
+            lines = sorted({number for number, _ in self.unrecognized})
+            yield f"Skipped unrecognized text in {_locate(lines, 'line')}, starting with {self.unrecognized[0][1][:60]!r}."
+
+
+def read(text: str, origins: Mapping[str | int, str]) -> Iterator[Event]:
+    r"""Yield the replication events of a log. Use `parse` to also learn what was skipped or assumed.
+
+    >>> [event] = read("Outgoing message type 0x20\nFolders: (2-1A) IPM_SUBTREE\\Sales", {2: "PFS1"})
+    >>> event.event, event.type, event.id, event.folder
+    (3017, '0x20', 'PFS1:26', '/Sales')
+    """
+    yield from parse(text, origins).events
+
+
+def parse(text: str, origins: Mapping[str | int, str], *, day_first: bool | None = None) -> ParsedLog:
+    """Read a log in any supported export format.
+
+    Args:
+        text: The decoded log.
+        origins: Origin labels by REPLID (an integer or hexadecimal string).
+        day_first: Whether dates have the day before the month. By default, this is inferred from the whole log.
+
+    Returns:
+        The events and the positions of all skipped input. An event without a header gets the usual ID for its type.
+
+    Raises:
+        EventLogError: If the format is unknown, a value is invalid or a REPLID is not in `origins`.
+    """
+    table: dict[str | int, str] = {key if isinstance(key, int) else int(key, 16): label for key, label in origins.items()}
+    for label in table.values():
+        cntext.split_label(label)
+    has_content = bool(text.removeprefix("\ufeff").strip())
+    # wevtutil pads some values with NUL, and redirecting its output can double the carriage returns.
+    text = re.sub(r"\r\r?\n|\r", "\n", text.removeprefix("\ufeff").replace("\0", ""))
+    text = re.sub(r"\x1b\[[\d;]*m", "", text)  # terminal colors in captured output
+    structured = xml_records(text) or csv_records(text) or powershell_records(text)
+    records = structured or list(text_records(text))
+    header_dates, item_dates = _date_parsers(records, day_first)
+    log = ParsedLog()
+    for record in records:
+        try:
+            _add(log, record, Description(record.body, table, item_dates), header_dates)
+        except ValueError as error:
+            raise EventLogError(f"line {record.line} of the log: {error}") from error
+    if not log.events and log.unreadable:
+        raise EventLogError(f"The log has {_unreadable(log.unreadable)}")
+    if has_content and not log.events and not log.unrelated and (log.unrecognized or not structured):
+        raise EventLogError(f"Unknown event log format: found no event records. {EXPORT_HINT}")
+    if notice := header_dates.notice or item_dates.notice:
+        log.assumptions.append(notice)
+    return log
+
+
+def _add(log: ParsedLog, record: Record, description: Description, dates: DateParser) -> None:
+    if events := description.parse():
+        number, at = parse_count(record.event_id), dates.parse(record.timestamp)
+        store = record.header.get("computer", "")
+        log.events.extend(replace(event, event=number or event.event, at=at, store=store) for event in events)
+        log.unrecognized.extend(description.unrecognized)
+        if record.timestamp and at is None:
+            log.undated.append(record.line)
+    elif record.event_id.isdigit():
+        from_store = "msexchangeis" in record.header.get("source", "MSExchangeIS").lower()
+        is_replication = (from_store and record.event_id in _REPLICATION_IDS) or _mentions_replication(record)
+        (log.unreadable if is_replication else log.unrelated).append(record.line)
+    else:
+        if record.header:
+            log.unrecognized.append((record.line, " ".join(record.header.values())))
+        log.unrecognized.extend(description.unrecognized)
+
+
+def _mentions_replication(record: Record) -> bool:
+    return any(OPENING.search(line) for _, line in record.body)
+
+
+def _date_parsers(records: Sequence[Record], day_first: bool | None) -> tuple[DateParser, DateParser]:
+    """Return separate parsers for header and item times, which the exporting computer and the server format."""
+    headers = proven_orders(record.timestamp for record in records if record.event_id or _mentions_replication(record))
+    lines = (line for record in filter(_mentions_replication, records) for _, line in record.body)
+    items = proven_orders(match["at"] for line in lines for match in ITEM_TIME.finditer(line))
+    if day_first is None:
+        if len(headers) > 1:
+            raise EventLogError(
+                f"The log mixes day-first dates ({headers[True]}) and month-first dates ({headers[False]}). "
+                "Read each export separately."
+            )
+        day_first = next(iter(headers or items), None)
+    return DateParser(day_first), DateParser(next(iter(items), day_first))
+
+
+def _locate(lines: Sequence[int], noun: str) -> str:
+    plural = "s" if len(lines) > 1 else ""
+    listed = ", ".join(map(str, lines[:_LISTED_LINES])) + (", ..." if len(lines) > _LISTED_LINES else "")
+    return f"{len(lines)} {noun}{plural} (line{plural} {listed})"
+
+
+def _unreadable(lines: Sequence[int]) -> str:
+    return (
+        f"{_locate(lines, 'replication record')} without a recognized English description. Export the log on the Exchange "
+        "server with display information, for example with `wevtutil qe Application /f:RenderedXml /l:en-US /uni:true`."
+    )

@@ -1,0 +1,58 @@
+"""Split text copied from Event Viewer or written by `wevtutil /f:text` into records."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from pfspark.eventlog.description import OPENING
+from pfspark.eventlog.records import Line, Record, field_name
+
+_SEPARATOR = re.compile(r"Event\[\d+\]:?\s*$", re.IGNORECASE)
+_LABELLED = re.compile(r"([^\W\d][\w -]{0,30})[:\t](.*)")
+_FIRST_LABEL = re.compile(r"Log Name|Event Type|Event ID", re.IGNORECASE)
+_LEVEL = re.compile(r"\s*(?:Info|Warn|Err|Succ|Fail)", re.IGNORECASE)
+
+
+def text_records(text: str) -> Iterator[Record]:
+    """Yield the records of a text. A description without a header is also a record."""
+    record, first_label, in_body, opened = Record(1), "", False, False
+    for number, line in _content_lines(text):
+        label, name, value = _header(line)
+        separator, opening = bool(_SEPARATOR.match(line)), bool(OPENING.match(value))
+        repeated = label == first_label and _FIRST_LABEL.match(label)
+        if separator or repeated or (in_body and name) or (opening and in_body and (opened or record.body)):
+            yield record
+            record, in_body, opened = Record(number), False, False
+        if not record.header and not record.body:
+            record.line, first_label = number, label
+        if value and not separator:
+            record.set(name or "description", value, number)
+        opened |= opening
+        # An unknown `Label: value` line does not end the header.
+        in_body |= opening or name == "description" or not (separator or _LABELLED.match(line))
+    yield record
+
+
+def _header(line: str) -> tuple[str, str | None, str]:
+    """Return the label, field name and value of a header line. For any other line, the value is the whole line."""
+    if match := _LABELLED.match(line):
+        label = match[1].strip().lower()
+        name = field_name(label)
+        # Descriptions have a "Type:" too, and "ID:" is the end of a wrapped "Message ID:".
+        if name and label != "id" and (label != "type" or _LEVEL.match(match[2])):
+            return label, name, match[2].lstrip()
+    return "", None, line
+
+
+def _content_lines(text: str) -> Iterator[Line]:
+    """Yield the non-blank lines, without the XML duplicate that Event Viewer appends to a copied event."""
+    in_xml = False
+    for number, line in enumerate((each.lstrip().removeprefix("\ufeff") for each in text.split("\n")), 1):
+        if line.rstrip().lower() in ("event xml:", "ereignis-xml:"):
+            in_xml = True
+        elif in_xml and not (_FIRST_LABEL.match(line) or OPENING.match(line)):
+            in_xml = "</event>" not in line.lower()
+        elif line:
+            in_xml = False
+            yield number, line

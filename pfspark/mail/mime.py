@@ -1,0 +1,233 @@
+"""Extract the headers of a message and check it against the parsing limits.
+
+Only the first 100 KiB of headers are parsed, and irregular lines are skipped. MIME parts are scanned in one pass without building
+a tree. Any input therefore produces a result in linear time.
+"""
+
+from __future__ import annotations
+
+import codecs
+import logging
+import re
+from datetime import UTC, datetime
+from email.message import Message
+from email.policy import compat32  # policy.default fails on `Message-ID: <[..@example.com]>` and on `To: (c):`
+from email.utils import parsedate_to_datetime
+from enum import StrEnum
+from typing import NamedTuple
+
+from pfspark.mail.charsets import decode_raw, decode_words
+
+logger = logging.getLogger(__name__)
+
+KIB, MIB = 2**10, 2**20
+
+# Documented parsing limits. A message that exceeds one is stored whole, with a reason, and not parsed further.
+MAIL_BYTES = 25 * MIB
+HEADER_BYTES = 100 * KIB
+PARTS = 1000
+LEVELS = 100
+
+# Header values are truncated so that an unterminated encoded word is cheap to decode. The raw bytes are not affected.
+TEXT_CHARS = 4096
+# The text part comes first, so the search for its charset need not scan the attachments.
+CHARSET_BYTES = 32 * KIB
+# Earlier dates predate e-mail, and later ones approach the limit of pandas' nanosecond timestamps.
+YEARS = range(1970, 2200)
+
+
+class Reason(StrEnum):
+    """The reason why a message could not be parsed completely."""
+
+    TOO_LARGE = "too_large"
+    HEADERS_TOO_LONG = "headers_too_long"
+    NO_HEADERS = "no_headers"
+    TOO_MANY_PARTS = "too_many_parts"
+    TOO_DEEP = "too_deep"
+    UNPARSABLE = "unparsable"
+    TOO_LARGE_TO_KEEP = "too_large_to_keep"
+    """The message exceeds `KEPT_BYTES`, the limit for one row, so `raw` is null."""
+    UNREADABLE = "unreadable"
+    """The file is a link, not a regular file, missing or not readable, so `raw` is null."""
+
+
+class ParsedHeaders(NamedTuple):
+    """The values extracted from a message's headers. A missing or unparsable header gives None."""
+
+    subject: str | None = None
+    sender: str | None = None
+    sent_at: datetime | None = None
+    message_id: str | None = None
+    in_reply_to: str | None = None
+    reason: Reason | None = None
+
+
+HEAD_END = re.compile(rb"\r\r\n?|^(?:\r?\n|\r|--)", re.M)  # an empty line, or a boundary that comes before one
+CONTENT_TYPE = re.compile(rb"^content-type[ \t]*:[ \t\r\n]*([^\s;]*).*(?:\n[ \t].*)*", re.I | re.M)
+# Byte order marks, white space and envelope lines, possibly quoted, before the first header.
+PREAMBLE = re.compile(rb"(?:\xef\xbb\xbf|\s|>*From (?![ \t]*:)[^\r\n]*)*")
+EMPTY_LINE = re.compile(rb"\n\r{0,2}\n|\r\r(?!\n)")  # CR CR LF is one line ending that was converted twice
+# A bare CR ends a line only if a header follows it.
+BARE_CR = re.compile(rb"\r(?=[!-9;-~]+[ \t]*:)")
+FIELD = re.compile(rb"^(?:\xef\xbb\xbf)?([!-9;-~]+)[ \t]*:(.*(?:\n[ \t].*)*)", re.M)
+COMMON_FIELDS = frozenset(b"from to date subject received return-path message-id in-reply-to mime-version content-type".split())
+CHARSET = re.compile(rb"""[;\s]charset\s*=[\s"']*([\w.:-]{1,40})""", re.I)
+FOLD = re.compile(r"[\r\n]+[ \t]*")
+MESSAGE_ID = re.compile(r"<[^<>\s]+>")
+
+
+def parse_headers(raw: bytes) -> ParsedHeaders:
+    r"""Extract the headers of a message, and the reason if it could not be parsed. Never raises.
+
+    The first of repeated headers wins, and lines that are not headers are skipped. Values are unfolded, decoded (see `charsets`)
+    and truncated to `TEXT_CHARS`. Times are in UTC.
+
+    >>> parse_headers(b"Subject: =?utf-8?q?Lancement_=C3=A0_Paris?=\r\nMessage-ID: <1@example.com>\r\n\r\nBonjour")[:4]
+    ('Lancement à Paris', None, None, '<1@example.com>')
+    """
+    try:
+        return _parse_headers(raw)
+    except Exception as error:  # the email package raises arbitrary types on malformed input; one mail must not fail the job
+        logger.info("Could not parse the message headers: %r", error)
+        return ParsedHeaders(reason=Reason.UNPARSABLE)
+
+
+def _parse_headers(raw: bytes) -> ParsedHeaders:
+    size = len(raw)
+    if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        raw = raw[:MAIL_BYTES].decode("utf-16", "replace").encode()
+    preamble = PREAMBLE.match(raw, 0, HEADER_BYTES)
+    start = preamble.end() if preamble else 0
+    headers, complete = _headers(raw, start)
+    if size > MAIL_BYTES:
+        reason: Reason | None = Reason.TOO_LARGE
+    elif not headers:
+        reason = Reason.NO_HEADERS
+    else:
+        reason = _structure(raw, start) if complete else Reason.HEADERS_TOO_LONG
+    charset = _declared_charset(headers.get(b"content-type", b""), raw)
+    return ParsedHeaders(
+        _text(headers.get(b"subject"), charset),
+        _text(headers.get(b"from"), charset),
+        _time(headers.get(b"date", b"")),
+        _id(headers.get(b"message-id")),
+        _id(headers.get(b"in-reply-to")),
+        reason,
+    )
+
+
+def _headers(raw: bytes, start: int) -> tuple[dict[bytes, bytes], bool]:
+    """Return the first value of each header by lower-case name, and whether the headers end within HEADER_BYTES."""
+    end = EMPTY_LINE.search(raw, start, HEADER_BYTES)
+    complete = end is not None or len(raw) <= HEADER_BYTES
+    last_line = len(raw) if complete else raw.rfind(b"\n", 0, HEADER_BYTES) + 1 or HEADER_BYTES
+    head = raw[start : end.start() if end else last_line]
+    head = BARE_CR.sub(b"\n", head) if b"\n" in head else head.replace(b"\r", b"\n")
+    if b"\n--" in head and (boundary := _content_type(head)[1]):  # the first part may follow without an empty line
+        head, found, _ = head.partition(b"\n--" + boundary)
+        complete = complete or bool(found)
+    headers = {name.lower(): value for name, value in reversed(FIELD.findall(head))}
+    # Any text or binary file can have a line with a colon, so an irregular start needs more evidence.
+    starts_blank = raw[:1].isspace()
+    if (starts_blank or not FIELD.match(head)) and COMMON_FIELDS.isdisjoint(headers):
+        return {}, complete
+    if starts_blank and len(headers) == 1 and end is None:  # empty headers and a one-line body
+        return {}, complete
+    return headers, complete
+
+
+def _declared_charset(content_type: bytes, raw: bytes) -> str:
+    """Return the charset label of the body or of the first part that has one, or an empty string."""
+    found = CHARSET.search(content_type)
+    if found is None and b"multipart/" in content_type.lower():
+        found = next(filter(None, (CHARSET.search(part[0]) for part in CONTENT_TYPE.finditer(raw, 0, CHARSET_BYTES))), None)
+    return found[1].decode() if found else ""
+
+
+def _structure(raw: bytes, at: int) -> Reason | None:
+    """Scan the MIME parts in linear time and return the first limit that the message exceeds, if any.
+
+    No tree is built, because the standard parser takes seconds for 50,000 parts and is quadratic in the nesting depth.
+    """
+    # The open containers, outermost first. The key is the delimiter line of a multipart or the offset of an embedded message; the
+    # value is the default content type of its parts.
+    containers: dict[bytes | int, bytes] = {}
+    parts = 0
+    while at >= 0:
+        parts += 1
+        if parts > PARTS:
+            return Reason.TOO_MANY_PARTS
+        if len(containers) >= LEVELS:
+            return Reason.TOO_DEEP
+        end = HEAD_END.search(raw, at, at + HEADER_BYTES)
+        if end is None and len(raw) - at > HEADER_BYTES:
+            return Reason.HEADERS_TOO_LONG
+        body = len(raw) if end is None else end.start() if end[0] == b"--" else end.end()
+        kind, boundary = _content_type(raw[at : end.start() if end else body])
+        if not kind and containers:
+            kind = containers[next(reversed(containers))]
+        if kind.startswith(b"message/"):
+            containers[at] = b""
+            at = body
+            continue
+        if kind.startswith(b"multipart/") and boundary:
+            containers[b"--" + boundary] = b"message/rfc822" if kind == b"multipart/digest" else b""
+        at = _next_part(raw, body, containers)
+    return None
+
+
+def _content_type(head: bytes) -> tuple[bytes, bytes]:
+    """Return the lower-case content type and the boundary. Each is empty if absent."""
+    found = CONTENT_TYPE.search(head)
+    if found is None:
+        return b"", b""
+    kind = found[1].lower()
+    if not kind.startswith(b"multipart/"):
+        return kind, b""
+    message = Message(compat32)
+    message["Content-Type"] = found[0][:TEXT_CHARS].decode("latin-1").partition(":")[2].strip()
+    return kind, (message.get_boundary() or "").encode("latin-1", "replace")
+
+
+def _next_part(raw: bytes, at: int, containers: dict[bytes | int, bytes]) -> int:
+    """Return the offset of the next part's headers, or -1. Remove the containers that end before it."""
+    at = raw.find(b"\n--", max(at - 1, 0)) if containers else -1
+    while at >= 0:
+        line_end = raw.find(b"\n", at + 1)
+        line = raw[at + 1 : line_end if line_end >= 0 else len(raw)].rstrip()
+        closes = line not in containers and line.endswith(b"--") and line[:-2] in containers
+        if closes or line in containers:
+            delimiter = line[:-2] if closes else line
+            while next(reversed(containers)) != delimiter:
+                containers.popitem()
+            if not closes:
+                return line_end + 1 if line_end >= 0 else len(raw)
+            containers.popitem()
+        at = raw.find(b"\n--", line_end) if line_end >= 0 else -1
+    return -1
+
+
+def _text(value: bytes | None, charset: str = "") -> str | None:
+    """Unfold and decode a header. The result can always be encoded as UTF-8."""
+    if value is None:
+        return None
+    text = FOLD.sub(" ", decode_raw(value, charset)).strip()[:TEXT_CHARS]
+    if "=?" in text:
+        text = decode_words(text, charset)
+    return text.encode("utf-8", "replace").decode("utf-8")
+
+
+def _time(value: bytes) -> datetime | None:
+    try:
+        parsed = parsedate_to_datetime(value[:TEXT_CHARS].decode("ascii", "replace"))
+        time = parsed.replace(tzinfo=parsed.tzinfo or UTC).astimezone(UTC)
+    except (ValueError, OverflowError):
+        return None
+    return time if time.year in YEARS else None
+
+
+def _id(value: bytes | None) -> str | None:
+    """Return the first `<…>` in the header, otherwise its text, or None if it is empty."""
+    text = _text(value)
+    found = MESSAGE_ID.search(text or "")
+    return found[0] if found else text or None

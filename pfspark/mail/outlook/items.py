@@ -1,0 +1,115 @@
+"""The MAPI object model that PST and MSG files share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from enum import IntEnum
+from typing import NamedTuple, Protocol
+
+from pfspark.mail.mime import MIB
+
+# Maximum content size of one item. Base64 expands it to just under the import limit of 64 MiB per message.
+CONTENT_BYTES = 47 * MIB
+
+INTEGER, STRING8, UNICODE, TIME, BINARY = 0x3, 0x1E, 0x1F, 0x40, 0x102
+
+
+class Converted(NamedTuple):
+    """The result of converting one item.
+
+    Attributes:
+        position: The item's ordinal in its folder, from 0.
+        raw: The MIME message, or None if the item was not converted.
+        problem: Why the item was not converted or, if `raw` is set, what is missing from it.
+    """
+
+    position: int
+    raw: bytes | None
+    problem: str | None
+
+
+class ConversionError(Exception):
+    """An item or part cannot be converted. The message gives the cause."""
+
+
+def check_size(size: int, limit: int = CONTENT_BYTES) -> None:
+    """Raise ConversionError if content exceeds the space that is left for it."""
+    if size > limit:
+        raise ConversionError(f"too large for the limit of {CONTENT_BYTES // MIB} MiB per item; save it from Outlook")
+
+
+class Tag(IntEnum):
+    """MAPI property identifiers."""
+
+    IMPORTANCE = 0x0017
+    MESSAGE_CLASS = 0x001A
+    SUBJECT = 0x0037
+    SUBMIT_TIME = 0x0039
+    AUTHOR_NAME = 0x0042
+    AUTHOR_ADDRESS = 0x0065
+    TRANSPORT_HEADERS = 0x007D
+    RECIPIENT_TYPE = 0x0C15
+    SENDER_NAME = 0x0C1A
+    SENDER_ADDRESS = 0x0C1F
+    DISPLAY_BCC = 0x0E02
+    DISPLAY_CC = 0x0E03
+    DISPLAY_TO = 0x0E04
+    DELIVERY_TIME = 0x0E06
+    BODY = 0x1000
+    REPORT_TEXT = 0x1001
+    RTF = 0x1009
+    HTML = 0x1013
+    MESSAGE_ID = 0x1035
+    REFERENCES = 0x1039
+    IN_REPLY_TO = 0x1042
+    DISPLAY_NAME = 0x3001
+    ADDRESS = 0x3003
+    CREATION_TIME = 0x3007
+    TOP_FOLDER = 0x35E0
+    CONTENT_COUNT = 0x3602
+    ATTACHMENT_DATA = 0x3701
+    SHORT_FILENAME = 0x3704
+    ATTACHMENT_METHOD = 0x3705
+    FILENAME = 0x3707
+    MIME_TYPE = 0x370E
+    CONTENT_ID = 0x3712
+    CONTENT_LOCATION = 0x3713
+    SMTP_ADDRESS = 0x39FE
+    INTERNET_CODE_PAGE = 0x3FDE
+    LOCALE = 0x3FF1
+    MESSAGE_CODE_PAGE = 0x3FFD
+    SENDER_SMTP_ADDRESS = 0x5D01
+    AUTHOR_SMTP_ADDRESS = 0x5D02
+
+
+class Value(NamedTuple):
+    """A property's type and undecoded bytes."""
+
+    type: int
+    data: bytes
+
+
+Lookup = Callable[[Tag], Value | None]
+
+
+class Item(Protocol):
+    """A message or an attachment. Every method raises ConversionError for damaged or oversized data."""
+
+    def get(self, tag: Tag) -> Value | None:
+        """Return a property, if it is set."""
+
+    def recipients(self) -> Iterator[Lookup]:
+        """Yield a property lookup for each recipient. Each is valid only until the next one is requested."""
+
+    def attachment_count(self) -> int:
+        """Return the number of attachments."""
+
+    def attachment(self, index: int) -> AbstractContextManager[Item]:
+        """Open an attachment of this message."""
+
+    def content(self, limit: int) -> bytes:
+        """Return the file in this attachment, which may have up to `limit` bytes."""
+
+    def embedded(self) -> AbstractContextManager[Item]:
+        """Open the message in this attachment."""

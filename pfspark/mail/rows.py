@@ -1,0 +1,147 @@
+"""Split mail files into ranges and parse them into Arrow batches, on executors or in local processes."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+import pyarrow as pa
+
+from pfspark.errors import MailError
+from pfspark.mail.files import Kind, RawMessage, Source, extracted_message, read_eml, read_emlx, split_mbox, split_offsets
+from pfspark.mail.identity import canonical
+from pfspark.mail.mime import MIB, ParsedHeaders, parse_headers
+
+RANGE_BYTES = 8 * MIB
+BATCH_BYTES = 128 * MIB
+BATCH_ROWS = 1000
+
+MAIL_SCHEMA = pa.schema(
+    [
+        ("no", pa.int64()),
+        ("source", pa.string()),
+        ("position", pa.int64()),
+        ("raw", pa.binary()),
+        ("envelope", pa.binary()),
+        ("sha256", pa.string()),
+        ("size", pa.int64()),
+        ("subject", pa.string()),
+        ("sender", pa.string()),
+        ("sent_at", pa.timestamp("us", tz="UTC")),
+        ("message_id", pa.string()),
+        ("in_reply_to", pa.string()),
+        ("reason", pa.string()),
+        ("identity", pa.string()),
+        ("deleted", pa.bool_()),
+        ("problem", pa.string()),
+    ]
+)
+RANGE_SCHEMA = pa.schema([
+    ("no", pa.int64()), ("path", pa.binary()), ("kind", pa.string()), ("first", pa.int64()), ("end", pa.int64()),
+    ("size", pa.int64()), ("gzipped", pa.bool_()), ("deleted", pa.bool_()), ("member", pa.list_(pa.string())),
+])  # fmt: skip
+
+
+class Range(NamedTuple):
+    """A unit of work: the messages that start in a byte range of source `no`, which had `size` bytes at discovery."""
+
+    no: int
+    path: bytes
+    kind: str
+    first: int
+    end: int
+    size: int
+    gzipped: bool
+    deleted: bool
+    member: Sequence[str]
+
+
+def split_ranges(sources: Iterable[Source], range_bytes: int) -> list[Range]:
+    """Split the sources into ranges of about `range_bytes`. Only an uncompressed mbox can have several."""
+    return [
+        Range(
+            no, os.fsencode(source.path), str(source.kind), first, end, source.size, source.gzipped, source.deleted, source.member
+        )
+        for no, source in enumerate(sources)
+        for first, end in pairwise(split_offsets(source, range_bytes))
+    ]
+
+
+def total_bytes(ranges: Iterable[Range]) -> int:
+    """Return the total size of the ranges in bytes."""
+    return sum(each.end - each.first for each in ranges)
+
+
+def group_ranges(ranges: Iterable[Range], min_bytes: int) -> Iterator[list[Range]]:
+    """Yield the ranges in groups of at least `min_bytes`. The last group may be smaller."""
+    group: list[Range] = []
+    size = 0
+    for each in ranges:
+        group.append(each)
+        size += each.end - each.first
+        if size >= min_bytes:
+            yield group
+            group, size = [], 0
+    if group:
+        yield group
+
+
+def as_arrow(rows: Iterable[tuple[object, ...]], schema: pa.Schema) -> pa.RecordBatch:
+    """Convert rows to an Arrow batch with the given schema."""
+    columns = list(zip(*rows, strict=True)) or [()] * len(schema)
+    return pa.record_batch([pa.array(column, field.type) for column, field in zip(columns, schema, strict=True)], schema=schema)
+
+
+def parse(batches: Iterable[pa.RecordBatch], batch_bytes: int) -> Iterator[pa.RecordBatch]:
+    """Parse batches of ranges into `MAIL_SCHEMA` batches of about `batch_bytes`. The last batch may be empty."""
+    rows: list[tuple[object, ...]] = []
+    buffered_bytes = 0
+    for each, (position, envelope, raw, size, reason, problem, deleted) in _raw_messages(batches):
+        source = each.path.decode("utf-8", "backslashreplace")
+        sha256, identity, flagged = None, None, False
+        if raw is not None:
+            message, flagged = canonical(raw, envelope)
+            sha256 = hashlib.sha256(raw).hexdigest()
+            identity = sha256 if message == raw else hashlib.sha256(message).hexdigest()
+        state = identity, each.deleted or deleted or flagged, problem and problem.encode(errors="backslashreplace").decode()
+        headers = ParsedHeaders(reason=reason) if raw is None else parse_headers(raw)
+        rows.append((each.no, source, position, raw, envelope, sha256, size, *headers, *state))
+        buffered_bytes += len(raw or b"")
+        if buffered_bytes >= batch_bytes or len(rows) >= BATCH_ROWS:
+            yield as_arrow(rows, MAIL_SCHEMA)
+            rows, buffered_bytes = [], 0
+    yield as_arrow(rows, MAIL_SCHEMA)
+
+
+def _raw_messages(batches: Iterable[pa.RecordBatch]) -> Iterator[tuple[Range, RawMessage]]:
+    """Yield each message with its range. A read error yields one entry that describes the problem."""
+    for batch in batches:
+        for each in (Range(**row) for row in batch.to_pylist()):
+            position = each.first
+            try:
+                for message in _read(each):
+                    yield each, message
+                    position = message.position + (
+                        (message.size or 0) + len(message.envelope or b"") if each.kind == Kind.MBOX else 1
+                    )
+            except OSError as error:
+                yield each, extracted_message(position, None, error.strerror or str(error))
+            except MailError as error:
+                yield each, extracted_message(position, None, str(error))
+
+
+def _read(part: Range) -> Iterable[RawMessage]:
+    if part.kind == Kind.MBOX:
+        return split_mbox(part.path, part.first, None if part.gzipped else part.end, part.size, gzipped=part.gzipped)
+    if part.kind == Kind.EML:
+        return [read_eml(part.path, gzipped=part.gzipped)]
+    if part.kind == Kind.EMLX:
+        return [read_emlx(part.path, gzipped=part.gzipped)]
+    from pfspark.mail import outlook  # parser processes start faster without it
+
+    path = os.fsdecode(part.path)
+    items = outlook.read_pst(path, tuple(part.member)) if part.kind == Kind.PST else [outlook.read_msg(path)]
+    return (extracted_message(item.position, item.raw, item.problem) for item in items)

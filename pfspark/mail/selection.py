@@ -1,0 +1,85 @@
+"""Select the messages to post from each parsed batch, and count the skipped ones."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+import pyarrow as pa
+
+from pfspark.mail.files import Kind, Source
+from pfspark.mail.register import Register
+
+COLUMNS = ("no", "position", "sha256", "identity", "deleted", "reason", "problem")
+HEADERS = ("subject", "message_id")
+
+
+@dataclass
+class Selection:
+    """The state of one import. It needs no message bodies, so local and Spark imports share it."""
+
+    sources: Sequence[Source]
+    names: Mapping[tuple[str, ...], str]
+    """The name that identifies each destination folder in edit IDs, by relative path."""
+    register: Register
+    legacy_identities: Callable[[Collection[tuple[str | None, str | None]]], Iterable[tuple[str, str]]]
+    include_deleted: bool
+    left_out: Callable[[str, str], object]
+    counts: defaultdict[tuple[str, ...], Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
+
+    def select(self, mails: pa.Table) -> pa.Table:
+        """Return the messages that were not imported before. The rows of `mails` must be in import order.
+
+        Two columns are added: `edit_id`, and `is_first`, which marks the first row with each body.
+        """
+        ids = [
+            self._admit(*row)
+            for batch in mails.to_batches(10_000)
+            for row in zip(*(batch[name].to_pylist() for name in COLUMNS), strict=True)
+        ]
+        if self.register.used_folders and any(ids):
+            self._drop_legacy(mails, ids)
+        column = pa.array(ids, pa.string())
+        new = mails.append_column("edit_id", column)
+        if column.null_count:
+            new = new.filter(column.is_valid())
+        firsts: dict[str, int] = {}
+        is_first = [firsts.setdefault(sha256, row) == row for row, sha256 in enumerate(new["sha256"].to_pylist())]
+        return new.append_column("is_first", pa.array(is_first, pa.bool_()))
+
+    def _admit(
+        self, no: int, position: int, sha256: str | None, identity: str, deleted: bool, reason: str, problem: str | None
+    ) -> str | None:
+        source = self.sources[no]
+        counts = self.counts[source.folder]
+        if deleted and not self.include_deleted:
+            counts["deleted"] += 1
+            return None
+        if sha256 is None:
+            counts["unkept"] += 1
+            self._report(source, position, reason, problem)
+            return None
+        if problem:
+            counts["incomplete"] += 1
+            self._report(source, position, "incomplete", problem)
+        edit_id = self.register.admit(self.names[source.folder], no, sha256, identity)
+        counts["posted" if edit_id else "known"] += 1
+        return edit_id
+
+    def _drop_legacy(self, mails: pa.Table, ids: list[str | None]) -> None:
+        """Clear the IDs of messages that an older release imported with other flags or quoting."""
+        headers = zip(ids, *(mails[name].to_pylist() for name in HEADERS), strict=True)
+        for alias in self.legacy_identities({(subject, message_id) for new, subject, message_id in headers if new}):
+            self.register.alias(*alias)
+        for row, no in enumerate(mails["no"].to_pylist()):
+            if (edit_id := ids[row]) and self.register.has_alias(edit_id):
+                ids[row] = None
+                self.counts[self.sources[no].folder].update(posted=-1, known=1)
+
+    def _report(self, source: Source, position: int, reason: str, problem: str | None) -> None:
+        if source.kind == Kind.PST:
+            reason += f" at item {position + 1} of /{'/'.join(source.member)}"
+        elif position:
+            reason += f" at byte {position:,}"
+        self.left_out(source.path, f"{reason}: {problem}" if problem else reason)

@@ -1,0 +1,77 @@
+"""Mail import: dialects, flags, folder trees and repeated imports."""
+
+from __future__ import annotations
+
+import gzip
+from itertools import pairwise
+
+import pytest
+from hypothesis import given, seed
+from hypothesis import strategies as st
+
+from pfspark import Lake
+from pfspark.mail import Kind, Source, files, mbox, rows, split_mbox, write_eml, write_mbox
+
+LINE = b"From a@example.com Mon Jan  5 08:00:00 2026\n"
+MAIL = b"Subject: x\nMessage-ID: <1@example.com>\n\n>From June\n"
+BODIES = st.lists(
+    st.sampled_from([b"\n", b"From now on\nYear: 1963\n", b">From x\n", b"\xff\n", b"x" * 90_000 + b"\n"]), max_size=5
+)
+
+
+@pytest.fixture
+def lake(tmp_path):
+    with Lake.create(tmp_path / "lake") as lake:
+        lake.organization()
+        lake.store("A", "S")
+        lake.folder_create("A", "/F", ["A"])
+        yield lake
+
+
+@seed(1)
+@given(st.lists(st.tuples(BODIES, st.booleans()), min_size=1, max_size=5), st.sampled_from([b"", mbox.BOM]), st.integers(1, 300))
+def test_ranges_account_for_every_message_and_byte(tmp_path_factory, specs, mark, step):
+    messages = []
+    for lines, nested in specs:
+        body = b"".join(lines) + (LINE + MAIL) * nested
+        messages.append(b"Content-Length: %d\n" % len(body) * nested + b"Subject: x\n\n" + body)
+    path = tmp_path_factory.mktemp("mbox") / "in"
+    size = path.write_bytes(b"".join(mark + LINE + message + b"\n" for message in messages))
+    cuts = files.split_offsets(Source(str(path), Kind.MBOX, size), step)
+    entries = [entry for first, end in pairwise(cuts) for entry in split_mbox(path, first, end)]
+    assert [entry.raw for entry in entries] == messages
+    write_mbox([("", entry.envelope, entry.raw) for entry in entries], path.with_name("out"))
+    assert path.with_name("out").read_bytes() == path.read_bytes()
+
+
+def test_gzip_reports_oversized_and_truncated_messages(lake, tmp_path, monkeypatch):
+    monkeypatch.setattr(files, "KEPT_BYTES", 1000)
+    (tmp_path / "in.gz").write_bytes(gzip.compress(LINE + MAIL + b"x\n" * 10**6 + (LINE + MAIL) * 2)[:-4])
+    assert lake.import_mail(tmp_path / "in.gz", "A", "/F") == {"posted": 1, "known": 0, "unkept": 2}
+
+
+@pytest.mark.parametrize("legacy", [False, True])
+def test_reimport_with_other_flags_or_format_adds_nothing(lake, tmp_path, monkeypatch, legacy):
+    for label in ("a", "b"):
+        (tmp_path / label).write_bytes(LINE + f"X-Gmail-Labels: {label}\n".encode() + MAIL)
+    with monkeypatch.context() as patch:
+        if legacy:
+            patch.setattr(rows, "canonical", lambda raw, envelope: (raw, False))
+        lake.import_mail(tmp_path / "a", "A", "/F")
+    write_eml([("x", entry.envelope, entry.raw) for entry in split_mbox(tmp_path / "a")], tmp_path / "eml")
+    assert (tmp_path / "eml/x.eml").read_bytes().endswith(b"\nFrom June\n")
+    for name in ("a", "b", "eml"):
+        assert lake.import_mail(tmp_path / name, "A", "/F") == {"posted": 0, "known": 1, "unkept": 0}
+    (tmp_path / "c").write_bytes(LINE + MAIL + b"same ID, other text\n")
+    assert lake.import_mail(tmp_path / "c", "A", "/F")["posted"] == 1
+
+
+def test_tree_with_deleted_mail(lake, tmp_path):
+    tree = tmp_path / "tree"
+    for name, flag in enumerate([b"Status: RO", b"X-Status: D", b"X-Mozilla-Status: 0009", b"X-Mozilla-Status2: 00200000"]):
+        (tree / f"f{name}").mkdir(parents=True)
+        (tree / f"f{name}/1.eml").write_bytes(flag + b"\n" + MAIL)
+    (tree / "1.emlx").write_bytes(b"%d\n%b<plist><key>flags</key><integer>3</integer></plist>" % (len(MAIL), MAIL))
+    for dry_run in (True, False):
+        assert lake.import_mail(tree, "A", "/F", dry_run=dry_run) == {"posted": 1, "known": 0, "unkept": 0, "deleted": 4}
+    assert lake.import_mail(tree, "A", "/F", include_deleted=True) == {"posted": 4, "known": 1, "unkept": 0}
