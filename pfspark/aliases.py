@@ -1,4 +1,4 @@
-"""Import paths of earlier releases. Programs may keep using them; code in this package must not."""
+"""Import paths and names of earlier releases. Programs may keep using them; code in this package must not."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from operator import attrgetter
 from types import ModuleType
+from typing import TYPE_CHECKING, Any
 
 _EVENTLOG_MODULES = (
     "csv_format", "dates", "decoding", "description", "event", "powershell_format", "reading", "records", "text_format",
@@ -143,7 +145,7 @@ ALIASES: dict[str, str] = {
     "edge.live": "cli.output.progress",
     "edge.mail": "mail",
     "edge.mail.executors": "mail.executors",
-    "edge.mail.files": "mail.files",
+    "edge.mail.files": "mail.files mail.discovery",
     "edge.mail.mime": "mail.mime",
     "edge.mail.posts": "mail.posts",
     "edge.mail.processes": "mail.processes",
@@ -241,6 +243,7 @@ ALIASES: dict[str, str] = {
     **{f"query.eventlog.{name}": f"eventlog.{name}" for name in _EVENTLOG_MODULES},
     "query.eventlog.events": "query.event_log",
     "query.eventlog.source": "query.event_source",
+    "replication.state:ReplicationState.play": "replication.advance:advance",
     "round": "replication.pipeline",
     "round:play": "replication.pipeline:build_round",
     "rows": "spark.conversion",
@@ -273,6 +276,7 @@ ALIASES: dict[str, str] = {
     "sites": "rules.sites",
     "storage.mail": "mail",
     **{f"storage.mail.{name}": f"mail.{name}" for name in _MAIL_MODULES},
+    "storage.mail.files:find": "mail.discovery:find",
     "suspension": "rules.suspension",
     "tables": "model.schemas model.state_schemas model.intermediate_schemas model.table",
     "tables:EVERY": "model.schemas:TABLES_AND_VIEWS",
@@ -310,9 +314,10 @@ ALIASES: dict[str, str] = {
     "world:Trees": "model.round_data:Hierarchy",
     "world:World": "model.round_data:RoundInputs",
 }
-"""Maps a released `module` or `module:name` to its current location, both relative to `pfspark`.
+"""Maps a released `module`, `module:name` or `module:Class.member` to its current location, both relative to `pfspark`.
 
 A module maps to one or more modules, separated by spaces, which are searched in order. An entry for a name takes precedence.
+A member maps to a method, a property or a function that takes the instance first. Its class must extend `WithAliases`.
 """
 
 
@@ -322,7 +327,30 @@ def renamed(module: str, name: str) -> object:
     if target is None:
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
     path, _, attribute = target.partition(":")
-    return getattr(import_module(f"pfspark.{path}"), attribute)
+    return attrgetter(attribute)(import_module(f"pfspark.{path}"))
+
+
+def _former_member(owner: type, name: str) -> Any:
+    for base in owner.__mro__:
+        if f"{base.__module__.removeprefix('pfspark.')}:{base.__name__}.{name}" in ALIASES:
+            return renamed(base.__module__, f"{base.__name__}.{name}")
+    raise AttributeError(f"{owner.__name__!r} has no attribute {name!r}")
+
+
+class _AliasType(type):
+    if not TYPE_CHECKING:  # so that type checkers still report unknown attributes
+        __getattr__ = _former_member
+
+
+class WithAliases(metaclass=_AliasType):
+    """A class whose former members stay callable, although `dir` and `help` no longer list them."""
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            if any(name in vars(base) for base in type(self).__mro__):  # a property raised AttributeError: do not mask it
+                return object.__getattribute__(self, name)
+            return _former_member(type(self), name).__get__(self)
 
 
 class _AliasModule(ModuleType):

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -283,6 +284,16 @@ def test_violation_is_reported(module: str, source: str, message: str) -> None:
 )
 def test_valid_code_is_accepted(module: str, source: str) -> None:
     assert [each for check in CHECKS for each in check(module, ast.parse(source))] == []
+
+
+def test_modules_form_no_import_cycle() -> None:
+    """Imports inside functions count too."""
+    graph = {
+        module: {target if target in modules() else target.rpartition(".")[0] for _, target in imports(tree)} - {module}
+        for module, tree in modules().items()
+    }
+    order = list(TopologicalSorter(graph).static_order())  # raises CycleError, which names the modules
+    assert order.index("pfspark.replication.state") < order.index("pfspark.replication.advance")
 
 
 def test_file_names_are_specific() -> None:

@@ -16,6 +16,8 @@ from pfspark.aliases import ALIASES
 from pfspark.cli import run
 from pfspark.config.resources import conf_folder
 from pfspark.lake import Lake
+from pfspark.replication.advance import advance
+from pfspark.replication.state import ReplicationState
 from pfspark.sim.scenario import FOLDER_PROPERTIES, Folder, read
 from tests.support.processes import python
 from tests.support.public_api import current, describe, incompatibilities, recorded, resolve
@@ -65,6 +67,16 @@ from pfspark.words import *
 print(pfspark.edge.config.conf_folder().name, words.MessageType is MessageType, Standing.ACTIVE, session.open_session.__name__)
 """
     assert python(script).stdout == "conf True active open_session\n"
+
+
+def test_former_method_is_callable_but_not_listed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(ALIASES, "replication.state:ReplicationState.lookup", "replication.state:ReplicationState.table")
+    state = ReplicationState(lambda: pytest.fail("Spark is not needed"))
+    assert state.lookup("edits") is ReplicationState.lookup(state, "edits") is state.table("edits")
+    assert state.play.__func__ is advance
+    assert {"lookup", "play"}.isdisjoint(dir(state))
+    with pytest.raises(AttributeError, match="'ReplicationState' has no attribute 'missing'"):
+        _ = state.missing
 
 
 def test_link_defaults_to_the_set_subcommand(tmp_path: Path) -> None:

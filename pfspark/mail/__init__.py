@@ -15,8 +15,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from pfspark.mail.discovery import find
     from pfspark.mail.executors import read, read_batches
-    from pfspark.mail.files import Kind, Source, find, split_mbox
+    from pfspark.mail.files import Kind, Source, split_mbox
     from pfspark.mail.posts import ENVELOPE, Import, bodies, edits
     from pfspark.mail.processes import read_locally
     from pfspark.mail.writing import write_eml, write_mbox
@@ -27,7 +28,8 @@ __all__ = [
 ]  # fmt: skip
 
 _EXPORT_MODULES = {
-    **dict.fromkeys(("Kind", "Source", "find", "split_mbox"), "files"),
+    **dict.fromkeys(("Kind", "Source", "split_mbox"), "files"),
+    **dict.fromkeys(("find",), "discovery"),
     **dict.fromkeys(("ENVELOPE", "Import", "bodies", "edits"), "posts"),
     **dict.fromkeys(("read_locally",), "processes"),
     **dict.fromkeys(("write_eml", "write_mbox"), "writing"),

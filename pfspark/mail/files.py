@@ -8,7 +8,7 @@ import os
 import re
 import stat
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import StrEnum
 from typing import BinaryIO, NamedTuple
@@ -66,13 +66,6 @@ class RawMessage(NamedTuple):
     problem: str | None = None
     """Why the message is unreadable or, if `raw` is set, what is missing from it."""
     deleted: bool = False
-
-
-def find(paths: Iterable[Path]) -> list[Source]:
-    """Return the mail files under the paths, in import order. `discovery.discover` also reports the other files."""
-    from pfspark.mail.discovery import discover  # it imports this module
-
-    return discover(paths).sources
 
 
 def _open_regular(path: Path | bytes) -> BinaryIO:

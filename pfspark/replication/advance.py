@@ -15,7 +15,7 @@ from pfspark.rules import intake, receiving, scope, transfer, transitions
 from pfspark.rules.dataframe_ops import in_folders, in_ranges, union_all
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import phase, source
-from pfspark.spark.relation import Relation
+from pfspark.spark.relation import ArrowTables, Relation
 from pfspark.spark.threads import inheriting_thread_pool
 
 UNSCOPED_ROWS = 2_000
@@ -25,17 +25,21 @@ READERS = 4
 """Tables that are read concurrently."""
 
 
-def advance(state: ReplicationState, clocks: Clocks) -> dict[str, Relation]:
-    """Run a round and apply it to `state`. Return its outputs and the rows to append to the state tables."""
+def advance(state: ReplicationState, turns: Clocks) -> ArrowTables:
+    """Run a round and apply it to `state`. Return its outputs (`round_data.RoundOutputs`) and the new rows of the state tables.
+
+    `turns` has the time and policy of each organization that takes part.
+    """
     outputs = vars(pipeline.graph())
-    results = preview(state, clocks, outputs | {f"next {name}": update for name, update in update_state().items()})
+    results = preview(state, turns, outputs | {f"next {name}": update for name, update in update_state().items()})
     updates = {name: results[f"next {name}"] for name in update_state()}
     state.replace("edits", updates.pop("edits"))
     state.replace("taken", ())
     state.update(updates)
     statuses, in_flight = state.relation("letters").union(results["messages"]), state.table("mail").materialized()
     state.replace("letters", state.evaluator.run(transitions.statuses_in_flight(statuses.node, in_flight=in_flight.node)))
-    return {name: results[name] for name in outputs} | state.take_unsaved()
+    rows, evaluator = {name: results[name] for name in outputs} | state.take_unsaved(), state.evaluator
+    return ArrowTables(rows, rows.__getitem__, lambda: evaluator.spark)
 
 
 def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFrame]) -> dict[str, Relation]:

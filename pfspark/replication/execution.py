@@ -31,9 +31,11 @@ def execute_round(
         LakeError: If Spark fails. The state is then unusable.
         ViolationError: If the outputs violate an invariant. The state is then unusable.
     """
+    from pfspark.replication.advance import advance  # imports every rule, which commands that only read do not need
+
     with reporting_failures():
         admitted = prepare(head, state, round_times, disconnected)
-        outputs = stored_outputs(state.play(head.clocks_at(round_times)))
+        outputs = stored_outputs(advance(state, head.clocks_at(round_times)))
         if not (violations := outputs["violations"]).is_empty:
             raise _violation_error(next(state.evaluator.records(violations, violations.columns.names)), violations.largest)
     state.replace("conditions", ())  # a disconnection lasts for one round

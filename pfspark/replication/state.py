@@ -13,6 +13,7 @@ import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import BooleanType, StructField, StructType
 
+from pfspark.aliases import WithAliases
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.round_data import RoundInputs
 from pfspark.model.schemas import STORED_AS
@@ -64,7 +65,7 @@ class Work(NamedTuple):
     erase: datetime | None = None
 
 
-class ReplicationState:
+class ReplicationState(WithAliases):
     """The state of all stores. A small table is cached on the driver; a large one stays in Delta or in scratch storage."""
 
     def __init__(self, spark: Session, rows: Mapping[str, Rows] | None = None, materializer: Materializer = CHECKPOINTS) -> None:
@@ -174,13 +175,6 @@ class ReplicationState:
             suspended=organizations(suspended).node,
         )
         return {row.pop("org"): Work(**row) for row in self.evaluator.collect(work).to_pylist()}
-
-    def play(self, turns: Clocks) -> ArrowTables:
-        """Run one round and apply it. Return its outputs (`round_data.RoundOutputs`) and the new rows of the state tables."""
-        from pfspark.replication.advance import advance  # imports every rule, which commands that only read do not need
-
-        outputs, evaluator = advance(self, turns), self.evaluator
-        return ArrowTables(outputs, outputs.__getitem__, lambda: evaluator.spark)
 
 
 def organizations(names: Iterable[str]) -> Relation:

@@ -22,6 +22,7 @@ from pfspark.model.units import TICK as TICK  # re-exported for compatibility
 from pfspark.query import json_records
 from pfspark.query.folder_names import FolderNames
 from pfspark.replication import recovery
+from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState, due_times
 from pfspark.sim import initial_state, output
 from pfspark.sim.output import ends as ends
@@ -169,7 +170,7 @@ def _round(
     )
     state.replace("faults", [row for org in round_times for row in initial_state.faults(runs[org].scenario, runs[org].time)])
     clock = {org: runs[org].turn() for org in round_times}
-    outputs = state.play(clock)
+    outputs = advance(state, clock)
     history.remember(outputs, edits, round_times, indexes)
     for row in state.evaluator.collect(_violation_counts(outputs.relation("violations").node)).to_pylist():
         runs[row["org"]].violations[row["check"]] += row["count"]

@@ -26,6 +26,7 @@ from pfspark.config.resources import conf_folder
 from pfspark.model.constants import Entry
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.round_data import RoundOutputs
+from pfspark.replication.advance import advance
 from pfspark.replication.pipeline import graph
 from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.sim.run_state import ScenarioRun
@@ -228,7 +229,7 @@ DIRECTORY = ("stores", "links", "taken")
 def replay(spark: SparkSession, inputs: Mapping[str, pa.Table], clocks: Sequence[Mapping[str, Any]]) -> ArrowTables:
     """Run one round on the given inputs, and return its outputs."""
     state = ReplicationState(spark, inputs)
-    return state.play({row["org"]: {name: value for name, value in row.items() if name != "org"} for row in clocks})
+    return advance(state, {row["org"]: {name: value for name, value in row.items() if name != "org"} for row in clocks})
 
 
 class Exhaustive(Execution):

@@ -14,6 +14,7 @@ from pfspark import cntext
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import Entry
 from pfspark.query import store_state
+from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState
 from pfspark.sim import initial_state
 from pfspark.sim.scenario import parse
@@ -42,8 +43,9 @@ post = { store = "PFS1", folder = "/Sales" }
 
 def run_rounds(state: ReplicationState, scenario: Any, numbers: range) -> Iterator[ReplicationState]:
     for number in numbers:
-        state.play(
-            {"forgetful": initial_state.clock_row(scenario, scenario.start + number * timedelta(minutes=5), suspended=False)}
+        advance(
+            state,
+            {"forgetful": initial_state.clock_row(scenario, scenario.start + number * timedelta(minutes=5), suspended=False)},
         )
         yield state.copy()
 

@@ -15,6 +15,7 @@ import pytest
 from pfspark import cntext
 from pfspark.config.resources import conf_folder
 from pfspark.model.output_schemas import JsonRecord
+from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState
 from pfspark.sim import initial_state
 from pfspark.sim.scenario import Scenario, read
@@ -256,7 +257,7 @@ def test_directory_change_produces_no_update(spark: SparkSession) -> None:
     state.replace("stores", [{**row, **other} for row in state.tables["stores"].to_pylist()])
 
     def sent(now: datetime) -> list[str]:
-        outputs = state.play({scenario.name: initial_state.clock_row(scenario, now, suspended=False)})
+        outputs = advance(state, {scenario.name: initial_state.clock_row(scenario, now, suspended=False)})
         return [f"{x['type']} {x['store']}" for x in outputs["messages"].to_pylist()]
 
     assert sent(scenario.start) == []
