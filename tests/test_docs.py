@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -145,6 +146,20 @@ def test_links_anchors_and_paths_exist(page: str) -> None:
             assert anchor in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings]
     for pattern in re.findall(r"`((?:conf|notebooks|pfspark|tests)/[\w./*]+)`", prose(file)):
         assert list(ROOT.glob(pattern)), pattern
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_cited_python_files_exist(page: str) -> None:
+    """Includes comments and examples. A page may cite a file by the end of its path."""
+    files = [file for folder in ("conf", "notebooks", "pfspark", "tests") for file in (ROOT / folder).rglob("*.py")]
+    cited = re.findall(r"\w[\w/]*\.py\b", PAGES[page].read_text())
+    assert [path for path in cited if not any(file.match(path) for file in files)] == []
+
+
+def test_every_extra_is_listed() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    [table] = re.findall(r"^\| Extra \|.+?\n\n", prose(PAGES["deployment"]), re.MULTILINE | re.DOTALL)
+    assert set(re.findall(r"^\| `([\w-]+)` \|", table, re.MULTILINE)) == set(extras)
 
 
 def test_every_page_is_a_topic_and_listed_in_the_readme() -> None:

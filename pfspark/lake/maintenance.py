@@ -25,7 +25,8 @@ class Maintenance(Restores):
     def maintain(self, now: When = None, told: Callable[[str], object] = lambda doing: None) -> dict[str, int]:
         """Remove uncommitted and superseded rows, merge ranges and compact files (F56, Q20).
 
-        Query results do not change, either for the current state or within the retained history.
+        No store's folders, items, CNSets or gaps change. `trace` and `report` then show less detail about earlier rounds, unless
+        `as_of` selects a round before the maintenance.
 
         Args:
             now: Time of the round. Defaults to the system time.

@@ -1,7 +1,8 @@
-"""Maintenance: remove and compact data without changing any query result (F56).
+"""Maintenance: remove and compact data without changing any store's folders, items, CNSets or gaps (F56).
 
-Each step leaves a valid lake, so maintenance may be killed at any point. Earlier rounds are still read from the Delta versions
-that they pin. Item expiry and replica erasure are decided by rounds (`rules.aging`, `rules.removal`).
+Each step leaves a valid lake, so maintenance may be killed at any point. The history tables lose detail that traces and reports
+show, but earlier rounds are still read from the Delta versions that they pin. Item expiry and replica erasure are decided by
+rounds (`rules.aging`, `rules.removal`).
 """
 
 from __future__ import annotations

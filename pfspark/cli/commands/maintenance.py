@@ -98,7 +98,7 @@ def audit(
 def maintain(lake: options.LakeName = None, now: options.Now = None, json: options.Json = False) -> None:
     """Compact the tables and remove uncommitted and obsolete data.
 
-    Query results do not change. Running it once a day is enough.
+    Run it once a day. It changes no store's content, but `trace` and `report` then show less detail about earlier rounds.
     """
     at = options.parse_now(now)
     with options.open_lake(lake, "compacting") as opened:
