@@ -52,7 +52,9 @@ def build_round(inputs: RoundInputs, clock: DataFrame) -> RoundOutputs:
     dirty = select_dirty_replicas(due, merged, inbox, edits)
     knowledge = compare_cnsets(inputs, inbox, lifecycle, edits, dirty)
     gaps = request_backfill(inputs, delivery, knowledge, edits, clock)
-    cycle = plan_send_cycle(inputs, due, knowledge, edits, clock)
+    cycle = plan_send_cycle(
+        knowledge, tree=knowledge.tree, replicas=edits.replicas, agenda=due.agenda, stores=inputs.stores, clock=clock
+    )
     replies = answer_requests(inputs, knowledge, inbox, edits, cycle, clock)
     status_requests = request_status(inputs, delivery, due, inbox, knowledge, gaps, edits, dirty, clock)
     unsolicited = report_status(due, knowledge, edits, cycle, dirty, clock)

@@ -35,8 +35,12 @@ def with_recipients(rows: DataFrame, *, recipients: DataFrame) -> DataFrame:
 def changes(packed: DataFrame, *, recipients: DataFrame) -> DataFrame:
     """Draft the messages that send local changes to all other replicas: 0x2 or 0x4 (R58, R65, R66)."""
     own = with_recipients(packed.where("asker is null"), recipients=recipients)
-    message_type = F.when(F.col("folder") == HIERARCHY, MessageType.HIERARCHY).otherwise(MessageType.CONTENT)
-    return as_drafts(own, type=message_type)
+    return as_drafts(own, type=change_message_type())
+
+
+def change_message_type() -> Column:
+    """Return the type of the message that sends the local changes of the row's `folder`."""
+    return F.when(F.col("folder") == HIERARCHY, MessageType.HIERARCHY).otherwise(MessageType.CONTENT)
 
 
 @rule("drafts", inline=True)
@@ -129,8 +133,7 @@ def address(
     disconnected = conditions.where("cut").select(*STORE_KEY, F.lit(str(Reason.CUT_OFF)).alias("lost"))
 
     def recipient(peer: Column) -> Column:
-        delay = F.coalesce(F.try_element_at("delays", peer), F.lit(0))
-        return F.struct(peer.alias("store"), F.timestamp_add("SECOND", delay, F.col("at")).alias("due"), "lost")
+        return F.struct(peer.alias("store"), F.timestamp_add("SECOND", delay_to(peer), F.col("at")).alias("due"), "lost")
 
     return (
         senders(drafts, replicas=replicas)
@@ -169,3 +172,8 @@ def delays(stores: DataFrame, links: DataFrame) -> DataFrame:
     peers = stores.where("store is not null").select("org", F.col("store").alias("peer"), F.col("site").alias("to_site"))
     delays = F.map_from_entries(F.collect_list(F.struct("peer", "delay_s"))).alias("delays")
     return site.join(slow_links, ["org", "from_site"]).join(peers, ["org", "to_site"]).groupBy(*STORE_KEY).agg(delays)
+
+
+def delay_to(peer: Column) -> Column:
+    """Return the transit time to `peer` in seconds, given the row's `delays`."""
+    return F.coalesce(F.try_element_at("delays", peer), F.lit(0))

@@ -1,7 +1,7 @@
 """Explain why a store has or lacks a change number: the first applicable cause, its start time and the next step.
 
-Every decision is delegated to the rule that makes it in a round: missing ranges and request times (`backfill`), sources
-(`source_ranking`), the send time of local changes (`sending`) and the visible version (`items`).
+Every decision is delegated to the code that makes it in a round: gaps, request times, sources and send times to
+`replication.phases`, and the visible version to `rules.items`.
 """
 
 from __future__ import annotations
@@ -12,11 +12,14 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import HIERARCHY, VERIFICATION_FAILURES, Cause, Entry, MessageType, ReplicaStatus, TaskKind
+from pfspark.model.constants import VERIFICATION_FAILURES, Cause, Entry, MessageType, ReplicaStatus, TaskKind
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.query.explain import evidence
-from pfspark.rules import addressing, backfill, hierarchy, items, sending, source_ranking, state, status
+from pfspark.replication.phases.gap_detection import choose_sources, detect_gaps
+from pfspark.replication.phases.send_cycle import plan_send_cycle
+from pfspark.replication.phases.state_update import OwnCnsets, compare_with_sources
+from pfspark.rules import addressing, items, sending, state, status
 from pfspark.rules.dataframe_ops import in_ranges, materialized, union_all
 from pfspark.rules.suspension import content_waits
 from pfspark.spark.dag import rule
@@ -35,8 +38,8 @@ PASSIVE_TASKS = (*STATUS_TASKS, TaskKind.EXPIRE, TaskKind.ERASE)
 def graph(source: Callable[[str], DataFrame]) -> DataFrame:
     """Build the graph that explains the requested ranges, and all changes missing at the replicas in `pairs`.
 
-    The graph repeats the steps of a round without incoming messages, from the applied CNSets to source selection. `source`
-    returns an input by name; `why_queries.explain` lists the inputs.
+    The graph runs the phases of a round without incoming messages, from the applied CNSets to source selection. `source` returns
+    an input by name; `why_queries.explain` lists the inputs.
     """
     clock, grid, replicas, lists = source("clock"), source("grid"), source("replicas"), source("lists")
     stores, links, agenda, contacts = source("stores"), source("links"), source("agenda"), source("contacts")
@@ -46,18 +49,18 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
     reported = materialized(state.peer_reports(source("state"), replicas=replicas))
     applied, empty = (materialized(state.ranges_of(own, entry=entry)) for entry in (Entry.APPLIED, Entry.EMPTY))
     requested = materialized(union_all(source("asked"), lacking(source("pairs"), applied=applied, array=source("array"))))
-    reported_ranges = state.source_ranges(reported, holders=status.holders(lists), incarnations=source("lives"), stores=stores)
-    coverage = backfill.coverage(applied, no_ranges, state.report_layer(reported_ranges), source("array"))
-    missing = backfill.record_gaps(backfill.missing(coverage), replicas=replicas, clock=clock)
-    timed = backfill.with_due_time(missing, clock=clock)
-    offered = source_ranking.available(reported_ranges)
+    source_ranges, coverage = compare_with_sources(
+        applied, reported, arriving=no_ranges, array=source("array"), lists=lists, incarnations=source("lives"), stores=stores
+    )
+    missing, timed = detect_gaps(coverage, replicas=replicas, clock=clock)
+    # A round chooses sources only for the gaps that are due. Here every gap gets one, to predict its next request.
     projected_contacts = contacts_at_next_request(contacts, timed=timed, clock=clock)
-    ranked = source_ranking.rank(timed, gives=offered, contacts=projected_contacts, stores=stores, links=links, clock=clock)
-    chosen = source_ranking.choose(timed, ranked=ranked, gives=offered)
-    waiting = sending.pending(applied, sent=state.ranges_of(own, entry=Entry.SENT), returned=no_ranges, replicas=replicas)
-    limits = sending.limits(hierarchy.properties(source("tree"), names=sending.LIMITS))
-    cycle = sending.cycle(waiting, agenda=agenda, replicas=replicas, limits=limits, stores=stores, clock=clock)
-    advertised = state.advertised(applied, hidden=sending.unsent(waiting, replicas=replicas))
+    chosen = choose_sources(
+        timed, gaps=timed, source_ranges=source_ranges, contacts=projected_contacts, stores=stores, links=links, clock=clock
+    )
+    sent = state.ranges_of(own, entry=Entry.SENT)
+    cnsets = OwnCnsets(held=applied, applied=applied, empty=empty, sent=sent, returned=no_ranges)
+    cycle = plan_send_cycle(cnsets, tree=source("tree"), replicas=replicas, agenda=agenda, stores=stores, clock=clock)
     scheduled = scheduled_deliveries(
         agenda, lists=lists, replicas=replicas, stores=stores, links=links, conditions=conditions, grid=grid
     )
@@ -75,14 +78,14 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
         evidence.reported_holders(reported, contacts=contacts),
         evidence.refused(refusals),
         evidence.in_flight_status(in_flight, messages=source("letters")),
-        evidence.scheduled_status(advertised, deliveries=predicted),
+        evidence.scheduled_status(cycle.advertised_before, deliveries=predicted),
     ))  # fmt: skip
     causes = first_cause(
         requested,
-        applied=applied, empty=empty, waiting=waiting, missing=missing, timed=timed, evidence=gathered, replicas=replicas,
-        clock=clock,
+        applied=applied, empty=empty, waiting=cycle.pending, missing=missing, timed=timed, evidence=gathered,
+        replicas=replicas, clock=clock,
     )  # fmt: skip
-    return explain(causes, evidence=gathered, cycle=cycle, conditions=conditions, grid=grid)
+    return explain(causes, evidence=gathered, cycle=cycle.folders, conditions=conditions, grid=grid)
 
 
 # Requested ranges and event times
@@ -147,11 +150,10 @@ def scheduled_deliveries(
     deliveries = timed.join(sending.recipients(lists), list(REPLICA_KEY)).join(
         addressing.delays(stores, links), list(STORE_KEY), "left"
     )
-    delay = F.coalesce(F.try_element_at("delays", F.col("peer")), F.lit(0))
+    delay = addressing.delay_to(F.col("peer"))
     later = F.when(delay > 0, F.timestamp_add("SECOND", delay, F.col("at")))  # a message always arrives in a later round
     arrival = F.coalesce(later, F.timestamp_add("MICROSECOND", F.lit(1), F.col("at")))
-    content = F.when(F.col("folder") == HIERARCHY, MessageType.HIERARCHY).otherwise(MessageType.CONTENT)
-    kind = F.when(F.col("why") == TaskKind.SEND, content).otherwise(MessageType.STATUS)
+    kind = F.when(F.col("why") == TaskKind.SEND, addressing.change_message_type()).otherwise(MessageType.STATUS)
     return deliveries.select(*REPLICA_KEY, "peer", "at", arrival.alias("due"), kind.alias("type"))
 
 

@@ -11,7 +11,7 @@ from pfspark.model.keys import CHANGE_KEY, FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, 
 from pfspark.query.explain.causes import next_round_at
 from pfspark.query.explain.subjects import resolved
 from pfspark.replication.state import ReplicationState
-from pfspark.rules import ancestors, dataframe_ops, scope, state
+from pfspark.rules import ancestors, dataframe_ops, scope, sending, state
 from pfspark.rules.agenda import of_kind
 from pfspark.spark.dag import rule
 
@@ -64,9 +64,9 @@ def pending(edits: DataFrame) -> DataFrame:
 def unsent(deletions: DataFrame, *, table: DataFrame, replicas: DataFrame, agenda: DataFrame) -> DataFrame:
     """Return the deletions that their origin has not sent, due at its next scheduled send."""
     in_hierarchy = F.col("folder") == HIERARCHY
-    local = state.own(table.where(in_hierarchy), replicas=replicas).where(F.col("store") == cnset.store_of("origin"))
-    applied = dataframe_ops.in_ranges(deletions, state.ranges_of(local, entry=Entry.APPLIED))
-    waiting = cnset.without(applied, state.ranges_of(local, entry=Entry.SENT), ORIGIN_KEY)
+    own = state.own(table.where(in_hierarchy), replicas=replicas)
+    applied, sent = (state.ranges_of(own, entry=entry) for entry in (Entry.APPLIED, Entry.SENT))
+    waiting = dataframe_ops.in_ranges(deletions, sending.pending(applied, sent=sent, returned=sent.limit(0), replicas=replicas))
     deleted = waiting.select("org", cnset.store_of("origin").alias("store"), F.col("object").alias("folder"))
     sends = of_kind(agenda.where(in_hierarchy), kind=TaskKind.SEND).select(*STORE_KEY, "due")
     return deleted.join(sends, list(STORE_KEY), "left").withColumn("heard_by", F.lit("changes"))

@@ -32,14 +32,36 @@ class Gaps:
 @phase
 def request_backfill(inputs: RoundInputs, delivery: Delivery, knowledge: Knowledge, edits: Edits, clock: DataFrame) -> Gaps:
     """Enter new gaps in the backfill array, and request each due gap from its best source."""
-    detected = backfill.record_gaps(backfill.missing(knowledge.coverage), replicas=edits.replicas, clock=clock)
-    timed = backfill.with_due_time(detected, clock=clock)
-    due = backfill.due_now(timed)
-    offers = source_ranking.available(in_folders(knowledge.source_ranges, due))
-    ranked = source_ranking.rank(
-        in_folders(timed, due), gives=offers, contacts=delivery.contacts, stores=inputs.stores, links=inputs.links, clock=clock
-    )
-    chosen = source_ranking.choose(due, ranked=ranked, gives=offers)
+    detected, timed = detect_gaps(knowledge.coverage, replicas=edits.replicas, clock=clock)
+    chosen = choose_sources(
+        backfill.due_now(timed),
+        gaps=timed, source_ranges=knowledge.source_ranges, contacts=delivery.contacts, stores=inputs.stores,
+        links=inputs.links, clock=clock,
+    )  # fmt: skip
     requests = backfill.with_retry_time(backfill.unless_suspended(chosen, lists=knowledge.lists, clock=clock), clock=clock)
     events = backfill.events(detected, requested=requests, clock=clock)
     return Gaps(timed=timed, requests=requests, array=backfill.record_requests(detected, requested=requests), events=events)
+
+
+def detect_gaps(coverage: DataFrame, *, replicas: DataFrame, clock: DataFrame) -> tuple[DataFrame, DataFrame]:
+    """Return all gaps, and those that a peer can supply, each with the time at which its request is due."""
+    detected = backfill.record_gaps(backfill.missing(coverage), replicas=replicas, clock=clock)
+    return detected, backfill.with_due_time(detected, clock=clock)
+
+
+def choose_sources(
+    wanted: DataFrame,
+    *,
+    gaps: DataFrame,
+    source_ranges: DataFrame,
+    contacts: DataFrame,
+    stores: DataFrame,
+    links: DataFrame,
+    clock: DataFrame,
+) -> DataFrame:
+    """Assign each `wanted` gap to its best source. The ranking considers all `gaps` of the replica, whether wanted or not."""
+    offers = source_ranking.available(in_folders(source_ranges, wanted))
+    ranked = source_ranking.rank(
+        in_folders(gaps, wanted), gives=offers, contacts=contacts, stores=stores, links=links, clock=clock
+    )
+    return source_ranking.choose(wanted, ranked=ranked, gives=offers)

@@ -8,9 +8,9 @@ from pyspark.sql import DataFrame
 
 from pfspark.model.constants import MessageType
 from pfspark.model.round_data import RoundInputs
-from pfspark.replication.phases.delivery import Inbox, Tasks
+from pfspark.replication.phases.delivery import Inbox
 from pfspark.replication.phases.ingestion import Edits
-from pfspark.replication.phases.state_update import Knowledge
+from pfspark.replication.phases.state_update import Knowledge, OwnCnsets
 from pfspark.rules import backfill, hierarchy, receiving, sending, state, status
 from pfspark.rules.dataframe_ops import in_folders, sent_later, sent_now
 from pfspark.spark.dag import phase
@@ -20,36 +20,39 @@ from pfspark.spark.dag import phase
 class Cycle:
     """The changes that this cycle sends, and the CNSets that stores advertise."""
 
+    pending: DataFrame
+    """The ranges that have not been sent before this cycle."""
     folders: DataFrame
     """The folders with unsent changes, each with its send time."""
     sending: DataFrame
     """The ranges that are sent now."""
     advertised: DataFrame
-    """`Knowledge.applied` without the changes that stay queued."""
+    """`OwnCnsets.applied` without the changes that stay queued."""
     advertised_empty: DataFrame
-    """`Knowledge.empty` without the changes that stay queued."""
+    """`OwnCnsets.empty` without the changes that stay queued."""
     advertised_before: DataFrame
-    """The CNSet advertised before this cycle: `Knowledge.applied` without any unsent changes."""
+    """The CNSet advertised before this cycle: `OwnCnsets.applied` without any unsent changes."""
     limits: DataFrame
     """The schedule, size limit and priority of the folders that set them."""
 
 
 @phase
-def plan_send_cycle(inputs: RoundInputs, tasks: Tasks, knowledge: Knowledge, edits: Edits, clock: DataFrame) -> Cycle:
+def plan_send_cycle(
+    own: OwnCnsets, *, tree: DataFrame, replicas: DataFrame, agenda: DataFrame, stores: DataFrame, clock: DataFrame
+) -> Cycle:
     """Select the unsent changes that are due, and exclude the others from the advertised CNSets."""
-    waiting = sending.pending(knowledge.held, sent=knowledge.sent, returned=knowledge.returned, replicas=edits.replicas)
-    limits = sending.limits(hierarchy.properties(knowledge.tree, names=sending.LIMITS))
-    folders = sending.cycle(
-        waiting, agenda=tasks.agenda, replicas=edits.replicas, limits=limits, stores=inputs.stores, clock=clock
-    )  # fmt: skip
-    hidden = sending.hidden(waiting, deferred=sent_later(folders), replicas=edits.replicas)
-    unsent = sending.unsent(waiting, replicas=edits.replicas)
+    pending = sending.pending(own.held, sent=own.sent, returned=own.returned, replicas=replicas)
+    limits = sending.limits(hierarchy.properties(tree, names=sending.LIMITS))
+    folders = sending.cycle(pending, agenda=agenda, replicas=replicas, limits=limits, stores=stores, clock=clock)
+    hidden = sending.hidden(pending, deferred=sent_later(folders), replicas=replicas)
+    unsent = sending.unsent(pending, replicas=replicas)
     return Cycle(
+        pending=pending,
         folders=folders,
-        sending=in_folders(waiting, sent_now(folders)),
-        advertised=state.advertised(knowledge.applied, hidden=hidden),
-        advertised_empty=state.advertised(knowledge.empty, hidden=hidden),
-        advertised_before=state.advertised(knowledge.applied, hidden=unsent),
+        sending=in_folders(pending, sent_now(folders)),
+        advertised=state.advertised(own.applied, hidden=hidden),
+        advertised_empty=state.advertised(own.empty, hidden=hidden),
+        advertised_before=state.advertised(own.applied, hidden=unsent),
         limits=limits,
     )
 

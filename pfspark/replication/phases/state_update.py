@@ -34,7 +34,23 @@ def select_dirty_replicas(tasks: Tasks, merged: MergedHierarchy, inbox: Inbox, e
 
 
 @dataclass(frozen=True, kw_only=True)
-class Knowledge:
+class OwnCnsets:
+    """The CNSets that replicas keep about themselves."""
+
+    held: DataFrame
+    """All ranges that are held. They may overlap."""
+    applied: DataFrame
+    """`held` as merged ranges."""
+    empty: DataFrame
+    """The ranges of `applied` that have no content."""
+    sent: DataFrame
+    """The ranges that each store has sent."""
+    returned: DataFrame
+    """The replica's own change numbers that came back from a peer in this round. They count as sent."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Knowledge(OwnCnsets):
     """The replication state of the dirty replicas after this round's messages and edits."""
 
     lists: DataFrame
@@ -53,18 +69,8 @@ class Knowledge:
     """The received ranges that were not held before."""
     settled: DataFrame
     """The missing ranges that become applied as empty, because peers report that they have no content."""
-    returned: DataFrame
-    """The replica's own change numbers that came back from a peer. They count as sent."""
     gained: DataFrame
-    """`fresh`, `settled` and the change numbers assigned in this round."""
-    held: DataFrame
-    """All ranges held now, including `gained`."""
-    applied: DataFrame
-    """`held` as merged ranges."""
-    empty: DataFrame
-    """The ranges of `applied` that have no content."""
-    sent: DataFrame
-    """The ranges that each store has sent."""
+    """`fresh`, `settled` and the change numbers assigned in this round. `held` includes them."""
     changed: DataFrame
     """The replicas that received or assigned change numbers."""
 
@@ -80,11 +86,11 @@ def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edit
     newly_reported = state.new_reports(received, recorded=reported_before, incarnations=inbox.incarnations)
     reported = state.with_new_reports(reported_before, newly_reported)
     lists = materialized(in_folders(edits.trees.lists, dirty))
-    reported_ranges = state.source_ranges(
-        reported, holders=status.holders(lists), incarnations=inbox.incarnations, stores=inputs.stores
-    )
-    array = in_folders(inputs.array, dirty)
-    coverage = backfill.coverage(before, inbox.carried, state.report_layer(reported_ranges), array)
+    source_ranges, coverage = compare_with_sources(
+        before, reported,
+        arriving=inbox.carried, array=in_folders(inputs.array, dirty), lists=lists, incarnations=inbox.incarnations,
+        stores=inputs.stores,
+    )  # fmt: skip
     fresh = backfill.new_ranges(coverage)
     settled = backfill.empty_ranges(backfill.absent(coverage), replicas=edits.with_departing)
     gained = state.gained(fresh, settled, edits.issued)
@@ -94,7 +100,7 @@ def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edit
         tree=in_folders(edits.trees.tree, dirty),
         newly_reported=newly_reported,
         reported=state.current_only(reported, incarnations=inbox.incarnations),
-        source_ranges=reported_ranges,
+        source_ranges=source_ranges,
         coverage=coverage,
         fresh=fresh,
         settled=settled,
@@ -106,3 +112,18 @@ def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edit
         sent=state.ranges_of(own, entry=Entry.SENT),
         changed=keys_of(fresh, edits.issued),
     )
+
+
+def compare_with_sources(
+    applied: DataFrame,
+    reported: DataFrame,
+    *,
+    arriving: DataFrame,
+    array: DataFrame,
+    lists: DataFrame,
+    incarnations: DataFrame,
+    stores: DataFrame,
+) -> tuple[DataFrame, DataFrame]:
+    """Return the `reported` ranges of the possible backfill sources, and their `backfill.coverage` with the other ranges."""
+    source_ranges = state.source_ranges(reported, holders=status.holders(lists), incarnations=incarnations, stores=stores)
+    return source_ranges, backfill.coverage(applied, arriving, state.report_layer(source_ranges), array)
