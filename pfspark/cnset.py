@@ -23,7 +23,7 @@ _POINT = "cn"
 
 
 def _stack(frames: Sequence[DataFrame]) -> DataFrame:
-    return reduce(lambda above, below: above.unionByName(below, allowMissingColumns=True), frames)
+    return reduce(lambda left, right: left.unionByName(right, allowMissingColumns=True), frames)
 
 
 def _sweep(keys: Sequence[str], layers: Sequence[DataFrame]) -> tuple[DataFrame, list[str]]:
@@ -35,13 +35,13 @@ def _sweep(keys: Sequence[str], layers: Sequence[DataFrame]) -> tuple[DataFrame,
     ranges = _stack(layers)
     measures = [name for name in ranges.columns if name not in (*keys, *_RANGE)]
     amounts = [F.coalesce(F.col(name), F.lit(0)).cast("bigint").alias(name) for name in measures]
-    begins = F.struct((F.col("cn_min") - 1).alias(_POINT), *amounts)
+    starts = F.struct((F.col("cn_min") - 1).alias(_POINT), *amounts)
     ends = F.struct(
         F.col("cn_max").alias(_POINT), *[(-amount).alias(name) for name, amount in zip(measures, amounts, strict=True)]
     )
     # A RANGE frame, unlike a ROWS frame, gives all rows at the same point the same sum.
     running = Window.partitionBy(*keys).orderBy(_POINT).rangeBetween(Window.unboundedPreceding, Window.currentRow)
-    points = ranges.select(*keys, F.inline(F.array(begins, ends)))
+    points = ranges.select(*keys, F.inline(F.array(starts, ends)))
     return points.select(*keys, _POINT, *[F.sum(name).over(running).alias(name) for name in measures]), measures
 
 
@@ -100,11 +100,11 @@ def join_up(pieces: DataFrame, keys: Sequence[str], alike: Sequence[str]) -> Dat
     [Row(cn_min=12, cn_max=16), Row(cn_min=17, cn_max=17)]
     """
     window = Window.partitionBy(*keys).orderBy("cn_min")
-    same = [F.col(name).eqNullSafe(F.lag(name).over(window)) for name in alike]
-    continues = reduce(lambda left, right: left & right, same, F.col("cn_min") == F.lag("cn_max").over(window) + 1)
+    is_equal = [F.col(name).eqNullSafe(F.lag(name).over(window)) for name in alike]
+    continues = reduce(lambda left, right: left & right, is_equal, F.col("cn_min") == F.lag("cn_max").over(window) + 1)
     islands = pieces.withColumn("_begins", F.when(continues, 0).otherwise(1)).withColumn("_island", F.sum("_begins").over(window))
-    ends = (F.min("cn_min").alias("cn_min"), F.max("cn_max").alias("cn_max"))
-    return islands.groupBy(*keys, *alike, "_island").agg(*ends).select(*keys, *_RANGE, *alike)
+    bounds = (F.min("cn_min").alias("cn_min"), F.max("cn_max").alias("cn_max"))
+    return islands.groupBy(*keys, *alike, "_island").agg(*bounds).select(*keys, *_RANGE, *alike)
 
 
 def settle(keys: Sequence[str], keep: Column, *layers: DataFrame) -> DataFrame:
@@ -128,8 +128,8 @@ def settle(keys: Sequence[str], keep: Column, *layers: DataFrame) -> DataFrame:
     """
     points, _ = _sweep(keys, layers)
     window = Window.partitionBy(*keys).orderBy(_POINT)
-    before = F.lag(keep, 1, False).over(window)
-    boundaries = points.select(*keys, _POINT, keep.alias("kept"), before.alias("before")).where("kept != before")
+    previous = F.lag(keep, 1, False).over(window)
+    boundaries = points.select(*keys, _POINT, keep.alias("kept"), previous.alias("before")).where("kept != before")
     return _segments(boundaries, keys, F.col("kept"))
 
 
@@ -265,8 +265,8 @@ def within(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame
     Raises:
         AnalysisException: If a required column is missing.
     """
-    inside = ranges.withColumnsRenamed({"cn_min": "_min", "cn_max": "_max"})
-    return rows.join(inside, list(keys)).where("cn between _min and _max").drop("_min", "_max")
+    bounds = ranges.withColumnsRenamed({"cn_min": "_min", "cn_max": "_max"})
+    return rows.join(bounds, list(keys)).where("cn between _min and _max").drop("_min", "_max")
 
 
 def meet(pieces: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame:
@@ -289,9 +289,11 @@ def meet(pieces: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame
     >>> meet(sent, asked, ["origin"]).orderBy("cn_min").collect()
     [Row(origin='PFS1', cn_min=10, cn_max=11), Row(origin='PFS1', cn_min=14, cn_max=15)]
     """
-    renamed = ranges.withColumnsRenamed({"cn_min": "_min", "cn_max": "_max"})
-    both = pieces.join(renamed, list(keys)).where("cn_min <= _max and _min <= cn_max")
-    return both.withColumns({"cn_min": F.greatest("cn_min", "_min"), "cn_max": F.least("cn_max", "_max")}).drop("_min", "_max")
+    bounds = ranges.withColumnsRenamed({"cn_min": "_min", "cn_max": "_max"})
+    overlapping = pieces.join(bounds, list(keys)).where("cn_min <= _max and _min <= cn_max")
+    return overlapping.withColumns({"cn_min": F.greatest("cn_min", "_min"), "cn_max": F.least("cn_max", "_max")}).drop(
+        "_min", "_max"
+    )
 
 
 def without(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame:
@@ -327,20 +329,20 @@ def from_text(sets: DataFrame, text: str) -> DataFrame:
     Raises:
         AnalysisException: If a required column is missing.
     """
-    others = [name for name in sets.columns if name != text]
-    members = sets.where(F.col(text) != "").select(*others, F.explode(F.split(text, ",")).alias("_member"))
-    parts = members.select(*others, F.split("_member", ":").alias("_parts"))
+    other_columns = [name for name in sets.columns if name != text]
+    members = sets.where(F.col(text) != "").select(*other_columns, F.explode(F.split(text, ",")).alias("_member"))
+    parts = members.select(*other_columns, F.split("_member", ":").alias("_parts"))
     spans = parts.select(
-        *others,
+        *other_columns,
         F.element_at("_parts", 1).alias("origin"),
         F.explode(F.expr("slice(_parts, 2, size(_parts))")).alias("_span"),
     )
-    ends = F.split("_span", "-")
+    bounds = F.split("_span", "-")
     return spans.select(
-        *others,
+        *other_columns,
         "origin",
-        F.element_at(ends, 1).cast("bigint").alias("cn_min"),
-        F.element_at(ends, -1).cast("bigint").alias("cn_max"),
+        F.element_at(bounds, 1).cast("bigint").alias("cn_min"),
+        F.element_at(bounds, -1).cast("bigint").alias("cn_max"),
     )
 
 

@@ -119,8 +119,8 @@ def _dropped_changes(frames: Frames) -> DataFrame:
 
 def _changes_unlike_edits(frames: Frames) -> DataFrame:
     changes = frames["all changes"]
-    own = invariants.numbered_here(changes, remote=frames["remote"], floors=frames["floors"])
-    ingested = history_invariants.ingested_here(changes, own=own, receipts=frames["receipts after recovery"])
+    own = invariants.numbered_locally(changes, remote=frames["remote"], floors=frames["floors"])
+    ingested = history_invariants.ingested_locally(changes, own=own, receipts=frames["receipts after recovery"])
     return history_invariants.edit_mismatches(ingested, edits=frames["all edits"])
 
 

@@ -138,7 +138,9 @@ def _compacted_state(snapshot: Snapshot, evaluator: Evaluator, sizes: Mapping[st
     A table that spans several files is always rewritten, so that its files stay sorted.
     """
     large = [name for name in STATE_TABLES if sizes[name] >= MIN_SUPERSEDED]
-    current = evaluator.run_all({name: transitions.current(scan(snapshot, name).node, key=TABLES[name].key) for name in large})
+    current = evaluator.run_all(
+        {name: transitions.current_rows(scan(snapshot, name).node, key=TABLES[name].key) for name in large}
+    )
     return {
         name: rows
         for name, rows in current.items()

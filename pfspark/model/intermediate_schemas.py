@@ -156,32 +156,32 @@ INTERMEDIATE_SCHEMAS = by_name(
         # general
         _schema("keys", "a folder at a store", _KEYS),
         _schema("keys_due", "a folder at a store, with a due time", f"{_KEYS} due"),
-        _schema("strokes", "a folder's next unsolicited status message, with its due time", f"{_KEYS} since due"),
-        _schema("keys_on", "whether a store is on a folder's list after an edit", f"{_KEYS} nth on"),
+        _schema("status_timers", "a folder's next unsolicited status message, with its due time", f"{_KEYS} since due"),
+        _schema("membership", "whether a store is on a folder's list after an edit", f"{_KEYS} nth on"),
         _schema("stores", "a store", "org store"),
         _schema("orgs", "an organization", "org"),
         _schema("probe", "a filter that matches a row", "position", "position | int | position of the filter in its probe"),
         _schema("ranges", "a range of change numbers of a folder at a store", _RANGES),
         # due tasks and deliveries
-        _schema("due", "a scheduled task that is due", _TASK),
+        _schema("due_tasks", "a scheduled task that is due", _TASK),
         _schema("delivered", "a message delivered to one recipient, or lost on delivery", _MESSAGE),
         _schema("carried", "a range of change numbers included in a message", f"{_KEYS} origin message_id cn_min cn_max"),
         _schema("validated", "a received message, with the reason if it is refused", f"{_MESSAGE} reason"),
         # the hierarchy
         _schema("versions_held", "a version of an item or folder that a store holds", f"{_VERSION} store", _VERSION_PROPERTIES),
-        _schema("moves", "a status change of a replica in this round", f"{_KEYS} life standing"),
-        _schema("steps", "a status change of a replica, with its time", f"{_KEYS} life standing at"),
+        _schema("transitions", "a status change of a replica in this round", f"{_KEYS} life standing"),
+        _schema("timed_transitions", "a status change of a replica, with its time", f"{_KEYS} life standing at"),
         _schema(
             "acknowledgements",
             "a status response that may release a delete-pending replica",
             f"{_KEYS} sender status said proof began",
         ),
         # edits
-        _schema("names", "the item or folder ID that an edit resolved to", "org edit_id object"),
-        _schema("repeated", "an edit ID that several edits share", "org edit_id"),
+        _schema("object_ids", "the item or folder ID that an edit resolved to", "org edit_id object"),
+        _schema("edit_ids", "an edit ID that several edits share", "org edit_id"),
         _schema("edits", "an edit to ingest, with the reason if it is refused immediately", f"{_EDIT} reason"),
         _schema(
-            "said_by_itself",
+            "automatic_edits",
             "an edit that a removed replica generates for its own replica list entry",
             "org store edit_id at place action folder properties now nth decided",
         ),
@@ -190,13 +190,13 @@ INTERMEDIATE_SCHEMAS = by_name(
             "ancestors", "a folder and its ancestor 2^k levels up, after k applications of `double_distance`", f"{_KEYS} above"
         ),
         _schema("branches", "a folder and the tracked folder with which it is moved or deleted", f"{_KEYS} branch"),
-        _schema("followed", "the effect of a store's edits on its hierarchy", "org store deleted_with too_deep"),
-        _schema("deleted_with_parent", "a folder that is deleted with an ancestor", f"{_KEYS} since", _SINCE),
+        _schema("tree_effects", "the effect of a store's edits on its hierarchy", "org store deleted_with too_deep"),
+        _schema("deleted_folders", "a folder that is deleted with an ancestor", f"{_KEYS} since", _SINCE),
         _schema("too_deep", "an edit that would exceed the folder depth limit", "org store nth"),
         _schema("validated_folders", "a hierarchy edit with its validation result", f"{_RESOLVED_EDIT} reason on"),
         _schema("numbered_folders", "an accepted hierarchy edit with its change number", _NUMBERED_FOLDER),
         _schema(
-            "written_folders",
+            "completed_folders",
             "an accepted hierarchy edit with all fields of its change",
             f"{_NUMBERED_FOLDER} made_at properties_all".replace(" properties ", " "),
         ),
@@ -204,7 +204,7 @@ INTERMEDIATE_SCHEMAS = by_name(
         _schema("last_numbers", "the last change number that a replica has assigned", f"{_KEYS} label last"),
         _schema("lineage", "the predecessors that a new change of an item would get", f"{_KEYS} object upon deleted known_as"),
         _schema(
-            "as_of",
+            "folder_effects",
             "the state of an item edit's folder after the preceding hierarchy edits",
             "org edit_id within since on",
             _SINCE,
@@ -214,25 +214,25 @@ INTERMEDIATE_SCHEMAS = by_name(
             "numbered_items", "an item edit, accepted with its change number or refused", f"{_EDIT} reason upon known_as label cn"
         ),
         _schema(
-            "written_items",
+            "completed_items",
             "an accepted item edit with all fields of its change",
             f"{_EDIT} reason label cn object predecessors",
         ),
         _schema("new_changes", "a change created in this round, with its store", f"{_VERSION} store", _VERSION_PROPERTIES),
         _schema("superseded", "a change for which the sender holds a later version", f"{_KEYS} origin cn"),
         _schema("issued", "the change numbers that a replica assigned in this round", f"{_RANGES} rows numbers by_somebody"),
-        _schema("last_given", "the highest change number of an origin among the changes", "org folder origin last"),
+        _schema("last_assigned", "the highest change number of an origin among the changes", "org folder origin last"),
         _schema("changes", "a change", _VERSION, _VERSION_PROPERTIES),
         # replication state
         _schema("state_rows", "a row of the replication state table", _STATE),
         _schema(
-            "told",
+            "received_reports",
             "a range reported to a store about a peer, with the sender of the report",
             f"{_KEYS} entry about origin cn_min cn_max sender",
         ),
-        _schema("beliefs", "a range that a store has recorded for a peer", f"{_KEYS} entry about origin cn_min cn_max"),
+        _schema("peer_reports", "a range that a store has recorded for a peer", f"{_KEYS} entry about origin cn_min cn_max"),
         _schema(
-            "claims",
+            "source_ranges",
             "a range that a possible backfill source is reported to have",
             f"{_KEYS} origin peer about near leaving entry cn_min cn_max",
             """
@@ -241,7 +241,7 @@ leaving | boolean | whether the source is delete pending
 """,
         ),
         _schema(
-            "claim_layer",
+            "report_layer",
             "a reported range with the measures that `coverage` sums",
             f"{_RANGES} claimed void near leaving",
             """
@@ -262,21 +262,25 @@ asked | bigint | time of the last request, in microseconds since 1970; 0 if none
 """,
         ),
         # backfill
-        _schema("noted", "a gap in the backfill array", _GAP),
-        _schema("timed", "a gap that peers report having, with its request time", f"{_GAP} now suspended due"),
-        _schema("gives", "a range that a peer can supply, canonical per peer", f"{_KEYS} origin peer cn_min cn_max"),
-        _schema("ranked", "a backfill source and its rank", f"{_KEYS} peer nth", "nth | int | rank among the sources, from 1"),
-        _schema("chosen", "a gap and its selected source", f"{_KEYS} peer origin cn_min cn_max near leaving attempt asked now"),
+        _schema("gaps", "a gap in the backfill array", _GAP),
+        _schema("timed_gaps", "a gap that peers report having, with its request time", f"{_GAP} now suspended due"),
+        _schema("offers", "a range that a peer can supply, canonical per peer", f"{_KEYS} origin peer cn_min cn_max"),
         _schema(
-            "asks",
+            "ranked_sources", "a backfill source and its rank", f"{_KEYS} peer nth", "nth | int | rank among the sources, from 1"
+        ),
+        _schema(
+            "assigned_gaps", "a gap and its selected source", f"{_KEYS} peer origin cn_min cn_max near leaving attempt asked now"
+        ),
+        _schema(
+            "backfill_requests",
             "a gap that is requested in this round",
             f"{_KEYS} peer origin cn_min cn_max near leaving attempt asked now due",
         ),
         _schema("backfill", "an event in the backfill array", f"{_RANGES} step of attempt since due at"),
-        _schema("answers", "a range to send to the store that requested it", f"{_KEYS} asker origin cn_min cn_max"),
+        _schema("backfill_responses", "a range to send to the store that requested it", f"{_KEYS} asker origin cn_min cn_max"),
         _schema("unserved", "a requester for which the store has none of the requested changes", f"{_KEYS} peer"),
         # sending, packing
-        _schema("cycle", "a folder with unsent changes, and its send time", f"{_KEYS} since due goes"),
+        _schema("send_times", "a folder with unsent changes, and its send time", f"{_KEYS} since due goes"),
         _schema("limits", "the message settings of a folder", f"{_KEYS} schedule size_limit priority"),
         _schema("updates", "a change to send, with its size", f"{_KEYS} asker origin cn bytes"),
         _schema("packed", "the content of a message", f"{_KEYS} asker batch carries bytes"),
@@ -284,8 +288,8 @@ asked | bigint | time of the last request, in microseconds since 1970; 0 if none
         _schema("holders", "another store with a replica of a folder", f"{_KEYS} peer listing"),
         # status
         _schema("status_requests", "a status request to answer", f"{_KEYS} peer status leaver"),
-        _schema("answered", "a requester that is answered with a status message", f"{_KEYS} peer flags"),
-        _schema("beginning", "a replica that starts a status request in this round", f"{_KEYS} rule"),
+        _schema("status_replies", "a requester that is answered with a status message", f"{_KEYS} peer flags"),
+        _schema("new_status_requests", "a replica that starts a status request in this round", f"{_KEYS} rule"),
         _schema("responders", "a store that must respond to a status request", f"{_KEYS} peer stamped now"),
         _schema(
             "inquiries",
@@ -310,10 +314,12 @@ asked | bigint | time of the last request, in microseconds since 1970; 0 if none
             f"{_KEYS} message_id type sender carries asks status responders flags at recipients bytes priority",
         ),
         # expiry, scheduled tasks and round outputs
-        _schema("aging", "an organization with a default age limit", "org age_limit_s"),
-        _schema("limited", "a replica whose items have an age limit", f"{_KEYS} limit_s"),
+        _schema("age_policies", "an organization with a default age limit", "org age_limit_s"),
+        _schema("age_limits", "a replica whose items have an age limit", f"{_KEYS} limit_s"),
         _schema(
-            "night_shift", "a replica that the nightly maintenance checks for expired items in this round", f"{_KEYS} limit_s now"
+            "due_for_expiry",
+            "a replica that the nightly maintenance checks for expired items in this round",
+            f"{_KEYS} limit_s now",
         ),
         _schema(
             "versions",
@@ -322,26 +328,26 @@ asked | bigint | time of the last request, in microseconds since 1970; 0 if none
             _VERSION_PROPERTIES,
         ),
         _schema(
-            "readable",
+            "winning_versions",
             "an item as readers at a store see it",
             f"{_VERSION} store version losers conflict deleted",
             _VERSION_PROPERTIES,
         ),
-        _schema("entries", "a scheduled task", _TASK),
-        _schema("decided", "the key of the scheduled tasks that the round recomputes", f"{_KEYS} why"),
+        _schema("tasks", "a scheduled task", _TASK),
+        _schema("task_kinds", "the key of the scheduled tasks that the round recomputes", f"{_KEYS} why"),
         _schema("agenda", "an update of a scheduled task", f"{_TASK} at"),
         _schema("receipts", "the outcome of a message or edit", _RECEIPT),
         _schema("state", "a row of the replication state table, with its time", f"{_STATE} at"),
         _schema("violations", "a range for which a round violates an invariant", f"{_RANGES} check"),
         # audit
         _schema(
-            "broken",
+            "violation_counts",
             "the number of an organization's rows that violate an invariant, identified by its index",
             "org check rows sample",
         ),
         # explanations of present and missing changes
         _schema(
-            "letters_due",
+            "scheduled_deliveries",
             "a future delivery with a store's status, with its send and arrival times",
             f"{_KEYS} peer at due type",
         ),

@@ -41,7 +41,7 @@ def copies(versions: DataFrame, *, winners_only: bool) -> DataFrame:
 
     Versions that lost a conflict are included unless `winners_only` is set, as when the last writer wins (F29).
     """
-    kept = items.readable(versions) if winners_only else versions.where("not dominated")
+    kept = items.winning_versions(versions) if winners_only else versions.where("not dominated")
     item = F.split("object", ":")
     order = cnset.order_of(item[0]), item[1].cast("bigint"), cnset.order_of("origin"), "cn", "folder"
     nth = F.row_number().over(Window.partitionBy("org").orderBy(*order))

@@ -32,7 +32,7 @@ def query(selection: Selection, *, steps: DataFrame, clock: DataFrame) -> Query:
     )
 
 
-@rule("timed")
+@rule("timed_gaps")
 def _timed(
     array: DataFrame, *, applied: DataFrame, reported_ranges: DataFrame, replicas: DataFrame, clock: DataFrame
 ) -> DataFrame:

@@ -32,7 +32,7 @@ def edits(lookup: Lookup, org: str, **matches: Match) -> Relation:
             receipts = scan(lookup.snapshot, "receipts")
         else:
             receipts = lookup.history("receipts", *EDIT_KEY, "at", org=org, edit_id=rows["edit_id"].to_pylist())
-        node = _not_ingested(node, ingested=scheduling.remembered(receipts.node, memory=lookup.edit_memory.node))
+        node = _not_ingested(node, ingested=scheduling.remembered_edit_ids(receipts.node, memory=lookup.edit_memory.node))
     changes = lookup.state.relation("changes") if rows is None else _changes(lookup, org, _referenced(rows))
     return lookup.evaluator.run(store_state.with_ids(node, names=intake.referenced_ids(changes.node, edits=found.node)))
 

@@ -161,14 +161,14 @@ def _reported(rows: DataFrame, *, replicas: DataFrame, lives: DataFrame) -> Data
 def _sets(state: ReplicationState, replicas: DataFrame) -> DataFrame:
     rows = state.node("state")
     return _canonical_sets(
-        state_rules.own(rows, replicas=replicas),
+        state_rules.own_rows(rows, replicas=replicas),
         _reported(rows, replicas=replicas, lives=state.node("lives")),
         store_state.gaps(state),
         holders=status.holders(store_state.replica_lists(state)),
     )
 
 
-@rule("beliefs")
+@rule("peer_reports")
 def _canonical_sets(own: DataFrame, reported: DataFrame, gaps: DataFrame, *, holders: DataFrame) -> DataFrame:
     own_store = F.col("store").alias("about")
     from_holders = reported.join(holders, list(_PEER), "left_semi")
@@ -188,7 +188,7 @@ def ranges(selection: Selection) -> Query:
     return Query(state.evaluator, node, columns, (*_BY_PATH, "position", "about", "label_store", "label_life", "cn_min"))
 
 
-@rule("beliefs", adds=f"{_LABEL}, {_LABEL_ORDER}, position bigint")
+@rule("peer_reports", adds=f"{_LABEL}, {_LABEL_ORDER}, position bigint")
 def _sortable_ranges(sets: DataFrame, *, labels: DataFrame) -> DataFrame:
     position = F.array_position(F.lit([*_OWN_SETS, str(Entry.REPORTED)]), F.col("entry"))
     return labelled(sets, labels=labels).withColumns({**_label_order(F.col("origin")), "position": position})
@@ -203,7 +203,7 @@ def cnsets(selection: Selection) -> Query:
     return selection.query(node, "applied", "empty", "sent", "reported", "missing", "lost", "life", "standing")
 
 
-@rule("moves", adds=f"{_LABEL}, {', '.join(f'{name} string' for name in _OWN_SETS)}, reported map<string,string>")
+@rule("transitions", adds=f"{_LABEL}, {', '.join(f'{name} string' for name in _OWN_SETS)}, reported map<string,string>")
 def _cnset_texts(replicas: DataFrame, *, sets: DataFrame, holders: DataFrame, labels: DataFrame) -> DataFrame:
     is_reported = F.col("entry") == Entry.REPORTED
     texts = cnset.to_text(sets, (*REPLICA_KEY, "entry", "about")).withColumn("peer", F.when(is_reported, F.col("about")))

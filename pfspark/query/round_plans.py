@@ -31,6 +31,8 @@ STEPS = {
     "source ranking": ("source_ranking.rank",),
 }
 """The rules that make up the plan of each step. The last rule produces the step's result."""
+_INPUT_KEYS = {"offers": "gives"}
+"""The JSON keys of the inputs whose parameter has a different name."""
 
 
 def explain(state: ReplicationState, clock: Mapping[str, Mapping[str, Any]]) -> list[JsonRecord]:
@@ -52,7 +54,7 @@ def explain(state: ReplicationState, clock: Mapping[str, Mapping[str, Any]]) -> 
             "step": step,
             "turns": {org: format_time(row["now"]) for org, row in sorted(clock.items())},
             "rules": list(STEPS[step]),
-            "inputs": {name: rows[node].count for name, node in _inputs(chain).items()},
+            "inputs": {_INPUT_KEYS.get(name, name): rows[node].count for name, node in _inputs(chain).items()},
             "has_input": _has_input(chain[-1], rows),
             "rows": rows[chain[-1]].count,
             "plan": _physical_plan(state, chain, rows),

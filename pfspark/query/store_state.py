@@ -52,7 +52,7 @@ def _current_lists(lists: DataFrame, stores: DataFrame) -> DataFrame:
 
 def held(state: ReplicationState, entry: Entry = Entry.APPLIED) -> DataFrame:
     """Return the canonical `applied`, `empty` or `sent` ranges of each replica in its current incarnation."""
-    own = state_rules.own(state.node("state"), replicas=replicas(state))
+    own = state_rules.own_rows(state.node("state"), replicas=replicas(state))
     return state_rules.canonical(state_rules.ranges_of(own, entry=entry))
 
 
@@ -78,7 +78,7 @@ def _classified(array: DataFrame, *, replicas: DataFrame, reported: DataFrame) -
     segments = cnset.coverage(
         REPLICA_ORIGIN_KEY,
         in_folders(array, replicas).select(*REPLICA_RANGE_KEY, F.lit(1).alias("open"), F.unix_micros("heard").alias("heard")),
-        source_ranking.available(reported).select(*REPLICA_RANGE_KEY, F.lit(1).alias("offers")),
+        source_ranking.offered_ranges(reported).select(*REPLICA_RANGE_KEY, F.lit(1).alias("offers")),
     )
     marked = segments.where("open > 0").withColumns({"heard": F.timestamp_micros("heard"), "lost": F.col("offers") == 0})
     return cnset.join_up(marked, REPLICA_ORIGIN_KEY, ["heard", "lost"])
@@ -113,8 +113,8 @@ def _content_of(rows: DataFrame, replicas: DataFrame) -> DataFrame:
 
 
 def visible_items(state: ReplicationState, only: DataFrame | None = None) -> DataFrame:
-    """Return the winning version of each item (`rules.items.readable`), at all replicas or `only` at those keys."""
-    return items.readable(item_versions(state, only))
+    """Return the winning version of each item (`rules.items.winning_versions`), at all replicas or `only` at those keys."""
+    return items.winning_versions(item_versions(state, only))
 
 
 def last_writer_only(state: ReplicationState, defaults: Mapping[str, int]) -> DataFrame:

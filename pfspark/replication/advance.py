@@ -59,10 +59,10 @@ def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFra
     scoped = _read(
         state, BY_FOLDER, lambda name: state.table(name).in_folders(round_scope["work" if name == "changes" else "all"])
     )
-    missed = scope.unforeseen(
+    missed = scope.orgs_outside_scope(
         pipeline.graph().tree,
         scope=round_scope["work"].node,
-        reshaped=round_scope["reshaped"].node,
+        hierarchy_orgs=round_scope["reshaped"].node,
         folders=unscoped["folders"].node,
     )
     results = evaluator.run_all({**nodes, "unforeseen": missed}, unscoped | scoped)
@@ -88,14 +88,14 @@ def find_scope() -> dict[str, DataFrame]:
     hierarchy may change.
     """
     clock, changes, folders = source("clock"), source("changes"), source("folders")
-    mentions = scope.mentioned(source("mail"), source("agenda"), source("edits"), clock=clock)
-    reshaped = scope.reshaped(mentions)
-    in_flight = scope.hierarchy_messages(source("mail"), reshaped=reshaped, clock=clock)
-    announced = scope.announced(
-        in_ranges(tree_rebuild.of_hierarchy(changes), receiving.unpack(in_flight)), in_flight=in_flight, folders=folders
+    mentions = scope.mentioned_folders(source("mail"), source("agenda"), source("edits"), clock=clock)
+    reshaped = scope.orgs_with_hierarchy_work(mentions)
+    in_flight = scope.hierarchy_messages(source("mail"), orgs=reshaped, clock=clock)
+    announced = scope.mentioned_by_changes(
+        in_ranges(tree_rebuild.of_hierarchy(changes), receiving.unpack_ranges(in_flight)), in_flight=in_flight, folders=folders
     )
-    named = union_all(mentions, scope.referenced(scope.references(mentions), changes=changes), announced)
-    work = scope.with_relatives(named, edges=scope.edges(folders, orgs=reshaped))
+    named = union_all(mentions, scope.resolve_references(scope.references(mentions), changes=changes), announced)
+    work = scope.with_relatives(named, edges=scope.parent_edges(folders, orgs=reshaped))
     return {"work": work, "all": scope.with_hierarchy(work, clock=clock), "reshaped": reshaped}
 
 
@@ -108,7 +108,7 @@ def update_state() -> dict[str, DataFrame]:
     """
     results = pipeline.graph()
     postponed = intake.postponed(source("edits"), conditions=source("conditions"), clock=source("clock"))
-    remaining = transitions.deferred(postponed, edits=source("edits"), receipts=results.receipts, ingested=source("taken"))
+    remaining = transitions.deferred_edits(postponed, edits=source("edits"), receipts=results.receipts, ingested=source("taken"))
     rewritten = {
         "lists": (in_folders(source("lists"), results.folders), results.lists),
         "array": (in_folders(source("array"), results.dirty), results.array),
@@ -116,14 +116,14 @@ def update_state() -> dict[str, DataFrame]:
         "deferred": (source("deferred"), remaining),
     }
     # A message to another host is never in flight here: that host pulls it from `messages`.
-    in_flight = transitions.of_in_flight(results.messages, results.receipts)
+    in_flight = transitions.in_flight_update(results.messages, results.receipts)
     return {
         **{name: getattr(results, name) for name in ("changes", "tree", "folders", "replicas", "contacts")},
         **{
             name: transitions.difference(before, after, key=REPLACEMENT_KEYS[name]) for name, (before, after) in rewritten.items()
         },
-        "state": transitions.of_state(results.state, results.replicas, before=source("state")),
-        "agenda": transitions.of_agenda(results.agenda),
+        "state": transitions.state_update(results.state, results.replicas, before=source("state")),
+        "agenda": transitions.agenda_update(results.agenda),
         "mail": transfer.local_only(in_flight, remote=source("remote"), column="recipient"),
         "edits": remaining,
     }

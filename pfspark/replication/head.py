@@ -145,7 +145,7 @@ class Head:
             due = evaluator.run(transfer.due_edit_ids(state.node("edits"), clocks=times(hosted).node))
             receipts = receipts.union(evaluator.matching(state.relation("changes").select(INGESTED), due))
         memory = Relation.of(self.edit_memory(), "org string, since timestamp")
-        return evaluator.run(scheduling.remembered(receipts.node, memory=memory.node))
+        return evaluator.run(scheduling.remembered_edit_ids(receipts.node, memory=memory.node))
 
     def edit_memory(self) -> Iterable[dict[str, Any]]:
         """Yield the start of each organization's window for detecting duplicate edits."""

@@ -25,7 +25,7 @@ def copies(table: DataFrame, mail: DataFrame, *, replicas: DataFrame) -> DataFra
     Source: R132, F8.
     """
     is_live = F.col("standing").isin(*LIVE)
-    applied = state.ranges_of(state.own(table, replicas=replicas.where(is_live)), entry=Entry.APPLIED)
+    applied = state.ranges_of(state.own_rows(table, replicas=replicas.where(is_live)), entry=Entry.APPLIED)
     deliveries = mail.where("lost is null").select(*FOLDER_KEY, F.col("recipient").alias("store"), "due", F.inline("carries"))
     present = replicas.where(F.col("standing") != ReplicaStatus.ERASED).select(*REPLICA_KEY, is_live.alias("live"))
     addressed = deliveries.join(present, list(REPLICA_KEY), "left").where("live is not false")

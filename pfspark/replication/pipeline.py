@@ -41,36 +41,36 @@ def build_round(inputs: RoundInputs, clock: DataFrame) -> RoundOutputs:
     Returns:
         The new rows of the history tables and the replacement rows of the state tables.
     """
-    due = select_tasks(inputs, clock)
+    tasks = select_tasks(inputs, clock)
     delivery = deliver_messages(inputs, clock)
     merged = receive_hierarchy(inputs, delivery, clock)
     inbox = validate_messages(inputs, delivery, merged)
     lifecycle = advance_replicas(inputs, merged, inbox, clock)
     hierarchy_edits = ingest_folder_edits(inputs, merged, lifecycle, clock)
-    replica_updates = apply_replica_lists(inputs, due, merged, inbox, lifecycle, hierarchy_edits, clock)
+    replica_updates = apply_replica_lists(inputs, tasks, merged, inbox, lifecycle, hierarchy_edits, clock)
     edits = ingest_item_edits(inputs, merged, inbox, lifecycle, hierarchy_edits, replica_updates)
-    dirty = select_dirty_replicas(due, merged, inbox, edits)
-    knowledge = compare_cnsets(inputs, inbox, lifecycle, edits, dirty)
-    gaps = request_backfill(inputs, delivery, knowledge, edits, clock)
+    dirty = select_dirty_replicas(tasks, merged, inbox, edits)
+    dirty_state = compare_cnsets(inputs, inbox, lifecycle, edits, dirty)
+    gaps = request_backfill(inputs, delivery, dirty_state, edits, clock)
     cycle = plan_send_cycle(
-        knowledge, tree=knowledge.tree, replicas=edits.replicas, agenda=due.agenda, stores=inputs.stores, clock=clock
+        dirty_state, tree=dirty_state.tree, replicas=edits.replicas, agenda=tasks.agenda, stores=inputs.stores, clock=clock
     )
-    replies = answer_requests(inputs, knowledge, inbox, edits, cycle, clock)
-    status_requests = request_status(inputs, delivery, due, inbox, knowledge, gaps, edits, dirty, clock)
-    unsolicited = report_status(due, knowledge, edits, cycle, dirty, clock)
-    packed = pack_changes(inputs, knowledge, edits, cycle, replies, clock)
-    messages = send_messages(inputs, knowledge, gaps, edits, cycle, replies, status_requests, unsolicited, packed, clock)
-    expiry = expire_items(inputs, due, knowledge, edits, dirty, clock)
-    tasks = schedule_tasks(inputs, knowledge, gaps, edits, cycle, status_requests, unsolicited, expiry, dirty, clock)
+    replies = answer_requests(inputs, dirty_state, inbox, edits, cycle, clock)
+    status_requests = request_status(inputs, delivery, tasks, inbox, dirty_state, gaps, edits, dirty, clock)
+    unsolicited = report_status(tasks, dirty_state, edits, cycle, dirty, clock)
+    packed = pack_changes(inputs, dirty_state, edits, cycle, replies, clock)
+    messages = send_messages(inputs, dirty_state, gaps, edits, cycle, replies, status_requests, unsolicited, packed, clock)
+    expiry = expire_items(inputs, tasks, dirty_state, edits, dirty, clock)
+    task_updates = schedule_tasks(inputs, dirty_state, gaps, edits, cycle, status_requests, unsolicited, expiry, dirty, clock)
     return RoundOutputs(
         changes=edits.changes,
         messages=messages,
         receipts=build_receipts(merged, inbox, edits),
-        state=build_state_rows(knowledge, edits, cycle, expiry, lifecycle, clock),
+        state=build_state_rows(dirty_state, edits, cycle, expiry, lifecycle, clock),
         replicas=edits.transitions,
         backfill=gaps.events,
-        named=status_requests.named,
-        agenda=tasks,
+        named=status_requests.responder_events,
+        agenda=task_updates,
         tree=edits.updated.tree,
         folders=edits.updated.folders,
         lists=edits.updated.lists,
@@ -78,7 +78,7 @@ def build_round(inputs: RoundInputs, clock: DataFrame) -> RoundOutputs:
         dirty=dirty,
         contacts=status_requests.contacts,
         lives=inbox.incarnations,
-        violations=check_invariants(inputs, knowledge, gaps, edits),
+        violations=check_invariants(inputs, dirty_state, gaps, edits),
     )
 
 

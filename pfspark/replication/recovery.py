@@ -37,8 +37,10 @@ def admit(state: ReplicationState, round_times: Mapping[str, datetime], reconfig
     local = transfer.local_only(stores, remote=remote)
     updates = state.evaluator.run_all(
         {
-            "replicas": startup.admitted(local, hierarchies=hierarchies, floors=state.node("floors"), clocks=clocks),
-            "agenda": startup.joining(local, hierarchies=hierarchies, remote=remote, returned=returned, clocks=clocks),
+            "replicas": startup.new_hierarchy_replicas(
+                local, hierarchies=hierarchies, floors=state.node("floors"), clocks=clocks
+            ),
+            "agenda": startup.join_requests(local, hierarchies=hierarchies, remote=remote, reactivated=returned, clocks=clocks),
             "lists": transitions.difference(lists, startup.hierarchy_lists(stores), key=REPLACEMENT_KEYS["lists"]),
         }
     )
@@ -49,7 +51,7 @@ def admit(state: ReplicationState, round_times: Mapping[str, datetime], reconfig
 def review_replicas(state: ReplicationState, round_times: Mapping[str, datetime]) -> None:
     """Make the next round examine every replica of these organizations."""
     replicas = state.restricted(organizations(round_times)).node("replicas")
-    state.update({"agenda": state.evaluator.run(startup.reviews(replicas, clocks=times(round_times).node))})
+    state.update({"agenda": state.evaluator.run(startup.review_tasks(replicas, clocks=times(round_times).node))})
 
 
 def restart(state: ReplicationState, org: str, stores: Iterable[str], now: datetime, *, only_gaps: bool) -> None:
@@ -81,9 +83,9 @@ def restored_rows(state: ReplicationState, org: str, stores: Iterable[str], now:
     """Return the rows that record a restore in a lake. They supersede all earlier rows of the stores in the history tables."""
     own, clocks = state.restricted(store_keys({org: stores})), times({org: now}).node
     history = {
-        **{name: restore.stamped(own.node(name), clocks=clocks) for name in ("state", "agenda")},
+        **{name: restore.with_restore_time(own.node(name), clocks=clocks) for name in ("state", "agenda")},
         "replicas": own.node("replicas"),
-        "backfill": restore.backfill_steps(own.node("array"), own.node("contacts")),
+        "backfill": restore.backfill_events(own.node("array"), own.node("contacts")),
     }
     return state.evaluator.run_all(history) | state.take_unsaved()
 

@@ -50,7 +50,7 @@ def lost(changes: DataFrame, *, table: DataFrame, replicas: DataFrame, mail: Dat
     return cnset.without(changes, losses.copies(table, mail, replicas=replicas), ORIGIN_KEY)
 
 
-@rule("repeated")
+@rule("edit_ids")
 def without_copy(ids: DataFrame, *, changes: tuple[DataFrame, ...], copies: tuple[DataFrame, ...]) -> DataFrame:
     """Return the edit `ids` for which none of the `changes` is in any of the `copies`. Each tuple has one entry per lake.
 

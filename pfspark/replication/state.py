@@ -39,7 +39,7 @@ ROUND_INPUTS = tuple(field.name for field in fields(RoundInputs))
 
 SCHEMAS = {
     **{name: schema_of(name, _UNUSED_COLUMNS.get(name, ())) for name in ROUND_INPUTS if name != "taken"},
-    "taken": struct(INTERMEDIATE_SCHEMAS["repeated"].ddl),
+    "taken": struct(INTERMEDIATE_SCHEMAS["edit_ids"].ddl),
     "deferred": schema_of("edits", _UNUSED_COLUMNS["edits"]),
 }
 """The schema of each table of the state.

@@ -28,7 +28,9 @@ PER_STORE_TABLES = ("state", "replicas", "backfill", "agenda")
 @rule("mail")
 def in_flight(messages: DataFrame, *, receipts: DataFrame) -> DataFrame:
     """Return the deliveries in flight (`mail`): one row per message and recipient that has no receipt yet."""
-    return transitions.deliveries(messages).join(transitions.received(receipts), [*MESSAGE_KEY, "recipient"], "left_anti")
+    return transitions.deliveries(messages).join(
+        transitions.received_deliveries(receipts), [*MESSAGE_KEY, "recipient"], "left_anti"
+    )
 
 
 @rule("array")
@@ -48,7 +50,7 @@ def open_array(steps: DataFrame, *, table: DataFrame, replicas: DataFrame, creat
         F.lit(1).alias("attempt"),
         (F.unix_micros("at") - F.coalesce(F.unix_micros("since"), F.lit(0))).alias("asked"),
     )
-    applied = state.own(table, replicas=replicas).where(F.col("entry") == Entry.APPLIED)
+    applied = state.own_rows(table, replicas=replicas).where(F.col("entry") == Entry.APPLIED)
     coverage = cnset.coverage(REPLICA_ORIGIN_KEY, heard, requested, applied.select(*REPLICA_RANGE_KEY, F.lit(1).alias("applied")))
     gaps = cnset.join_up(coverage.where("open > 0 and applied = 0"), REPLICA_ORIGIN_KEY, backfill.TIMING_COLUMNS)
     return gaps.select(

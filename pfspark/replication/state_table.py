@@ -115,7 +115,11 @@ class StateTable:
         return pa.concat_tables([anti_join(rows, update, self.key) if self.key else rows, _live(update)]).combine_chunks()
 
     def _layered(self, rows: Relation, update: Relation) -> Relation:
-        return self.evaluator.plan(transitions.applied(rows.node, update.node, key=self.key)) if self.key else rows.union(update)
+        return (
+            self.evaluator.plan(transitions.apply_update(rows.node, update.node, key=self.key))
+            if self.key
+            else rows.union(update)
+        )
 
 
 def combined(evaluator: Evaluator, first: Relation, second: Relation, key: Sequence[str]) -> Relation:
@@ -133,7 +137,7 @@ def current_rows(evaluator: Evaluator, log: Relation, key: Sequence[str]) -> Rel
     Cached rows are processed with Arrow, so that submitting an edit does not start a JVM.
     """
     if log.rows is None:
-        return evaluator.plan(transitions.current(log.node, key=key))
+        return evaluator.plan(transitions.current_rows(log.node, key=key))
     latest = log.rows.group_by(list(key)).aggregate([("round", "max")]).rename_columns({"round_max": "round"})
     return Relation.of(semi_join(log.rows, latest, [*key, "round"]).filter(~pc.field("deleted")), log.columns)
 

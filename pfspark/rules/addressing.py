@@ -16,13 +16,19 @@ from pfspark.spark.dag import rule
 
 def as_drafts(rows: DataFrame, *, type: str | Column) -> DataFrame:
     """Convert rows with a replica key and `peers` to message drafts of the given type. Missing parts are empty."""
-    ranges = F.array().cast(f"array<{RANGE}>")
-    strings = F.array().cast("array<string>")
-    parts = {"carries": ranges, "asks": ranges, "responders": strings, "flags": strings, "bytes": F.lit(0).cast("bigint")}
+    no_ranges = F.array().cast(f"array<{RANGE}>")
+    no_strings = F.array().cast("array<string>")
+    defaults = {
+        "carries": no_ranges,
+        "asks": no_ranges,
+        "responders": no_strings,
+        "flags": no_strings,
+        "bytes": F.lit(0).cast("bigint"),
+    }
     present = set(rows.columns)
-    rest = [name if name in present else default.alias(name) for name, default in parts.items()]
+    parts = [name if name in present else default.alias(name) for name, default in defaults.items()]
     message_type = type if isinstance(type, Column) else F.lit(str(type))
-    return rows.select(*REPLICA_KEY, message_type.alias("type"), "peers", *rest)
+    return rows.select(*REPLICA_KEY, message_type.alias("type"), "peers", *parts)
 
 
 def with_recipients(rows: DataFrame, *, recipients: DataFrame) -> DataFrame:
@@ -34,8 +40,8 @@ def with_recipients(rows: DataFrame, *, recipients: DataFrame) -> DataFrame:
 @rule("drafts", inline=True)
 def changes(packed: DataFrame, *, recipients: DataFrame) -> DataFrame:
     """Draft the messages that send local changes to all other replicas: 0x2 or 0x4 (R58, R65, R66)."""
-    own = with_recipients(packed.where("asker is null"), recipients=recipients)
-    return as_drafts(own, type=change_message_type())
+    to_all_peers = with_recipients(packed.where("asker is null"), recipients=recipients)
+    return as_drafts(to_all_peers, type=change_message_type())
 
 
 def change_message_type() -> Column:
@@ -62,9 +68,9 @@ def backfill_requests(requested: DataFrame) -> DataFrame:
 
 
 @rule("drafts", inline=True)
-def status_replies(answered: DataFrame, unserved: DataFrame) -> DataFrame:
+def status_replies(replies: DataFrame, unserved: DataFrame) -> DataFrame:
     """Draft a status reply (0x10) to each answered status request and each unserved backfill request (R135)."""
-    requesters = answered.unionByName(unserved, allowMissingColumns=True)
+    requesters = replies.unionByName(unserved, allowMissingColumns=True)
     flags = F.coalesce("flags", F.array().cast("array<string>"))
     return as_drafts(requesters.withColumns({"peers": F.array("peer"), "flags": flags}), type=MessageType.STATUS)
 
@@ -126,9 +132,9 @@ def address(
 
     Source: R48, R55-R58.
     """
-    carried = F.transform("carries", lambda each: F.struct(cnset.order_of(each["origin"]), each["cn_min"]))
-    order = Window.partitionBy(*REPLICA_KEY, "type").orderBy("peers", carried, "asks", "flags")
-    nth = F.row_number().over(order).cast("string")
+    carried_order = F.transform("carries", lambda each: F.struct(cnset.order_of(each["origin"]), each["cn_min"]))
+    order = Window.partitionBy(*REPLICA_KEY, "type").orderBy("peers", carried_order, "asks", "flags")
+    sequence = F.row_number().over(order).cast("string")
     time = F.format_string("%018d", F.unix_micros("at"))
     disconnected = conditions.where("cut").select(*STORE_KEY, F.lit(str(Reason.CUT_OFF)).alias("lost"))
 
@@ -144,7 +150,7 @@ def address(
         .join(limits.select(*REPLICA_KEY, "priority"), list(REPLICA_KEY), "left")
         .select(
             "org",
-            F.concat_ws("/", time, "sender", "type", "folder", nth).alias("message_id"),
+            F.concat_ws("/", time, "sender", "type", "folder", sequence).alias("message_id"),
             "type",
             "store",
             "sender",
@@ -165,13 +171,13 @@ def address(
 @rule("delays", needs=("stores", "links"))
 def delays(stores: DataFrame, links: DataFrame) -> DataFrame:
     """Return `delays` for each store: a map from each store in another site to the transit time in seconds."""
-    site = stores.select(*STORE_KEY, F.col("site").alias("from_site"))
+    sender_sites = stores.select(*STORE_KEY, F.col("site").alias("from_site"))
     slow_links = links.select("org", "from_site", "to_site", "delay_s").where(
         F.col("delay_s").between(1, MAX_DURATION_S) & (F.col("from_site") != F.col("to_site"))
     )
     peers = stores.where("store is not null").select("org", F.col("store").alias("peer"), F.col("site").alias("to_site"))
     delays = F.map_from_entries(F.collect_list(F.struct("peer", "delay_s"))).alias("delays")
-    return site.join(slow_links, ["org", "from_site"]).join(peers, ["org", "to_site"]).groupBy(*STORE_KEY).agg(delays)
+    return sender_sites.join(slow_links, ["org", "from_site"]).join(peers, ["org", "to_site"]).groupBy(*STORE_KEY).agg(delays)
 
 
 def delay_to(peer: Column) -> Column:

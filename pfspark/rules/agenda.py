@@ -20,7 +20,7 @@ def runnable(agenda: DataFrame, *, conditions: DataFrame) -> DataFrame:
     return agenda.join(down, list(STORE_KEY), "left_anti")
 
 
-@rule("due")
+@rule("due_tasks")
 def due(agenda: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Return the tasks that are due. An organization without a row in `clock` has none."""
     return agenda.join(clock.select("org", "now"), "org").where("due <= now").select(*agenda.columns)
@@ -32,7 +32,7 @@ def of_kind(tasks: DataFrame, *, kind: TaskKind) -> DataFrame:
     return tasks.where(F.col("why") == kind)
 
 
-@rule("entries", drives=("rows",), inline=True)
+@rule("tasks", drives=("rows",), inline=True)
 def as_tasks(rows: DataFrame, kind: TaskKind) -> DataFrame:
     """Convert rows with a replica key and `due` to tasks of one kind. `peer`, `attempt` and `since` are optional."""
     defaults = {
@@ -41,8 +41,8 @@ def as_tasks(rows: DataFrame, kind: TaskKind) -> DataFrame:
         "since": F.lit(None).cast("timestamp"),
     }
     present = set(rows.columns)
-    rest = [name if name in present else value.alias(name) for name, value in defaults.items()]
-    return rows.select(*REPLICA_KEY, F.lit(str(kind)).alias("why"), *rest, "due")
+    optional_columns = [name if name in present else value.alias(name) for name, value in defaults.items()]
+    return rows.select(*REPLICA_KEY, F.lit(str(kind)).alias("why"), *optional_columns, "due")
 
 
 @rule(like="replicas", probed=True)
@@ -64,13 +64,13 @@ def update(agenda: DataFrame, *, scheduled: DataFrame, recomputed: DataFrame, cl
         .withColumn("due", F.lit(None).cast("timestamp"))
     )
     existing = agenda.select(*TASK_KEY, "attempt", "since", "due")
-    same = [F.col(f"a.{name}").eqNullSafe(F.col(f"b.{name}")) for name in existing.columns]
-    changed = scheduled.alias("a").join(existing.alias("b"), same, "left_anti")
+    is_unchanged = [F.col(f"a.{name}").eqNullSafe(F.col(f"b.{name}")) for name in existing.columns]
+    changed = scheduled.alias("a").join(existing.alias("b"), is_unchanged, "left_anti")
     rows = changed.unionByName(cancelled.select(*changed.columns))
     return rows.join(clock.select("org", F.col("now").alias("at")), "org")
 
 
-@rule("decided", inline=True)
+@rule("task_kinds", inline=True)
 def recomputed_keys(dirty: DataFrame, *, status_due: DataFrame, replicas: DataFrame) -> DataFrame:
     """Return the replicas and task kinds (`why`) that this round schedules from scratch; see `update`.
 
@@ -82,8 +82,10 @@ def recomputed_keys(dirty: DataFrame, *, status_due: DataFrame, replicas: DataFr
         return keys.select(*REPLICA_KEY, F.explode(F.array(*[F.lit(str(kind)) for kind in kinds])).alias("why"))
 
     erased_keys = replicas.where(F.col("standing") == ReplicaStatus.ERASED).join(dirty, list(REPLICA_KEY), "left_semi")
-    always = with_kinds(dirty, TaskKind.SEND, TaskKind.BACKFILL, TaskKind.ERASE, TaskKind.EXPIRE, TaskKind.ASK, TaskKind.NEWS)
-    return always.unionByName(with_kinds(status_due, TaskKind.STATUS)).unionByName(with_kinds(erased_keys, *TaskKind))
+    dirty_kinds = with_kinds(
+        dirty, TaskKind.SEND, TaskKind.BACKFILL, TaskKind.ERASE, TaskKind.EXPIRE, TaskKind.ASK, TaskKind.NEWS
+    )
+    return dirty_kinds.unionByName(with_kinds(status_due, TaskKind.STATUS)).unionByName(with_kinds(erased_keys, *TaskKind))
 
 
 @rule("keys", probed=True)
@@ -96,7 +98,7 @@ def to_erase(replicas: DataFrame) -> DataFrame:
 def next_maintenance(keys: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Return each replica key with the time of the next nightly maintenance in `due` (F56)."""
     policy = clock.select("org", "now", "maintenance_s")
-    waiting = keys.select(*REPLICA_KEY).distinct().join(policy, "org")
+    with_policy = keys.select(*REPLICA_KEY).distinct().join(policy, "org")
     today = F.timestamp_add("SECOND", F.col("maintenance_s"), F.date_trunc("DAY", "now"))
     tomorrow = F.timestamp_add("DAY", F.lit(1), today)
-    return waiting.select(*REPLICA_KEY, F.when(today > F.col("now"), today).otherwise(tomorrow).alias("due"))
+    return with_policy.select(*REPLICA_KEY, F.when(today > F.col("now"), today).otherwise(tomorrow).alias("due"))

@@ -14,13 +14,13 @@ AGE_LIMIT = "age_limit"
 """The folder property that holds the age limit of its items (F57)."""
 
 
-@rule("aging", probed=True)
+@rule("age_policies", probed=True)
 def policies(clock: DataFrame) -> DataFrame:
     """Return the organizations whose policy has a default age limit, with that `age_limit_s`."""
     return clock.where("age_limit_s is not null").select("org", "age_limit_s")
 
 
-@rule("limited", drives=("limits", "policies"), needs=("replicas",))
+@rule("age_limits", drives=("limits", "policies"), needs=("replicas",))
 def age_limits(replicas: DataFrame, *, limits: DataFrame, policies: DataFrame) -> DataFrame:
     """Return the replicas whose items expire, with the age limit in `limit_s`.
 
@@ -44,18 +44,19 @@ def in_maintenance(clock: DataFrame) -> DataFrame:
 
 
 @rule("keys", needs=("limited", "orgs"))
-def newly_limited(limited: DataFrame, *, scheduled: DataFrame, before: DataFrame, orgs: DataFrame) -> DataFrame:
+def newly_limited(limited: DataFrame, *, scheduled: DataFrame, previous_replicas: DataFrame, orgs: DataFrame) -> DataFrame:
     """Return the replicas that got an age limit in the same round in which nightly maintenance runs.
 
     Maintenance applies the limits that are in force when it runs, so it processes these replicas at once. Replicas that already
-    have an expiry task are in `scheduled`. A replica that was not live `before` the round waits for the next night.
+    have an expiry task are in `scheduled`. A replica that was not live before the round (`previous_replicas`) waits for the next
+    night.
     """
-    existing = before.where(F.col("standing").isin(*LIVE)).select(*REPLICA_KEY)
-    new = limited.join(orgs, "org", "left_semi").join(existing, list(REPLICA_KEY), "left_semi")
-    return new.join(scheduled.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti").select(*REPLICA_KEY)
+    existing = previous_replicas.where(F.col("standing").isin(*LIVE)).select(*REPLICA_KEY)
+    candidates = limited.join(orgs, "org", "left_semi").join(existing, list(REPLICA_KEY), "left_semi")
+    return candidates.join(scheduled.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti").select(*REPLICA_KEY)
 
 
-@rule("night_shift", drives=("due", "new"), needs=("limited",))
+@rule("due_for_expiry", drives=("due", "new"), needs=("limited",))
 def due_for_expiry(limited: DataFrame, *, due: DataFrame, new: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the replicas to check for expired items in this round: those in `limited` that are `due` or `new`.
 
@@ -74,8 +75,8 @@ def expire(versions: DataFrame, *, winners: DataFrame, replicas: DataFrame) -> D
 
     Source: F56, F58.
     """
-    old = winners.join(replicas, list(REPLICA_KEY)).where(
+    aged_items = winners.join(replicas, list(REPLICA_KEY)).where(
         (F.col("action") != Action.DELETE) & (F.timestamp_add("SECOND", F.col("limit_s"), F.col("made_at")) <= F.col("now"))
     )
-    expired = versions.join(old.select(*ITEM_KEY), list(ITEM_KEY), "left_semi").where(F.col("action") != Action.DELETE)
+    expired = versions.join(aged_items.select(*ITEM_KEY), list(ITEM_KEY), "left_semi").where(F.col("action") != Action.DELETE)
     return expired.select(*REPLICA_KEY, "origin", *cnset.alone())

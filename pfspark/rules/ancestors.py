@@ -37,6 +37,6 @@ def parents(folders: DataFrame) -> DataFrame:
 @rule("ancestors")
 def double_distance(ancestors: DataFrame) -> DataFrame:
     """Replace `above` with the ancestor at twice the distance. Folders without such an ancestor are dropped."""
-    farther = ancestors.select(*STORE_KEY, F.col("folder").alias("above"), F.col("above").alias("farther"))
-    joined = ancestors.join(farther, [*STORE_KEY, "above"])
+    next_links = ancestors.select(*STORE_KEY, F.col("folder").alias("above"), F.col("above").alias("farther"))
+    joined = ancestors.join(next_links, [*STORE_KEY, "above"])
     return joined.select(*REPLICA_KEY, F.col("farther").alias("above")).distinct()

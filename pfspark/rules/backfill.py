@@ -10,7 +10,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import LIVE, BackfillStep, Listing
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
-from pfspark.rules.suspension import content_waits
+from pfspark.rules.suspension import is_suspended_content
 from pfspark.rules.timeouts import TIMEOUTS, timeout
 from pfspark.spark.dag import rule
 
@@ -26,7 +26,7 @@ def coverage(held: DataFrame, carried: DataFrame, reported: DataFrame, array: Da
     """
     applied = held.select(*REPLICA_RANGE_KEY, F.lit(1).alias("applied"))
     arriving = carried.select(*REPLICA_RANGE_KEY, F.lit(1).alias("arriving"))
-    return cnset.coverage(REPLICA_ORIGIN_KEY, applied, arriving, reported, as_layer(array))
+    return cnset.coverage(REPLICA_ORIGIN_KEY, applied, arriving, reported, array_layer(array))
 
 
 @rule("ranges", probed=True)
@@ -35,7 +35,7 @@ def new_ranges(coverage: DataFrame) -> DataFrame:
     return coverage.where("applied = 0 and arriving > 0").select(*REPLICA_RANGE_KEY)
 
 
-def as_layer(array: DataFrame) -> DataFrame:
+def array_layer(array: DataFrame) -> DataFrame:
     """Convert the backfill array to an input of `cnset.coverage`, with times as integer microseconds.
 
     The ranges of the array never overlap, so summing leaves the times unchanged.
@@ -72,10 +72,10 @@ def empty_ranges(coverage: DataFrame, *, replicas: DataFrame) -> DataFrame:
     Replicas in status delete now are excluded, because they no longer track gaps (D8).
     """
     empty = coverage.where("applied = 0 and arriving = 0 and void > 0 and claimed <= 0")
-    return empty.join(_live(replicas), list(REPLICA_KEY), "left_semi").select(*REPLICA_RANGE_KEY)
+    return empty.join(_live_keys(replicas), list(REPLICA_KEY), "left_semi").select(*REPLICA_RANGE_KEY)
 
 
-def _live(replicas: DataFrame) -> DataFrame:
+def _live_keys(replicas: DataFrame) -> DataFrame:
     """Return the keys of the replicas that track gaps: the active and delete-pending ones."""
     return replicas.where(F.col("standing").isin(*LIVE)).select(*REPLICA_KEY)
 
@@ -90,7 +90,7 @@ def missing(coverage: DataFrame) -> DataFrame:
     return coverage.where("applied = 0 and arriving = 0 and (open > 0 or claimed > 0)").where(~is_empty)
 
 
-@rule("noted")
+@rule("gaps")
 def record_gaps(missing: DataFrame, *, replicas: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the current backfill array: the ranges that each replica knows of but does not hold.
 
@@ -113,7 +113,7 @@ def record_gaps(missing: DataFrame, *, replicas: DataFrame, clock: DataFrame) ->
 
     Source: R76, R85, R88-R90, R144 (Exchange 2007, "Backfill Requests and Backfill Messages"); Q10.
     """
-    gaps = missing.join(_live(replicas), list(REPLICA_KEY), "left_semi")
+    gaps = missing.join(_live_keys(replicas), list(REPLICA_KEY), "left_semi")
     now = F.unix_micros("now")
     dated = gaps.join(clock.select("org", "now"), "org").withColumn(
         "heard", F.when(F.col("open") > 0, F.col("heard")).otherwise(now)
@@ -127,13 +127,13 @@ def wait_seconds(attempt: Column) -> Column:
 
     Reads the columns `near`, `leaving` and those in `TIMEOUTS`.
     """
-    regular = timeout(attempt, near=F.col("near") > 0)
+    regular = timeout(attempt, is_same_site=F.col("near") > 0)
     held_by_delete_pending = (attempt == 0) & (F.col("leaving") > 0)
     return F.when(held_by_delete_pending, F.least(regular, F.col("delete_pending_timeout_s"))).otherwise(regular)
 
 
-@rule("timed")
-def with_due_time(array: DataFrame, *, clock: DataFrame) -> DataFrame:
+@rule("timed_gaps")
+def with_due_time(gaps: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Return the gaps that a peer has content for, with `now` and the time at which each request is `due`.
 
     The local timeout applies if a replica in the same site reports the range; this is reevaluated in every round. A retry counts
@@ -141,8 +141,8 @@ def with_due_time(array: DataFrame, *, clock: DataFrame) -> DataFrame:
 
     >>> gap = {"org": "o", "cn_min": 4, "cn_max": 5, "claimed": 1, "leaving": 0, "attempt": 0, "heard": "2026-01-05T12:00Z"}
     >>> timeouts = {"backfill_local_s": [21600, 43200, 86400], "backfill_remote_s": [43200, 86400, 172800]}
-    >>> array = frame("noted", {**gap, "near": 1}, {**gap, "near": 0})
-    >>> with_due_time(array, clock=frame("clock", {"org": "o", **timeouts})).select("near", "attempt", "due").show()
+    >>> gaps = frame("gaps", {**gap, "near": 1}, {**gap, "near": 0})
+    >>> with_due_time(gaps, clock=frame("clock", {"org": "o", **timeouts})).select("near", "attempt", "due").show()
     +----+-------+-------------------+
     |near|attempt|                due|
     +----+-------+-------------------+
@@ -153,46 +153,46 @@ def with_due_time(array: DataFrame, *, clock: DataFrame) -> DataFrame:
     Source: R91-R93.
     """
     since = F.coalesce("asked", "heard")
-    timed = array.where("claimed > 0").join(clock.select("org", "now", "suspended", *TIMEOUTS), "org")
-    return timed.withColumn("due", F.timestamp_add("SECOND", wait_seconds(F.col("attempt")), since)).drop(*TIMEOUTS)
+    with_policy = gaps.where("claimed > 0").join(clock.select("org", "now", "suspended", *TIMEOUTS), "org")
+    return with_policy.withColumn("due", F.timestamp_add("SECOND", wait_seconds(F.col("attempt")), since)).drop(*TIMEOUTS)
 
 
-@rule("timed")
-def due_now(timed: DataFrame) -> DataFrame:
+@rule("timed_gaps")
+def due_now(gaps: DataFrame) -> DataFrame:
     """Return the gaps whose timeout has expired (R94), unless they are suspended."""
-    return timed.where((F.col("due") <= F.col("now")) & ~is_suspended())
+    return gaps.where((F.col("due") <= F.col("now")) & ~is_suspended())
 
 
 def is_suspended() -> Column:
     """Return whether suspension blocks the request for a gap (F69). Delete-pending peers can still be asked (D7)."""
-    return content_waits() & (F.col("leaving") == 0)
+    return is_suspended_content() & (F.col("leaving") == 0)
 
 
-@rule("chosen", inline=True)
+@rule("assigned_gaps", inline=True)
 def unless_suspended(requested: DataFrame, *, lists: DataFrame, clock: DataFrame) -> DataFrame:
     """Drop the content requests of suspended organizations, except those to delete-pending replicas (D7)."""
     delete_pending = lists.where(F.col("listing") == Listing.REMOVED).select(*REPLICA_KEY, "peer", F.lit(True).alias("leaves"))
-    chosen = requested.join(delete_pending, [*REPLICA_KEY, "peer"], "left").join(clock.select("org", "suspended"), "org")
-    waits = content_waits() & F.col("leaves").isNull()
-    return chosen.where(~waits).drop("leaves", "suspended")
+    joined = requested.join(delete_pending, [*REPLICA_KEY, "peer"], "left").join(clock.select("org", "suspended"), "org")
+    is_blocked = is_suspended_content() & F.col("leaves").isNull()
+    return joined.where(~is_blocked).drop("leaves", "suspended")
 
 
 @rule("array", drives=("array", "requested"))
 def record_requests(array: DataFrame, *, requested: DataFrame) -> DataFrame:
     """Return the backfill array with the attempt count and request time of each `requested` range updated."""
-    dirty = array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+    affected = array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
     request_layer = requested.select(*REPLICA_RANGE_KEY, F.lit(1).alias("asking"), F.unix_micros("now").alias("now"))
-    after = cnset.coverage(REPLICA_ORIGIN_KEY, as_layer(dirty), request_layer).select(
+    updated = cnset.coverage(REPLICA_ORIGIN_KEY, array_layer(affected), request_layer).select(
         *REPLICA_RANGE_KEY,
         "heard",
         (F.col("attempt") + F.col("asking")).alias("attempt"),
         F.when(F.col("asking") > 0, F.col("now")).otherwise(F.col("asked")).alias("asked"),
     )
-    rest = array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
-    return rest.select(*REPLICA_RANGE_KEY, *TIMING_COLUMNS).unionByName(_with_timestamps(after))
+    unaffected = array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
+    return unaffected.select(*REPLICA_RANGE_KEY, *TIMING_COLUMNS).unionByName(_with_timestamps(updated))
 
 
-@rule("answers")
+@rule("backfill_responses")
 def respond(requests: DataFrame, *, applied: DataFrame, empty: DataFrame) -> DataFrame:
     """Return the requested ranges that the store can supply with content, merged per requester (`asker`) and origin.
 
@@ -248,19 +248,19 @@ def unserved(requests: DataFrame, *, responses: DataFrame, status_replies: DataF
     return requesters.join(served, key, "left_anti")
 
 
-@rule("keys_due", drives=("timed", "requested"), inline=True)
-def next_due(timed: DataFrame, *, requested: DataFrame) -> DataFrame:
+@rule("keys_due", drives=("gaps", "requested"), inline=True)
+def next_due(gaps: DataFrame, *, requested: DataFrame) -> DataFrame:
     """Return the time of each replica's next backfill request. A range that is requested now is due at its retry time.
 
     While content is suspended, a gap can be due without being requested (F69); it stays due. The hierarchy is never suspended.
     """
-    waiting = timed.where((F.col("due") > F.col("now")) | content_waits()).select(*REPLICA_KEY, "due")
+    waiting = gaps.where((F.col("due") > F.col("now")) | is_suspended_content()).select(*REPLICA_KEY, "due")
     return waiting.unionByName(requested.select(*REPLICA_KEY, "due")).groupBy(*REPLICA_KEY).agg(F.min("due").alias("due"))
 
 
-@rule("asks")
+@rule("backfill_requests")
 def with_retry_time(requested: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Set `due` of each requested range to its retry time, counted from now (V28, V29)."""
-    timed = requested.join(clock.select("org", *TIMEOUTS), "org")
+    with_policy = requested.join(clock.select("org", *TIMEOUTS), "org")
     retry_time = F.timestamp_add("SECOND", wait_seconds(F.col("attempt") + 1), F.col("now"))
-    return timed.withColumn("due", retry_time).drop(*TIMEOUTS)
+    return with_policy.withColumn("due", retry_time).drop(*TIMEOUTS)

@@ -64,7 +64,7 @@ def keys_of(*frames: DataFrame) -> DataFrame:
     return union_all(*(frame.select(*REPLICA_KEY) for frame in frames)).distinct()
 
 
-@rule("steps")
+@rule("timed_transitions")
 def with_round_time(transitions: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Add the organization's current time to replica transitions, as `at`."""
     return transitions.join(clock.select("org", F.col("now").alias("at")), "org")

@@ -49,17 +49,17 @@ def validate(
 
     Source: R11-R19; Q26, R148.
     """
-    placed = _validate_parents(edits, folders=folders, deleted=deleted, too_deep=too_deep)
-    with_state = _with_folder_state(placed, folders=folders, lists=lists, tree=tree, deleted=deleted)
-    none = F.array().cast("array<string>")
-    in_order = with_state.groupBy(*STORE_KEY, "target").agg(
+    with_parent_errors = _validate_parents(edits, folders=folders, deleted=deleted, too_deep=too_deep)
+    with_state = _with_folder_state(with_parent_errors, folders=folders, lists=lists, tree=tree, deleted=deleted)
+    no_peers = F.array().cast("array<string>")
+    by_folder = with_state.groupBy(*STORE_KEY, "target").agg(
         F.array_sort(F.collect_list(_edit_struct())).alias("edits"),
-        F.max(_missing_reason()).alias("missing"),
-        F.coalesce(F.max("listed"), none).alias("listed"),
-        F.coalesce(F.max("kept"), none).alias("kept"),
+        F.max(_folder_error()).alias("missing"),
+        F.coalesce(F.max("listed"), no_peers).alias("listed"),
+        F.coalesce(F.max("kept"), no_peers).alias("kept"),
     )
-    start = F.struct("listed", F.col("missing").cast("string").alias("missing"), F.array().cast(VERDICTS).alias("verdicts"))
-    verdicts = in_order.select(*STORE_KEY, F.inline(F.aggregate("edits", start, _validate_next)["verdicts"]))
+    initial = F.struct("listed", F.col("missing").cast("string").alias("missing"), F.array().cast(VERDICTS).alias("verdicts"))
+    verdicts = by_folder.select(*STORE_KEY, F.inline(F.aggregate("edits", initial, _validate_next)["verdicts"]))
     return edits.join(verdicts, [*STORE_KEY, "nth"])
 
 
@@ -69,19 +69,19 @@ def _with_folder_state(
     """Add to each edit the state of its target folder at the editing store.
 
     The columns are `dead` (deleted before this round's edits), `since` (the position of the edit that deletes the folder),
-    `listed` (the listed peers) and `kept` (the peers that count as listed if `listed` is empty).
+    `listed` (the listed peers) and `fallback` (the peers that count as listed if `listed` is empty).
     """
-    folder = [*STORE_KEY, "target"]
+    folder_key = [*STORE_KEY, "target"]
     states = folders.select(*STORE_KEY, F.col("folder").alias("target"), "dead")
     deletions = deleted.withColumnRenamed("folder", "target")
     is_listed = F.col("property").startswith(REPLICA_PREFIX) & (F.col("value") == Listing.LISTED)
     listed = _peer_arrays(tree.where(is_listed), edit_refs.peer_of(F.col("property")), "listed")
-    kept = _peer_arrays(lists.where(F.col("listing") == Listing.LISTED), F.col("peer"), "kept")
-    joined = edits.join(states, folder, "left").join(deletions, folder, "left")
-    return joined.join(listed, folder, "left").join(kept, folder, "left")
+    fallback = _peer_arrays(lists.where(F.col("listing") == Listing.LISTED), F.col("peer"), "kept")
+    joined = edits.join(states, folder_key, "left").join(deletions, folder_key, "left")
+    return joined.join(listed, folder_key, "left").join(fallback, folder_key, "left")
 
 
-def _missing_reason() -> Column:
+def _folder_error() -> Column:
     """Return the reason for refusing an edit of a deleted or unknown folder, or null if the folder exists."""
     return F.when(F.col("dead"), Reason.FOLDER_DELETED).when(F.col("dead").isNull(), Reason.UNKNOWN_FOLDER)
 
@@ -105,20 +105,20 @@ def _edit_struct() -> Column:
 
 def _validate_next(acc: Column, edit: Column) -> Column:
     """Fold one edit into the accumulator: the replica list, why the folder is missing, and the verdicts so far."""
-    before = _effective_list(acc["listed"])
-    after = F.array_except(F.array_union(acc["listed"], edit["adds"]), edit["drops"])
-    drops = F.size(edit["drops"]) > 0
+    listed_before = _effective_list(acc["listed"])
+    listed_after = F.array_except(F.array_union(acc["listed"], edit["adds"]), edit["drops"])
+    removes = F.size(edit["drops"]) > 0
     creates = edit["action"] == Action.CREATE_FOLDER
     relisted = F.exists(acc["verdicts"], lambda verdict: verdict["on"])
     reason = (
         F.when(~creates & acc["missing"].isNotNull(), acc["missing"])
         .when(edit["nowhere"].isNotNull(), edit["nowhere"])
-        .when(drops & (F.size(F.array_intersect(before, edit["drops"])) == 0), Reason.NOT_LISTED)
-        .when(drops & (F.size(after) == 0), Reason.LAST_REPLICA)
-        .when(edit["by_itself"] & (F.array_contains(before, F.col("store")) | relisted), Reason.NOT_LEAVING)
+        .when(removes & (F.size(F.array_intersect(listed_before, edit["drops"])) == 0), Reason.NOT_LISTED)
+        .when(removes & (F.size(listed_after) == 0), Reason.LAST_REPLICA)
+        .when(edit["by_itself"] & (F.array_contains(listed_before, F.col("store")) | relisted), Reason.NOT_LEAVING)
     )
     accepted = reason.isNull()
-    listed = F.when(accepted, after).otherwise(acc["listed"])
+    listed = F.when(accepted, listed_after).otherwise(acc["listed"])
     verdict = F.struct(
         edit["nth"].cast("int").alias("nth"),
         reason.cast("string").alias("reason"),
@@ -150,7 +150,7 @@ def _validate_parents(edits: DataFrame, *, folders: DataFrame, deleted: DataFram
     reason = F.when(F.col("parent_dead") | (F.col("parent_since") < F.col("nth")), Reason.FOLDER_DELETED).when(
         ~F.coalesce(parent_exists, F.lit(False)), Reason.UNKNOWN_FOLDER
     )
-    placed = (
+    with_errors = (
         edits.join(parents, parent_key, "left")
         .join(deletions, parent_key, "left")
         .join(created, parent_key, "left")
@@ -159,11 +159,13 @@ def _validate_parents(edits: DataFrame, *, folders: DataFrame, deleted: DataFram
         .drop("parent_dead", "parent_since", "made", "deep")
     )
 
-    orphaned = _orphaned(placed).withColumn("orphaned", F.lit(Reason.UNKNOWN_FOLDER))
-    return placed.join(orphaned, parent_key, "left").withColumn("nowhere", F.coalesce("nowhere", "orphaned")).drop("orphaned")
+    orphaned = _refused_creations(with_errors).withColumn("orphaned", F.lit(Reason.UNKNOWN_FOLDER))
+    return (
+        with_errors.join(orphaned, parent_key, "left").withColumn("nowhere", F.coalesce("nowhere", "orphaned")).drop("orphaned")
+    )
 
 
-def _orphaned(placed: DataFrame) -> DataFrame:
+def _refused_creations(edits: DataFrame) -> DataFrame:
     """Return the new folders that are refused for an invalid parent, including those created below a refused one.
 
     Each folder is returned in `parent`, to be joined with the edits that place a folder below it.
@@ -174,7 +176,7 @@ def _orphaned(placed: DataFrame) -> DataFrame:
         return F.when(refused, F.array_append(acc, creation["target"])).otherwise(acc)
 
     candidates = (
-        placed.where(F.col("action") == Action.CREATE_FOLDER)
+        edits.where(F.col("action") == Action.CREATE_FOLDER)
         .where(F.col("nowhere").isNotNull() | F.col("parent").startswith("@"))
         .groupBy(*STORE_KEY)
         .agg(F.array_sort(F.collect_list(F.struct("nth", "target", "parent", "nowhere"))).alias("creations"))
@@ -189,7 +191,7 @@ def _peer_arrays(rows: DataFrame, peer: Column, name: str) -> DataFrame:
 
 
 @rule("numbered_folders")
-def number(validated: DataFrame, *, numbers: DataFrame) -> DataFrame:
+def number(validated: DataFrame, *, last_numbers: DataFrame) -> DataFrame:
     """Assign each accepted edit the next change number of folder 1-1 (`label`, `cn`) and put its folder in `object`.
 
     A folder is identified by the change number of its creation, so two folders with the same name are distinct.
@@ -197,9 +199,13 @@ def number(validated: DataFrame, *, numbers: DataFrame) -> DataFrame:
     Source: R31, R40, R41, R47, R141.
     """
     accepted = validated.where("reason is null")
-    last = numbers.where(F.col("folder") == HIERARCHY).select(*STORE_KEY, "label", "last")
+    last_in_hierarchy = last_numbers.where(F.col("folder") == HIERARCHY).select(*STORE_KEY, "label", "last")
     order = Window.partitionBy(*STORE_KEY).orderBy("nth")
-    numbered = accepted.join(last, list(STORE_KEY)).withColumn("cn", F.col("last") + F.row_number().over(order)).drop("last")
+    numbered = (
+        accepted.join(last_in_hierarchy, list(STORE_KEY))
+        .withColumn("cn", F.col("last") + F.row_number().over(order))
+        .drop("last")
+    )
     folder_id = cnset.number_of("label", "cn").alias("object")
     created = numbered.where(F.col("action") == Action.CREATE_FOLDER).select("org", "edit_id", folder_id)
     return edit_refs.resolve_ids("parent", created, edit_refs.resolve_ids("target", created, numbered)).withColumnRenamed(
@@ -207,47 +213,51 @@ def number(validated: DataFrame, *, numbers: DataFrame) -> DataFrame:
     )
 
 
-@rule("written_folders", inline=True)
+@rule("completed_folders", inline=True)
 def with_properties(numbered: DataFrame, *, tree: DataFrame) -> DataFrame:
     """Add the change's time (`made_at`) and all properties of its folder, with stamps (`properties_all`; R27, F31).
 
     A new stamp is later than every stamp that the store holds for the folder, so no edit is lost if the clock moves back. An
     automatic edit is stamped just after the change that caused it (`decided`) and sets only the store's own replica list entry.
     """
-    held = tree.withColumnRenamed("folder", "object").join(
+    stored = tree.withColumnRenamed("folder", "object").join(
         numbered.select(*STORE_KEY, "object"), [*STORE_KEY, "object"], "left_semi"
     )
-    newest = held.groupBy(*STORE_KEY, "object").agg(F.max("stamp.at").alias("newest"))
+    newest = stored.groupBy(*STORE_KEY, "object").agg(F.max("stamp.at").alias("newest"))
     in_order = Window.partitionBy(*STORE_KEY, "object", F.col("decided").isNull()).orderBy("nth")
-    decided = F.timestamp_add("MICROSECOND", F.lit(1), F.col("decided"))
-    first = F.coalesce(decided, F.greatest("now", F.timestamp_add("MICROSECOND", F.lit(1), F.col("newest"))))
+    after_cause = F.timestamp_add("MICROSECOND", F.lit(1), F.col("decided"))
+    first_stamp_time = F.coalesce(after_cause, F.greatest("now", F.timestamp_add("MICROSECOND", F.lit(1), F.col("newest"))))
     stamped = (
         numbered.join(newest, [*STORE_KEY, "object"], "left")
-        .withColumn("made_at", F.timestamp_add("MICROSECOND", F.row_number().over(in_order) - 1, first))
+        .withColumn("made_at", F.timestamp_add("MICROSECOND", F.row_number().over(in_order) - 1, first_stamp_time))
         .withColumn("stamp", F.struct(F.col("made_at").alias("at"), F.col("label").alias("origin"), "cn"))
         .drop("newest")
     )
     deletion = F.create_map(F.lit(DELETED), F.lit("true"))
-    placed = F.transform_values("properties", lambda name, value: F.when(name == PARENT, F.col("parent")).otherwise(value))
-    sets = F.when(F.col("action") == Action.DELETE_FOLDER, deletion).otherwise(
-        F.coalesce(placed, F.create_map().cast("map<string,string>"))
+    with_parent_id = F.transform_values(
+        "properties", lambda name, value: F.when(name == PARENT, F.col("parent")).otherwise(value)
     )
-    settings = stamped.select(*STORE_KEY, "object", F.col("nth").alias("set"), "stamp", F.explode(sets).alias("name", "value"))
-    before = held.where(~F.col("property").startswith(WHOLE_OBJECT)).select(
+    set_properties = F.when(F.col("action") == Action.DELETE_FOLDER, deletion).otherwise(
+        F.coalesce(with_parent_id, F.create_map().cast("map<string,string>"))
+    )
+    new_values = stamped.select(
+        *STORE_KEY, "object", F.col("nth").alias("set"), "stamp", F.explode(set_properties).alias("name", "value")
+    )
+    old_values = stored.where(~F.col("property").startswith(WHOLE_OBJECT)).select(
         *STORE_KEY, "object", F.lit(BEFORE_ROUND).alias("set"), "stamp", F.col("property").alias("name"), "value"
     )
     latest = (
         stamped.select(*STORE_KEY, "object", "nth")
-        .join(before.unionByName(settings), [*STORE_KEY, "object"])
+        .join(old_values.unionByName(new_values), [*STORE_KEY, "object"])
         .where("set <= nth")
         .groupBy(*STORE_KEY, "object", "nth", "name")
         .agg(F.max_by(F.struct("value", "stamp"), "set").alias("top"))
     )
-    carried = latest.groupBy(*STORE_KEY, "object", "nth").agg(
+    by_edit = latest.groupBy(*STORE_KEY, "object", "nth").agg(
         F.array_sort(F.collect_list(F.struct("name", "top.value", "top.stamp"))).alias("all")
     )
     return stamped.drop("properties", "stamp").join(
-        carried.withColumnRenamed("all", "properties_all"), [*STORE_KEY, "object", "nth"]
+        by_edit.withColumnRenamed("all", "properties_all"), [*STORE_KEY, "object", "nth"]
     )
 
 
@@ -255,7 +265,9 @@ def with_properties(numbered: DataFrame, *, tree: DataFrame) -> DataFrame:
 def as_changes(edits: DataFrame) -> DataFrame:
     """Convert the accepted folder edits to rows of `changes`, with the originating `store`."""
     accepted = edits.where("reason is null")
-    text = F.to_json(F.map_from_entries(F.transform("properties_all", lambda p: F.struct(p["name"], p["value"]))))
+    properties_json = F.to_json(
+        F.map_from_entries(F.transform("properties_all", lambda entry: F.struct(entry["name"], entry["value"])))
+    )
     return accepted.select(
         "org",
         F.lit(HIERARCHY).alias("folder"),
@@ -266,7 +278,7 @@ def as_changes(edits: DataFrame) -> DataFrame:
         F.lit(None).cast("string").alias("name"),
         F.col("properties_all").alias("properties"),
         F.array().cast(f"array<{PREDECESSOR}>").alias("predecessors"),
-        F.octet_length(text).cast("bigint").alias("size"),
+        F.octet_length(properties_json).cast("bigint").alias("size"),
         F.lit(None).cast("string").alias("hash"),
         "made_at",
         F.when(F.col("decided").isNull(), F.col("edit_id")).alias("edit_id"),
@@ -281,7 +293,7 @@ def outcomes(accepted: DataFrame, refused: DataFrame) -> DataFrame:
     return accepted.unionByName(refused, allowMissingColumns=True)
 
 
-@rule("keys_on", inline=True)
+@rule("membership", inline=True)
 def membership(folder_edits: DataFrame) -> DataFrame:
     """Return whether the store is `on` the folder's replica list after each accepted edit, by position (`nth`)."""
     return folder_edits.where("reason is null").select(*STORE_KEY, F.col("object").alias("folder"), "nth", "on")

@@ -55,12 +55,12 @@ def merge(tree: DataFrame, changes: DataFrame, *, by_object: DataFrame) -> DataF
         F.struct((~is_automatic).alias("by_somebody"), _stamp_order(stamp)).alias("of"),
         "properties",
     )
-    carried = versions.select(*REPLICA_KEY, "of", F.inline("properties")).withColumnRenamed("name", "property")
+    property_rows = versions.select(*REPLICA_KEY, "of", F.inline("properties")).withColumnRenamed("name", "property")
     marker = F.when(~F.col("of.by_somebody"), STORE_GENERATED).alias("value")
     objects = versions.join(by_object, "org", "left_semi").select(
         *REPLICA_KEY, "of", F.lit(WHOLE_OBJECT).alias("property"), marker, "stamp"
     )
-    return _merge_properties(tree, carried.unionByName(objects), by_object=by_object)
+    return _merge_properties(tree, property_rows.unionByName(objects), by_object=by_object)
 
 
 @rule("tree")
@@ -91,10 +91,10 @@ def _merge_properties(tree: DataFrame, incoming: DataFrame, *, by_object: DataFr
     )
     value = F.struct(_stamp_order(F.col("stamp")), "value", "stamp")
     highest = F.max(value).alias("highest")
-    sticky = F.max(F.when(F.col("wholly") & F.col("stays"), value)).alias("overruled")
-    latest = _eligible(candidates).groupBy(*REPLICA_KEY, "property").agg(highest, sticky)
-    shadowed = F.struct(F.concat(F.lit(WHOLE_OBJECT), "property").alias("property"), "overruled.value", "overruled.stamp")
-    overruled = F.when(F.col("overruled") < F.col("highest"), shadowed)
+    highest_surviving = F.max(F.when(F.col("wholly") & F.col("stays"), value)).alias("overruled")
+    latest = _eligible(candidates).groupBy(*REPLICA_KEY, "property").agg(highest, highest_surviving)
+    overruled_row = F.struct(F.concat(F.lit(WHOLE_OBJECT), "property").alias("property"), "overruled.value", "overruled.stamp")
+    overruled = F.when(F.col("overruled") < F.col("highest"), overruled_row)
     return latest.select(
         *REPLICA_KEY, F.inline(F.array_compact(F.array(F.struct("property", "highest.value", "highest.stamp"), overruled)))
     )
@@ -106,9 +106,9 @@ def _stored_properties(tree: DataFrame, incoming: DataFrame) -> DataFrame:
     `of` is the sort key of the object that has won so far.
     """
     is_object = F.col("property") == WHOLE_OBJECT
-    is_shadowed = F.col("property").startswith(WHOLE_OBJECT) & ~is_object
+    is_overruled = F.col("property").startswith(WHOLE_OBJECT) & ~is_object
     winner = F.struct(F.col("value").isNull().alias("by_somebody"), _stamp_order(F.col("stamp")))
-    plain_name = F.when(is_shadowed, F.expr(f"substring(property, {len(WHOLE_OBJECT) + 1})")).otherwise(F.col("property"))
+    plain_name = F.when(is_overruled, F.expr(f"substring(property, {len(WHOLE_OBJECT) + 1})")).otherwise(F.col("property"))
     return (
         tree.join(incoming.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
         .withColumn("of", F.max(F.when(is_object, winner)).over(Window.partitionBy(*REPLICA_KEY)))
@@ -131,7 +131,7 @@ def object_merge_orgs(clock: DataFrame) -> DataFrame:
 
 
 @rule("tree", drives=("changed",))
-def of_stores(tree: DataFrame, changed: DataFrame) -> DataFrame:
+def trees_of_stores(tree: DataFrame, changed: DataFrame) -> DataFrame:
     """Return the complete trees of the stores that have a row in `changed`."""
     return tree.join(changed.select(*STORE_KEY), list(STORE_KEY), "left_semi")
 
@@ -143,10 +143,10 @@ def folders(tree: DataFrame) -> DataFrame:
     produce, survives. It does so on all stores and without affecting other folders.
     """
     rows = folder_rows(tree)
-    dead = deleted(rows)
-    above = parent_links(rows, dead=dead)
+    dead = directly_deleted(rows)
+    ancestor_links = parent_links(rows, dead=dead)
     for _ in range(ancestors.doublings(ancestors.MAX_DEPTH)):
-        dead, above = propagate_deletion(dead, above=above), ancestors.double_distance(above)
+        dead, ancestor_links = propagate_deletion(dead, ancestor_links=ancestor_links), ancestors.double_distance(ancestor_links)
     return mark_dead(rows, dead=dead)
 
 
@@ -160,7 +160,7 @@ def folder_rows(tree: DataFrame) -> DataFrame:
 
 
 @rule("keys")
-def deleted(rows: DataFrame) -> DataFrame:
+def directly_deleted(rows: DataFrame) -> DataFrame:
     """Return the keys of the folders that were deleted directly."""
     return rows.where("dead").select(*REPLICA_KEY)
 
@@ -172,11 +172,13 @@ def parent_links(rows: DataFrame, *, dead: DataFrame) -> DataFrame:
     return ancestors.parents(affected)
 
 
-@rule(amends="dead", drives=("above",))
-def propagate_deletion(dead: DataFrame, *, above: DataFrame) -> DataFrame:
-    """Add to `dead` each folder whose ancestor in `above` is already in it."""
+@rule(amends="dead", drives=("ancestor_links",))
+def propagate_deletion(dead: DataFrame, *, ancestor_links: DataFrame) -> DataFrame:
+    """Add to `dead` each folder whose ancestor in `ancestor_links` is already in it."""
     dead_ancestors = dead.select(*STORE_KEY, F.col("folder").alias("above"))
-    return dead.unionByName(above.join(dead_ancestors, [*STORE_KEY, "above"], "left_semi").select(*REPLICA_KEY)).distinct()
+    return dead.unionByName(
+        ancestor_links.join(dead_ancestors, [*STORE_KEY, "above"], "left_semi").select(*REPLICA_KEY)
+    ).distinct()
 
 
 @rule(amends="rows", drives=("dead",))
@@ -187,7 +189,7 @@ def mark_dead(rows: DataFrame, *, dead: DataFrame) -> DataFrame:
 
 
 @rule("folders")
-def changed(folders: DataFrame, *, before: DataFrame, updated: DataFrame) -> DataFrame:
+def changed_folders(folders: DataFrame, *, before: DataFrame, updated: DataFrame) -> DataFrame:
     """Return the folders that have an `updated` property or differ from `before`.
 
     The comparison finds the descendants of a deleted folder, whose own properties do not change.
@@ -224,10 +226,12 @@ def lists(tree: DataFrame, *, folders: DataFrame) -> DataFrame:
     )
     live = entries.join(folders.where("not dead").select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
     by_folder = Window.partitionBy(*REPLICA_KEY)
-    latest = by_folder.orderBy((F.col("listing") == Listing.REMOVED).desc(), _stamp_order(F.col("stamp")).desc(), "peer")
-    listed = F.sum((F.col("listing") == Listing.LISTED).cast("int")).over(by_folder)
-    keeps = (listed == 0) & (F.row_number().over(latest) == 1)
-    return live.withColumn("keeps", keeps).select(
+    last_removed_first = by_folder.orderBy(
+        (F.col("listing") == Listing.REMOVED).desc(), _stamp_order(F.col("stamp")).desc(), "peer"
+    )
+    listed_count = F.sum((F.col("listing") == Listing.LISTED).cast("int")).over(by_folder)
+    is_fallback = (listed_count == 0) & (F.row_number().over(last_removed_first) == 1)
+    return live.withColumn("keeps", is_fallback).select(
         *REPLICA_KEY, "peer", F.when(F.col("keeps"), Listing.LISTED).otherwise(F.col("listing")).alias("listing")
     )
 
@@ -241,7 +245,7 @@ def hierarchy_list(stores: DataFrame) -> DataFrame:
     )
 
 
-@rule("moves", drives=("folders",), inline=True)
+@rule("transitions", drives=("folders",), inline=True)
 def replica_transitions(
     replicas: DataFrame,
     *,
@@ -267,35 +271,38 @@ def replica_transitions(
 
     Source: R3, R87, R139, D2, R140; F8 for the new incarnation.
     """
-    own = lists.where(F.col("peer") == F.col("store")).select(*REPLICA_KEY, "listing")
+    own_entries = lists.where(F.col("peer") == F.col("store")).select(*REPLICA_KEY, "listing")
     current = (
         folders.select(*REPLICA_KEY, "dead")
-        .join(own, list(REPLICA_KEY), "left")
+        .join(own_entries, list(REPLICA_KEY), "left")
         .join(replicas.select(*REPLICA_KEY, "life", "standing"), list(REPLICA_KEY), "left")
     )
-    previous = F.coalesce("life", F.lit(0))
+    last_incarnation = F.coalesce("life", F.lit(0))
     if floors is not None:
-        current, previous = current.join(floors.withColumnRenamed("life", "floor"), "org", "left"), F.greatest(previous, "floor")
-    was_listed = relisted = F.lit(False)
+        current, last_incarnation = (
+            current.join(floors.withColumnRenamed("life", "floor"), "org", "left"),
+            F.greatest(last_incarnation, "floor"),
+        )
+    was_listed = was_relisted = F.lit(False)
     if membership is not None:
         current = current.join(_membership_summary(membership), list(REPLICA_KEY), "left")
-        was_listed, relisted = (F.coalesce(name, F.lit(False)) for name in ("came", "returned"))
-    listed = F.coalesce(F.col("listing") == Listing.LISTED, F.lit(False))
-    active = F.coalesce(F.col("standing") == ReplicaStatus.ACTIVE, F.lit(False))
-    absent = F.col("standing").isNull() | (F.col("standing") == ReplicaStatus.ERASED)
-    after = (
-        F.when(F.col("dead"), F.when(~absent | was_listed, ReplicaStatus.ERASED))
-        .when(listed & (~active | relisted), ReplicaStatus.ACTIVE)
-        .when(~listed & (active | was_listed), ReplicaStatus.DELETE_PENDING)
+        was_listed, was_relisted = (F.coalesce(name, F.lit(False)) for name in ("came", "returned"))
+    is_listed = F.coalesce(F.col("listing") == Listing.LISTED, F.lit(False))
+    is_active = F.coalesce(F.col("standing") == ReplicaStatus.ACTIVE, F.lit(False))
+    is_absent = F.col("standing").isNull() | (F.col("standing") == ReplicaStatus.ERASED)
+    new_status = (
+        F.when(F.col("dead"), F.when(~is_absent | was_listed, ReplicaStatus.ERASED))
+        .when(is_listed & (~is_active | was_relisted), ReplicaStatus.ACTIVE)
+        .when(~is_listed & (is_active | was_listed), ReplicaStatus.DELETE_PENDING)
     )
-    incarnation = F.when(absent, previous + 1).otherwise(F.col("life"))
-    return current.select(*REPLICA_KEY, incarnation.cast("bigint").alias("life"), after.alias("standing")).where(
+    incarnation = F.when(is_absent, last_incarnation + 1).otherwise(F.col("life"))
+    return current.select(*REPLICA_KEY, incarnation.cast("bigint").alias("life"), new_status.alias("standing")).where(
         "standing is not null"
     )
 
 
 def _membership_summary(membership: DataFrame) -> DataFrame:
     """Return whether the store was listed after any edit (`came`), and listed again after a removal (`returned`)."""
-    on = F.col("on")
-    relisted = F.min(F.when(~on, F.col("nth"))) < F.max(F.when(on, F.col("nth")))
-    return membership.groupBy(*REPLICA_KEY).agg(F.max(on).alias("came"), relisted.alias("returned"))
+    is_listed = F.col("on")
+    was_relisted = F.min(F.when(~is_listed, F.col("nth"))) < F.max(F.when(is_listed, F.col("nth")))
+    return membership.groupBy(*REPLICA_KEY).agg(F.max(is_listed).alias("came"), was_relisted.alias("returned"))

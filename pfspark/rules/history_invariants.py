@@ -48,7 +48,7 @@ def unmatched_receipts(messages: DataFrame, *, receipts: DataFrame) -> DataFrame
     return both.where("sent != 1 or received > 1")
 
 
-def ingested_here(changes: DataFrame, *, own: DataFrame, receipts: DataFrame) -> DataFrame:
+def ingested_locally(changes: DataFrame, *, own: DataFrame, receipts: DataFrame) -> DataFrame:
     """Return the changes whose edit was ingested in this lake, as opposed to those that it pulled from a peer.
 
     `own` has the changes of the incarnations that ran only in this lake. Any other change was ingested here if the round that
@@ -68,10 +68,10 @@ def edit_mismatches(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
         F.coalesce("hash", F.lit("")).alias("of"),
     )  # fmt: skip
     is_folder_change = F.col("folder") == HIERARCHY
-    same = (F.col("bytes") == F.col("size")) & (F.col("of") == F.coalesce("hash", F.lit("")))
-    same &= F.col("called").isNull() | F.col("called").eqNullSafe(F.col("name"))
+    is_same_item = (F.col("bytes") == F.col("size")) & (F.col("of") == F.coalesce("hash", F.lit("")))
+    is_same_item &= F.col("called").isNull() | F.col("called").eqNullSafe(F.col("name"))
     recorded = changes.where("edit_id is not null").select(*CHANGE_KEY, "edit_id", "action", "name", "size", "hash")
-    matched = recorded.join(submitted, ["org", "edit_id", "action"]).where(is_folder_change | same)
+    matched = recorded.join(submitted, ["org", "edit_id", "action"]).where(is_folder_change | is_same_item)
     return recorded.join(matched.select(*CHANGE_KEY), list(CHANGE_KEY), "left_anti")
 
 
@@ -100,9 +100,9 @@ def count_mismatches(rounds: DataFrame, **tables: DataFrame) -> DataFrame:
     actual = reduce(DataFrame.unionByName, written)
     expected = rounds.select("round", F.explode("counts").alias("table", "counted")).where(F.col("table").isin(*tables))
     both = expected.join(actual, ["round", "table"], "full").fillna(0, ["rows", "counted"])
-    since = withdrawals(rounds).groupBy("table").agg(F.max("round").alias("since"))
+    last_withdrawals = withdrawals(rounds).groupBy("table").agg(F.max("round").alias("since"))
     return (
-        both.join(since, "table", "left")
+        both.join(last_withdrawals, "table", "left")
         .where("rows != counted and round > coalesce(since, 0)")
         .select("round", "table", "rows", "counted")
     )

@@ -49,7 +49,7 @@ def with_references(edits: DataFrame) -> DataFrame:
     return edits.where(F.exists(_targets(), lambda target: target.startswith("@")))
 
 
-@rule("names", needs=("changes", "edits"))
+@rule("object_ids", needs=("changes", "edits"))
 def referenced_ids(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
     """Return the object ID for each `@edit_id` that `edits` use as their folder, parent or item.
 
@@ -60,7 +60,7 @@ def referenced_ids(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
     return referenced.groupBy("org", "edit_id").agg(F.max_by("object", F.struct("at", "object")).alias("object"))
 
 
-@rule("repeated")
+@rule("edit_ids")
 def duplicate_ids(edits: DataFrame) -> DataFrame:
     """Return the edit IDs that occur more than once in an organization."""
     return edits.groupBy("org", "edit_id").agg(F.count(F.lit(1)).alias("edits")).where("edits > 1").select("org", "edit_id")
@@ -98,7 +98,7 @@ def receive(
         known_stores = known_stores.join(remote, list(STORE_KEY), "left").select(
             *STORE_KEY, F.col("host").isNull().alias("known")
         )
-    before = ingested.select("org", "edit_id", F.lit(True).alias("before")).distinct()
+    ingested_ids = ingested.select("org", "edit_id", F.lit(True).alias("before")).distinct()
     order = Window.partitionBy(*STORE_KEY).orderBy("at", "place", "edit_id")
     stale = _stale_resubmissions(runnable, replicas).withColumn("undone", F.lit(True))
     is_duplicate = F.coalesce("before", F.lit(False)) | F.col("later") | F.col("undone").isNotNull()
@@ -111,7 +111,7 @@ def receive(
     return (
         _mark_duplicates(runnable, duplicates)
         .join(known_stores, list(STORE_KEY), "left")
-        .join(before, ["org", "edit_id"], "left")
+        .join(ingested_ids, ["org", "edit_id"], "left")
         .join(F.broadcast(stale), [*STORE_KEY, "edit_id", "at"], "left")
         .withColumn("reason", reason)
         .withColumn("nth", F.row_number().over(order))
@@ -126,13 +126,13 @@ def is_due() -> Column:
     return ~_is_valid_time(F.col("at")) | (F.col("at") <= F.col("now"))
 
 
-@rule("repeated")
+@rule("edit_ids")
 def postponed(edits: DataFrame, *, conditions: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the IDs of the edits that `receive` leaves for a later round."""
-    known = edits.join(clock.select("org", "now"), "org", "left").join(
+    joined = edits.join(clock.select("org", "now"), "org", "left").join(
         conditions.select(*STORE_KEY, "down"), list(STORE_KEY), "left"
     )
-    return known.where(F.col("now").isNull() | ~is_due() | F.col("down")).select("org", "edit_id")
+    return joined.where(F.col("now").isNull() | ~is_due() | F.col("down")).select("org", "edit_id")
 
 
 def _stale_resubmissions(edits: DataFrame, replicas: DataFrame) -> DataFrame:
@@ -143,10 +143,8 @@ def _stale_resubmissions(edits: DataFrame, replicas: DataFrame) -> DataFrame:
     """
     folder = F.when(_is_folder_edit(), HIERARCHY).otherwise(F.col("folder")).alias("about")
     resubmitted = edits.where(F.col("edit_id").startswith(REINGESTED_PREFIX)).select(*STORE_KEY, "edit_id", "at", folder)
-    incarnations = replicas.select(*STORE_KEY, F.col("folder").alias("about"), F.col("at").alias("since"))
-    return (
-        resubmitted.join(incarnations, [*STORE_KEY, "about"]).where("since < at").select(*STORE_KEY, "edit_id", "at").distinct()
-    )
+    transitions = replicas.select(*STORE_KEY, F.col("folder").alias("about"), F.col("at").alias("since"))
+    return resubmitted.join(transitions, [*STORE_KEY, "about"]).where("since < at").select(*STORE_KEY, "edit_id", "at").distinct()
 
 
 def _mark_duplicates(edits: DataFrame, duplicates: DataFrame) -> DataFrame:
@@ -221,14 +219,14 @@ def _is_folder_edit() -> Column:
 def _is_valid_property(name: Column, value: Column) -> Column:
     """Return whether an edit may set a folder property to `value`. A replica entry can only be listed or removed."""
 
-    def within(low: int, high: int) -> Column:
+    def is_integer_between(low: int, high: int) -> Column:
         return value.rlike(r"\A[0-9]+\z") & value.try_cast("bigint").between(low, high)  # Spark's casts trim, Python's do not
 
     checks = {
         "schedule": value.rlike(SCHEDULE_PATTERN),
-        "size_limit": within(0, BIGINT_LIMIT - 1),
-        "age_limit": (value == "none") | within(1, MAX_DURATION_S),
-        "deleted_item_retention": within(0, MAX_DURATION_S),
+        "size_limit": is_integer_between(0, BIGINT_LIMIT - 1),
+        "age_limit": (value == "none") | is_integer_between(1, MAX_DURATION_S),
+        "deleted_item_retention": is_integer_between(0, MAX_DURATION_S),
         "conflict": value.isin("0", "1", "2"),
         "priority": value.isin(*PRIORITIES),
         DELETED: F.lit(False),
@@ -242,13 +240,13 @@ def _is_valid_property(name: Column, value: Column) -> Column:
 
 
 @rule("edits", probed=True)
-def of_folders(received: DataFrame) -> DataFrame:
+def select_folder_edits(received: DataFrame) -> DataFrame:
     """Return the folder edits that were not refused immediately."""
     return received.where(F.col("reason").isNull() & F.col("action").isin(*HIERARCHY_ACTIONS))
 
 
 @rule("edits", probed=True)
-def of_items(received: DataFrame) -> DataFrame:
+def select_item_edits(received: DataFrame) -> DataFrame:
     """Return the item edits that were not refused immediately."""
     return received.where(F.col("reason").isNull() & ~F.col("action").isin(*HIERARCHY_ACTIONS))
 
@@ -272,7 +270,7 @@ def refused(validated: DataFrame) -> DataFrame:
 
 
 @rule("issued")
-def issued(changes: DataFrame) -> DataFrame:
+def issued_ranges(changes: DataFrame) -> DataFrame:
     """Return the range of change numbers that each replica assigned in this round. They should have no gaps.
 
     `rows` counts the changes, and `numbers` their distinct numbers. The distinct count uses 64-bit bitmaps, which avoids
@@ -290,7 +288,7 @@ def issued(changes: DataFrame) -> DataFrame:
 
 
 @rule("ranges", inline=True)
-def by_users(issued: DataFrame) -> DataFrame:
+def with_user_edits(issued: DataFrame) -> DataFrame:
     """Return the issued ranges that include a user edit, as opposed to automatic edits only."""
     return issued.where("by_somebody").select(*REPLICA_RANGE_KEY)
 

@@ -57,7 +57,7 @@ class Check:
     spans_hosts: bool = False
 
 
-def _labels(replicas: DataFrame) -> DataFrame:
+def _current_labels(replicas: DataFrame) -> DataFrame:
     existing = replicas.where(F.col("standing") != ReplicaStatus.ERASED)
     return existing.select(*REPLICA_KEY, "standing", cnset.label_of("store", "life").alias("about"))
 
@@ -65,24 +65,24 @@ def _labels(replicas: DataFrame) -> DataFrame:
 def _applied(audited: AuditedState) -> DataFrame:
     """Return the applied ranges of the current incarnations."""
     own = audited.state.where(F.col("entry") == Entry.APPLIED)
-    return own.join(_labels(audited.replicas), [*REPLICA_KEY, "about"], "left_semi")
+    return own.join(_current_labels(audited.replicas), [*REPLICA_KEY, "about"], "left_semi")
 
 
-def _dead(audited: AuditedState) -> DataFrame:
+def _dead_folders(audited: AuditedState) -> DataFrame:
     """Return the folders that at least one store sees as deleted."""
     return audited.folders.where("dead").select(*FOLDER_KEY).distinct()
 
 
-def numbered_here(rows: DataFrame, *, remote: DataFrame, floors: DataFrame) -> DataFrame:
+def numbered_locally(rows: DataFrame, *, remote: DataFrame, floors: DataFrame) -> DataFrame:
     """Return the rows whose `origin` has its whole history in this lake. In a single lake, these are all rows.
 
     A host pulls the changes of `remote` stores in any order. The same holds for the incarnations of its own stores up to the one
     in `floors`, which ended with a rollback, a rejoin or a withdrawal.
     """
-    others = remote.select("org", F.col("store").alias("_store"))
-    local = rows.withColumn("_store", cnset.store_of("origin")).join(others, ["org", "_store"], "left_anti")
-    dated = local.join(floors.select("org", F.col("life").alias("_floor")), "org", "left")
-    return dated.where(F.col("_floor").isNull() | (cnset.life_of("origin") > F.col("_floor"))).select(*rows.columns)
+    remote_stores = remote.select("org", F.col("store").alias("_store"))
+    local = rows.withColumn("_store", cnset.store_of("origin")).join(remote_stores, ["org", "_store"], "left_anti")
+    with_floor = local.join(floors.select("org", F.col("life").alias("_floor")), "org", "left")
+    return with_floor.where(F.col("_floor").isNull() | (cnset.life_of("origin") > F.col("_floor"))).select(*rows.columns)
 
 
 def duplicate_numbers(audited: AuditedState) -> DataFrame:
@@ -96,16 +96,16 @@ def skipped_numbers(audited: AuditedState) -> DataFrame:
 
     The initial content of a scenario comes from no edit and may have gaps.
     """
-    before = F.lag("cn", 1, 0).over(Window.partitionBy(*ORIGIN_KEY).orderBy("cn"))
-    own = numbered_here(audited.changes, remote=audited.remote, floors=audited.floors)
-    with_previous = own.select(*CHANGE_KEY, "edit_id", before.alias("before"))
+    previous_cn = F.lag("cn", 1, 0).over(Window.partitionBy(*ORIGIN_KEY).orderBy("cn"))
+    own = numbered_locally(audited.changes, remote=audited.remote, floors=audited.floors)
+    with_previous = own.select(*CHANGE_KEY, "edit_id", previous_cn.alias("before"))
     return with_previous.where("edit_id is not null and cn > before + 1")
 
 
 def false_reports(audited: AuditedState) -> DataFrame:
     """Return the ranges that a store records for a peer's current incarnation but that the peer lacks (I4, R8)."""
     key = (*FOLDER_KEY, "about", "origin")
-    current = _labels(audited.replicas).select(*FOLDER_KEY, "about")
+    current = _current_labels(audited.replicas).select(*FOLDER_KEY, "about")
     reported = audited.state.where(F.col("entry") == Entry.REPORTED).join(current, [*FOLDER_KEY, "about"], "left_semi")
     return cnset.subtract(reported, _applied(audited), key)
 
@@ -116,7 +116,7 @@ def unassigned_numbers(audited: AuditedState) -> DataFrame:
     A host has no rows for the changes that had expired at their source before it could pull them. It records them as empty.
     """
     empty = audited.state.where(F.col("entry") == Entry.EMPTY).select(*ORIGIN_KEY, "cn_min", "cn_max")
-    expired_elsewhere = empty.exceptAll(numbered_here(empty, remote=audited.remote, floors=audited.floors))
+    expired_elsewhere = empty.exceptAll(numbered_locally(empty, remote=audited.remote, floors=audited.floors))
     numbers = audited.changes.select(*ORIGIN_KEY, *cnset.alone()).unionByName(expired_elsewhere)
     return cnset.subtract(_applied(audited), numbers, ORIGIN_KEY)
 
@@ -147,7 +147,7 @@ def unrecorded_gaps(audited: AuditedState) -> DataFrame:
 
 def orphaned_gaps(audited: AuditedState) -> DataFrame:
     """Return the backfill array entries of erased replicas, which would never be requested (I9, R92)."""
-    return audited.array.join(_labels(audited.replicas), list(REPLICA_KEY), "left_anti")
+    return audited.array.join(_current_labels(audited.replicas), list(REPLICA_KEY), "left_anti")
 
 
 def resurrected(audited: AuditedState) -> DataFrame:
@@ -172,8 +172,8 @@ def lost_changes(audited: AuditedState) -> DataFrame:
     Only numbers assigned by a current incarnation are checked: a restore can lose those of earlier ones, and it reports that
     loss.
     """
-    alive = audited.changes.where(F.col("folder") != HIERARCHY).join(_dead(audited), list(FOLDER_KEY), "left_anti")
-    origins = _labels(audited.replicas).select(*FOLDER_KEY, F.col("about").alias("origin"))
+    alive = audited.changes.where(F.col("folder") != HIERARCHY).join(_dead_folders(audited), list(FOLDER_KEY), "left_anti")
+    origins = _current_labels(audited.replicas).select(*FOLDER_KEY, F.col("about").alias("origin"))
     assigned = alive.join(origins, list(ORIGIN_KEY), "left_semi").select(*ORIGIN_KEY, *cnset.alone())
     return cnset.subtract(assigned, _applied(audited), ORIGIN_KEY)
 
@@ -188,10 +188,10 @@ def last_copies(audited: AuditedState) -> DataFrame:
     to_erase = audited.replicas.where(F.col("standing") == ReplicaStatus.DELETE_NOW)
     safe = _applied(audited).join(remaining, list(REPLICA_KEY), "left_semi")
     reports = audited.state.where(F.col("entry") == Entry.REPORTED).withColumn("peer", cnset.store_of("about"))
-    elsewhere = reports.join(audited.remote.withColumnRenamed("store", "peer"), ["org", "peer"], "left_semi")
+    at_other_hosts = reports.join(audited.remote.withColumnRenamed("store", "peer"), ["org", "peer"], "left_semi")
     released = _applied(audited).join(to_erase, list(REPLICA_KEY), "left_semi")
-    at_risk = cnset.subtract(cnset.subtract(released, elsewhere, REPLICA_ORIGIN_KEY), safe, ORIGIN_KEY)
-    return at_risk.join(_dead(audited), list(FOLDER_KEY), "left_anti")
+    at_risk = cnset.subtract(cnset.subtract(released, at_other_hosts, REPLICA_ORIGIN_KEY), safe, ORIGIN_KEY)
+    return at_risk.join(_dead_folders(audited), list(FOLDER_KEY), "left_anti")
 
 
 def diverged(audited: AuditedState, *, in_flight: DataFrame, agenda: DataFrame, repeating: DataFrame) -> DataFrame:
@@ -209,7 +209,7 @@ def diverged(audited: AuditedState, *, in_flight: DataFrame, agenda: DataFrame, 
     idle = candidates.join(reduce(DataFrame.unionByName, busy), list(FOLDER_KEY), "left_anti").select(*REPLICA_KEY)
     held = _applied(audited).join(idle, list(REPLICA_KEY), "left_semi")
     expected = held.select(*FOLDER_KEY, "origin", "cn_min", "cn_max").join(idle, list(FOLDER_KEY))
-    return cnset.subtract(expected, held, REPLICA_ORIGIN_KEY).join(_dead(audited), list(FOLDER_KEY), "left_anti")
+    return cnset.subtract(expected, held, REPLICA_ORIGIN_KEY).join(_dead_folders(audited), list(FOLDER_KEY), "left_anti")
 
 
 CHECKS = (
@@ -226,16 +226,16 @@ CHECKS = (
 )
 
 
-@rule("broken")
+@rule("violation_counts")
 def violation_counts(*, audited: tuple[DataFrame, ...]) -> DataFrame:
     """Count the `rows` that violate each invariant in each organization, with one of them as a JSON `sample`.
 
     `check` is the invariant's index in `CHECKS`, as a string. `audited` has the DataFrames of `AuditedState` in field order.
     """
-    found = [
+    violations = [
         check.violations(AuditedState(*audited)).withColumn("check", F.lit(str(index))) for index, check in enumerate(CHECKS)
     ]
-    serialized = [frame.select("org", "check", F.to_json(F.struct(*frame.columns)).alias("row")) for frame in found]
+    serialized = [frame.select("org", "check", F.to_json(F.struct(*frame.columns)).alias("row")) for frame in violations]
     counted = reduce(lambda left, right: left.unionByName(right), serialized).groupBy("org", "check")
     return counted.agg(F.count(F.lit(1)).alias("rows"), F.min("row").alias("sample"))
 

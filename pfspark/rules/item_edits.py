@@ -36,7 +36,7 @@ def revisions(edits: DataFrame) -> DataFrame:
     return edits.where(F.col("action") != Action.POST)
 
 
-@rule("as_of", drives=("folder_edits",), needs=("edits",))
+@rule("folder_effects", drives=("folder_edits",), needs=("edits",))
 def folder_effects(edits: DataFrame, *, folder_edits: DataFrame, membership: DataFrame, deleted: DataFrame) -> DataFrame:
     """Return the effect of this round's folder edits on each item edit. Unaffected edits have no row.
 
@@ -46,43 +46,43 @@ def folder_effects(edits: DataFrame, *, folder_edits: DataFrame, membership: Dat
     accepted = folder_edits.where("reason is null")
     created = accepted.where(F.col("action") == Action.CREATE_FOLDER).select("org", "edit_id", "object")
     targets = edits.select(*REPLICA_KEY, "nth", "edit_id", F.col("folder").alias("called"))
-    placed = targets.join(deleted.select(*REPLICA_KEY, "since"), list(REPLICA_KEY), "left")
-    resolved = edit_refs.resolve_ids("folder", created, placed)
-    last = (
+    with_deletions = targets.join(deleted.select(*REPLICA_KEY, "since"), list(REPLICA_KEY), "left")
+    resolved = edit_refs.resolve_ids("folder", created, with_deletions)
+    latest_membership = (
         resolved.join(membership.withColumnRenamed("nth", "set"), list(REPLICA_KEY))
         .where("set < nth")
         .groupBy("org", "edit_id")
         .agg(F.max_by("on", "set").alias("on"))
     )
-    effects = resolved.join(last, ["org", "edit_id"], "left").withColumnRenamed("folder", "within")
+    effects = resolved.join(latest_membership, ["org", "edit_id"], "left").withColumnRenamed("folder", "within")
     changed = effects.where("within != called or since is not null or on is not null")
     return changed.select("org", "edit_id", "within", "since", "on")
 
 
 @rule("validated_items", inline=True)
-def validate_folder(edits: DataFrame, *, as_of: DataFrame, standing: DataFrame, folders: DataFrame) -> DataFrame:
+def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame, folders: DataFrame) -> DataFrame:
     """Add a `reason` to item edits whose store has no active replica of the folder at the edit's position.
 
-    `standing` has the replicas before this round's folder edits, and `as_of` the effect of the folder edits that precede each
+    `replicas` has the replicas before this round's folder edits, and `effects` the effect of the folder edits that precede each
     item edit, including deletions of ancestors. The columns `upon` and `known_as` are added as nulls, for `validate` to fill in.
 
     Source: R22-R25; D2 (clients cannot use a delete-pending replica).
     """
     joined = (
         edits.drop("reason")
-        .join(as_of, ["org", "edit_id"], "left")
+        .join(effects, ["org", "edit_id"], "left")
         .withColumn("folder", F.coalesce("within", "folder"))
         .drop("within")
-        .join(standing.select(*REPLICA_KEY, "standing"), list(REPLICA_KEY), "left")
+        .join(replicas.select(*REPLICA_KEY, "standing"), list(REPLICA_KEY), "left")
         .join(folders.select(*REPLICA_KEY, "dead"), list(REPLICA_KEY), "left")
     )
-    active = F.col("standing") == ReplicaStatus.ACTIVE
+    is_active = F.col("standing") == ReplicaStatus.ACTIVE
     reason = (
         F.when(F.col("folder") == HIERARCHY, Reason.UNKNOWN_FOLDER)  # the hierarchy contains only folders
         .when(F.col("since") < F.col("nth"), Reason.FOLDER_DELETED)
         .when(F.col("on"), F.lit(None))
         .when(F.col("on").isNotNull(), Reason.NO_REPLICA_HERE)
-        .when(F.coalesce(active, F.lit(False)), F.lit(None))
+        .when(F.coalesce(is_active, F.lit(False)), F.lit(None))
         .when(F.col("dead"), Reason.FOLDER_DELETED)
         .when(F.col("dead").isNull(), Reason.UNKNOWN_FOLDER)
         .otherwise(Reason.NO_REPLICA_HERE)
@@ -119,14 +119,14 @@ def validate(revisions: DataFrame, *, posts: DataFrame, lineage: DataFrame) -> D
 
 
 @rule("numbered_items")
-def number(validated: DataFrame, *, replicas: DataFrame, numbers: DataFrame) -> DataFrame:
+def number(validated: DataFrame, *, replicas: DataFrame, last_numbers: DataFrame) -> DataFrame:
     """Assign each accepted edit the next change number of its folder (`label`, `cn`). Refused edits consume none.
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> cases = (("a", None), ("b", "unknown_item"), ("c", None))
     >>> edits = ({**key, "edit_id": edit, "nth": nth, "reason": reason} for nth, (edit, reason) in enumerate(cases))
     >>> replicas, last = frame("replicas", {**key, "life": 2}), frame("last_numbers", {**key, "last": 6})
-    >>> result = number(frame("validated_items", *edits), replicas=replicas, numbers=last)
+    >>> result = number(frame("validated_items", *edits), replicas=replicas, last_numbers=last)
     >>> result.select("edit_id", "label", "cn").orderBy("edit_id").show()
     +-------+------+----+
     |edit_id| label|  cn|
@@ -139,7 +139,7 @@ def number(validated: DataFrame, *, replicas: DataFrame, numbers: DataFrame) -> 
     Source: R30-R33, R41, R47.
     """
     labels = replicas.select(*REPLICA_KEY, cnset.label_of("store", "life").alias("_label"))
-    joined = validated.join(labels, list(REPLICA_KEY), "left").join(numbers.drop("label"), list(REPLICA_KEY), "left")
+    joined = validated.join(labels, list(REPLICA_KEY), "left").join(last_numbers.drop("label"), list(REPLICA_KEY), "left")
     is_accepted = F.col("reason").isNull()
     running = Window.partitionBy(*REPLICA_KEY).orderBy("nth").rowsBetween(Window.unboundedPreceding, Window.currentRow)
     cn = F.coalesce("last", F.lit(0)) + F.count(F.when(is_accepted, F.lit(1))).over(running)
@@ -154,7 +154,7 @@ def accepted(numbered: DataFrame) -> DataFrame:
     return numbered.where("reason is null")
 
 
-@rule("written_items", inline=True)
+@rule("completed_items", inline=True)
 def complete_posts(posts: DataFrame, *, revisions: DataFrame) -> DataFrame:
     """Add `object`, `name` and empty `predecessors` to the posts that are not revised in the same round (R32)."""
     unrevised = posts.join(*_reference_join(revisions), "left_anti").withColumn("object", cnset.number_of("label", "cn"))
@@ -162,7 +162,7 @@ def complete_posts(posts: DataFrame, *, revisions: DataFrame) -> DataFrame:
     return completed.drop("upon", "known_as")
 
 
-@rule("written_items", inline=True)
+@rule("completed_items", inline=True)
 def complete_revisions(revisions: DataFrame, *, posts: DataFrame) -> DataFrame:
     """Add `object`, `name` and `predecessors` to revisions, and to the posts of this round that they revise.
 
@@ -195,16 +195,17 @@ def _reference_join(revisions: DataFrame) -> tuple[DataFrame, Column]:
 def _with_predecessors(changes: DataFrame) -> DataFrame:
     """Add `predecessors`: the versions that the store held before the round, and the item's previous change this round."""
     by_item = Window.partitionBy(*REPLICA_KEY, "object")
-    previous = F.lag("cn").over(by_item.orderBy("nth"))
+    previous_cn = F.lag("cn").over(by_item.orderBy("nth"))
     name = F.coalesce("name", "known_as", F.max("name").over(by_item), "object")
-    chained = changes.withColumns({"previous": previous, "name": name})
-    last = F.when(F.col("previous").isNull(), _no_predecessors()).otherwise(
+    chained = changes.withColumns({"previous": previous_cn, "name": name})
+    previous_change = F.when(F.col("previous").isNull(), _no_predecessors()).otherwise(
         F.array(F.struct(F.col("label").alias("origin"), F.col("previous").alias("cn")))
     )
-    others = F.filter(
-        F.coalesce("upon", _no_predecessors()), lambda one: F.col("previous").isNull() | (one["origin"] != F.col("label"))
+    inherited = F.filter(
+        F.coalesce("upon", _no_predecessors()),
+        lambda predecessor: F.col("previous").isNull() | (predecessor["origin"] != F.col("label")),
     )
-    return chained.withColumn("predecessors", F.array_sort(F.concat(others, last))).drop("previous")
+    return chained.withColumn("predecessors", F.array_sort(F.concat(inherited, previous_change))).drop("previous")
 
 
 def _no_predecessors() -> Column:
@@ -220,7 +221,7 @@ def as_changes(edits: DataFrame) -> DataFrame:
     stamp = F.struct(F.col("at").alias("at"), F.col("label").alias("origin"), "cn")
     headers = F.transform(
         F.map_entries(F.coalesce("properties", F.create_map().cast("map<string,string>"))),
-        lambda e: F.struct(e["key"].alias("name"), e["value"].alias("value"), stamp.alias("stamp")),
+        lambda header: F.struct(header["key"].alias("name"), header["value"].alias("value"), stamp.alias("stamp")),
     )
     return edits.select(
         "org",

@@ -53,8 +53,8 @@ def winners_first() -> list[Column]:
     ]
 
 
-@rule("readable", inline=True)
-def readable(versions: DataFrame) -> DataFrame:
+@rule("winning_versions", inline=True)
+def winning_versions(versions: DataFrame) -> DataFrame:
     """Return each item as readers at a store see it: the winning version with `deleted`, `conflict` and `losers`.
 
     `losers` lists the other undominated versions, written like `PFS2:21`, in change number order. Dominated versions are the
@@ -63,7 +63,7 @@ def readable(versions: DataFrame) -> DataFrame:
     >>> item = {"org": "o", "store": "PFS1", "folder": "PFS1:1", "object": "PFS1:1", "action": "modify", "dominated": False}
     >>> edits = (("PFS1", 2, "2026-01-05T12:00Z"), ("PFS2", 5, "2026-01-05T12:01Z"))
     >>> versions = frame("versions", *({**item, "origin": origin, "cn": cn, "made_at": at} for origin, cn, at in edits))
-    >>> readable(versions).select("object", "version", "losers", "conflict", "deleted").show()
+    >>> winning_versions(versions).select("object", "version", "losers", "conflict", "deleted").show()
     +------+-------+--------+--------+-------+
     |object|version|  losers|conflict|deleted|
     +------+-------+--------+--------+-------+
@@ -75,8 +75,10 @@ def readable(versions: DataFrame) -> DataFrame:
     version = cnset.number_of("origin", "cn").alias("version")
     by_item = Window.partitionBy(*ITEM_KEY).orderBy(*winners_first())
     ranked = versions.where("not dominated").select("*", F.row_number().over(by_item).alias("rank"), version)
-    numbered = F.struct(cnset.order_of("origin").alias("order"), "cn", "version")
-    losers = ranked.groupBy(*ITEM_KEY).agg(F.array_sort(F.collect_list(F.when(F.col("rank") > 1, numbered))).alias("lost"))
+    sortable_version = F.struct(cnset.order_of("origin").alias("order"), "cn", "version")
+    losers = ranked.groupBy(*ITEM_KEY).agg(
+        F.array_sort(F.collect_list(F.when(F.col("rank") > 1, sortable_version))).alias("lost")
+    )
     return (
         ranked.where("rank = 1")
         .join(losers, list(ITEM_KEY))
@@ -95,9 +97,9 @@ def lineage(versions: DataFrame) -> DataFrame:
 
     Source: F12 (the merged predecessor list); a change that derives from all undominated versions resolves a conflict.
     """
-    own = versions.select(*ITEM_KEY, "origin", "cn")
-    before = versions.select(*ITEM_KEY, F.inline("predecessors"))
-    highest = own.unionByName(before).groupBy(*ITEM_KEY, "origin").agg(F.max("cn").alias("cn"))
+    version_numbers = versions.select(*ITEM_KEY, "origin", "cn")
+    predecessor_numbers = versions.select(*ITEM_KEY, F.inline("predecessors"))
+    highest = version_numbers.unionByName(predecessor_numbers).groupBy(*ITEM_KEY, "origin").agg(F.max("cn").alias("cn"))
     predecessors = highest.groupBy(*ITEM_KEY).agg(F.array_sort(F.collect_list(F.struct("origin", "cn"))).alias("upon"))
     winners = (
         versions.where("not dominated")
@@ -109,10 +111,10 @@ def lineage(versions: DataFrame) -> DataFrame:
 
 def held_lineage(edited: DataFrame, *, applied: DataFrame, empty: DataFrame) -> DataFrame:
     """Return the `lineage` of the edited items at each store, ignoring versions whose numbers are `empty`."""
-    return lineage(versions(with_content(edited, applied=applied, empty=empty)))
+    return lineage(versions(versions_with_content(edited, applied=applied, empty=empty)))
 
 
 @rule("versions_held")
-def with_content(changes: DataFrame, *, applied: DataFrame, empty: DataFrame) -> DataFrame:
+def versions_with_content(changes: DataFrame, *, applied: DataFrame, empty: DataFrame) -> DataFrame:
     """Return the versions that each store holds with content: applied and not empty."""
     return cnset.without(held_versions(changes, applied=applied), empty, REPLICA_ORIGIN_KEY)

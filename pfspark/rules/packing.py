@@ -96,10 +96,10 @@ def _next_cuts(levels: int) -> str:
     return f"slice({_accumulate_cuts(f'sequence(1, least(messages, {GROUP_SIZE}))', levels)}, 2, {GROUP_SIZE**levels})"
 
 
-def _accumulate_cuts(times: str, levels: int) -> str:
-    """Return SQL for `cut` and the cuts after it. Each element of the array `times` adds one `_next_cuts(levels - 1)`."""
+def _accumulate_cuts(iterations: str, levels: int) -> str:
+    """Return SQL for `cut` and the cuts after it. Each element of the array `iterations` adds one `_next_cuts(levels - 1)`."""
     return f"""
-        flatten(aggregate({times}, array(array(cut)), (found, nth) ->
+        flatten(aggregate({iterations}, array(array(cut)), (found, nth) ->
             concat(found, transform(slice(element_at(found, -1), -1, 1), cut -> {_next_cuts(levels - 1)}))
         ))
     """
@@ -147,8 +147,8 @@ def pack(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, clock: Dat
     Source: R49-R54, V34, V35, Q16, Q17; F46, F53.
     """
     queues = _queues(_with_limits(updates, stores=stores, limits=limits, clock=clock))
-    measured = queues.withColumns({"messages": F.expr(MAX_MESSAGES), "powers": F.expr(POWERS)})
-    with_cuts = measured.withColumn("cuts", F.expr(CUTS))
+    with_bounds = queues.withColumns({"messages": F.expr(MAX_MESSAGES), "powers": F.expr(POWERS)})
+    with_cuts = with_bounds.withColumn("cuts", F.expr(CUTS))
     boundaries = with_cuts.select(*QUEUE_KEY, F.inline(F.expr(BOUNDARIES)))
     by_position = Window.partitionBy(*QUEUE_KEY).orderBy("place")
     running = by_position.rangeBetween(Window.unboundedPreceding, Window.currentRow)  # RANGE merges boundaries at one position

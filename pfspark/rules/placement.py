@@ -32,10 +32,10 @@ def deep_stores(edits: DataFrame, *, folders: DataFrame) -> DataFrame:
 
     The estimate is conservative: each folder counts as a child of its old parent and of all its new parents at once.
     """
-    above = possible_parents(edits, folders=folders)
+    ancestor_links = possible_parents(edits, folders=folders)
     for _ in range(ancestors.doublings(MAX_FOLDER_DEPTH)):
-        above = ancestors.double_distance(above)
-    return stores_of(above)
+        ancestor_links = ancestors.double_distance(ancestor_links)
+    return stores_of(ancestor_links)
 
 
 @rule("ancestors")
@@ -43,14 +43,14 @@ def possible_parents(edits: DataFrame, *, folders: DataFrame) -> DataFrame:
     """Return each folder with its old and new parents (`above`), for the stores that create or move a folder."""
     placing = placements(edits)
     live = folders.where("not dead").join(placing.select(*STORE_KEY), list(STORE_KEY), "left_semi")
-    placed = placing.select(*STORE_KEY, F.col("target").alias("folder"), "parent")
-    return ancestors.parents(live.select(*REPLICA_KEY, "parent").unionByName(placed))
+    new_parents = placing.select(*STORE_KEY, F.col("target").alias("folder"), "parent")
+    return ancestors.parents(live.select(*REPLICA_KEY, "parent").unionByName(new_parents))
 
 
 @rule("stores")
-def stores_of(above: DataFrame) -> DataFrame:
-    """Return the distinct stores that have a row in `above`."""
-    return above.select(*STORE_KEY).distinct()
+def stores_of(ancestor_links: DataFrame) -> DataFrame:
+    """Return the distinct stores that have a row in `ancestor_links`."""
+    return ancestor_links.select(*STORE_KEY).distinct()
 
 
 def branches(edits: DataFrame, *, deletions: DataFrame, folders: DataFrame, deep_stores: DataFrame) -> DataFrame:
@@ -59,9 +59,12 @@ def branches(edits: DataFrame, *, deletions: DataFrame, folders: DataFrame, deep
     Only stores that delete a folder or are in `deep_stores` are covered. A folder without such a root has no row.
     """
     assigned = branch_roots(edits, deletions=deletions, folders=folders, deep_stores=deep_stores)
-    above = parent_links(assigned, folders=folders)
+    ancestor_links = parent_links(assigned, folders=folders)
     for _ in range(ancestors.doublings(ancestors.MAX_DEPTH)):
-        assigned, above = extend_branches(assigned, above=above), ancestors.double_distance(above)
+        assigned, ancestor_links = (
+            extend_branches(assigned, ancestor_links=ancestor_links),
+            ancestors.double_distance(ancestor_links),
+        )
     return assigned
 
 
@@ -74,8 +77,8 @@ def branch_roots(edits: DataFrame, *, deletions: DataFrame, folders: DataFrame, 
     """
     live = folders.where("not dead").select(*REPLICA_KEY)
     relevant = placements(edits).join(deletions.select(*STORE_KEY), list(STORE_KEY), "left_semi").unionByName(deletions)
-    named = relevant.select(*STORE_KEY, F.explode(F.array("target", "parent")).alias("folder"))
-    roots = live.join(named, list(REPLICA_KEY), "left_semi").unionByName(live.join(deep_stores, list(STORE_KEY), "left_semi"))
+    mentioned = relevant.select(*STORE_KEY, F.explode(F.array("target", "parent")).alias("folder"))
+    roots = live.join(mentioned, list(REPLICA_KEY), "left_semi").unionByName(live.join(deep_stores, list(STORE_KEY), "left_semi"))
     return roots.distinct().withColumn("branch", F.col("folder"))
 
 
@@ -85,15 +88,15 @@ def parent_links(branches: DataFrame, *, folders: DataFrame) -> DataFrame:
     return ancestors.parents(folders.where("not dead").join(branches.select(*STORE_KEY), list(STORE_KEY), "left_semi"))
 
 
-@rule(amends="branches", drives=("above",))
-def extend_branches(branches: DataFrame, *, above: DataFrame) -> DataFrame:
-    """Assign each folder that has no branch yet to the branch of its ancestor in `above`, if that has one."""
-    unassigned = above.join(branches.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
+@rule(amends="branches", drives=("ancestor_links",))
+def extend_branches(branches: DataFrame, *, ancestor_links: DataFrame) -> DataFrame:
+    """Assign each folder that has no branch yet to the branch of its ancestor in `ancestor_links`, if that has one."""
+    unassigned = ancestor_links.join(branches.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
     ancestor_branches = branches.select(*STORE_KEY, F.col("folder").alias("above"), "branch")
     return branches.unionByName(unassigned.join(ancestor_branches, [*STORE_KEY, "above"]).select(*REPLICA_KEY, "branch"))
 
 
-@rule("followed", drives=("deletions", "deep_stores"))
+@rule("tree_effects", drives=("deletions", "deep_stores"))
 def apply_edits(
     edits: DataFrame, *, deletions: DataFrame, folders: DataFrame, deep_stores: DataFrame, branches: DataFrame
 ) -> DataFrame:
@@ -115,23 +118,23 @@ def apply_edits(
     link = F.struct(F.col("folder"), F.col("parent"))
     trees = _root_tree(branches, folders=folders).groupBy(*STORE_KEY).agg(F.collect_list(link).alias("tree"))
     edit = F.struct("nth", "action", "target", "parent")
-    in_order = (
+    edits_by_store = (
         placements(edits)
         .unionByName(deletions.where(F.col("properties")[PARENT].isNull()))
         .join(stores, list(STORE_KEY), "left_semi")
         .groupBy(*STORE_KEY)
         .agg(F.array_sort(F.collect_list(edit)).alias("edits"))
     )
-    joined = in_order.join(trees, list(STORE_KEY), "left")
+    joined = edits_by_store.join(trees, list(STORE_KEY), "left")
     joined = joined.withColumn("tree", F.coalesce("tree", _empty_array("struct<folder:string,parent:string>")))
-    start = F.struct(
+    initial = F.struct(
         "tree",
         _empty_array("string").alias("gone"),
         _empty_array("struct<folder:string,since:int>").alias("deleted"),
         _empty_array("int").alias("too_deep"),
     )
-    after = joined.withColumn("after", F.aggregate("edits", start, _apply_edit))
-    return after.select(*STORE_KEY, F.col("after.deleted").alias("deleted_with"), "after.too_deep")
+    folded = joined.withColumn("after", F.aggregate("edits", initial, _apply_edit))
+    return folded.select(*STORE_KEY, F.col("after.deleted").alias("deleted_with"), "after.too_deep")
 
 
 def _empty_array(element_type: str) -> Column:
@@ -156,10 +159,10 @@ def _height(tree: Column, folder: Column) -> Column:
     """Return the number of levels in a folder's subtree, including the folder itself."""
 
     def descend(acc: Column, _: Column) -> Column:
-        below = F.filter(tree, lambda each: F.array_contains(acc["row"], each["parent"]))["folder"]
-        row = F.array_except(below, acc["all"])
-        levels = acc["levels"] + F.when(F.size(row) > 0, 1).otherwise(0)
-        return F.struct(F.array_union(acc["all"], row).alias("all"), row.alias("row"), levels.alias("levels"))
+        children = F.filter(tree, lambda each: F.array_contains(acc["row"], each["parent"]))["folder"]
+        level = F.array_except(children, acc["all"])
+        levels = acc["levels"] + F.when(F.size(level) > 0, 1).otherwise(0)
+        return F.struct(F.array_union(acc["all"], level).alias("all"), level.alias("row"), levels.alias("levels"))
 
     start = F.struct(F.array(folder).alias("all"), F.array(folder).alias("row"), F.lit(1).alias("levels"))
     return F.aggregate(_steps(), start, descend)["levels"]
@@ -169,8 +172,8 @@ def _depth(tree: Column, folder: Column) -> Column:
     """Return the depth of a folder; 1 at the top level."""
 
     def ascend(path: Column, _: Column) -> Column:
-        above = F.filter(tree, lambda each: each["folder"] == F.element_at(path, -1))["parent"]
-        return F.array_union(path, F.filter(above, lambda one: F.exists(tree, lambda each: each["folder"] == one)))
+        parents = F.filter(tree, lambda each: each["folder"] == F.element_at(path, -1))["parent"]
+        return F.array_union(path, F.filter(parents, lambda parent: F.exists(tree, lambda each: each["folder"] == parent)))
 
     return F.size(F.aggregate(_steps(), F.array(folder), ascend))
 
@@ -188,16 +191,16 @@ def _apply_edit(acc: Column, edit: Column) -> Column:
     parent_depth = F.when(edit["parent"] == ROOT, 0).otherwise(_depth(live, edit["parent"]))
     is_too_deep = applies & ~deletes & (parent_depth + _height(live, edit["target"]) > MAX_FOLDER_DEPTH)
     accepted = applies & ~is_too_deep
-    others = F.filter(acc["tree"], lambda each: each["folder"] != edit["target"])
-    placed = F.concat(others, F.array(F.struct(edit["target"].alias("folder"), edit["parent"].alias("parent"))))
+    other_folders = F.filter(acc["tree"], lambda each: each["folder"] != edit["target"])
+    tree_after_edit = F.concat(other_folders, F.array(F.struct(edit["target"].alias("folder"), edit["parent"].alias("parent"))))
     subtree = F.array_except(_subtree(acc["tree"], edit["target"]), dead)
-    since = F.transform(subtree, lambda folder: F.struct(folder.alias("folder"), edit["nth"].alias("since")))
-    refused = F.array_append(acc["too_deep"], edit["nth"])
+    new_deletions = F.transform(subtree, lambda folder: F.struct(folder.alias("folder"), edit["nth"].alias("since")))
+    with_this_edit = F.array_append(acc["too_deep"], edit["nth"])
     return F.struct(
-        F.when(accepted & ~deletes, placed).otherwise(acc["tree"]).alias("tree"),
+        F.when(accepted & ~deletes, tree_after_edit).otherwise(acc["tree"]).alias("tree"),
         F.when(accepted & deletes, F.array_union(dead, subtree)).otherwise(dead).alias("gone"),
-        F.when(accepted & deletes, F.concat(acc["deleted"], since)).otherwise(acc["deleted"]).alias("deleted"),
-        F.when(is_too_deep, refused).otherwise(acc["too_deep"]).alias("too_deep"),
+        F.when(accepted & deletes, F.concat(acc["deleted"], new_deletions)).otherwise(acc["deleted"]).alias("deleted"),
+        F.when(is_too_deep, with_this_edit).otherwise(acc["too_deep"]).alias("too_deep"),
     )
 
 
@@ -205,19 +208,19 @@ def _root_tree(branches: DataFrame, *, folders: DataFrame) -> DataFrame:
     """Return the tree of branch roots. The parent of each is the nearest root above it, if there is one."""
     roots = branches.where("folder = branch").select(*REPLICA_KEY)
     parent_branches = branches.select(*STORE_KEY, F.col("folder").alias("parent"), "branch")
-    placed = folders.join(roots, list(REPLICA_KEY), "left_semi").join(parent_branches, [*STORE_KEY, "parent"], "left")
-    return placed.select(*REPLICA_KEY, F.coalesce("branch", "parent").alias("parent"))
+    linked = folders.join(roots, list(REPLICA_KEY), "left_semi").join(parent_branches, [*STORE_KEY, "parent"], "left")
+    return linked.select(*REPLICA_KEY, F.coalesce("branch", "parent").alias("parent"))
 
 
-@rule("deleted_with_parent")
-def deleted_folders(result: DataFrame, *, branches: DataFrame) -> DataFrame:
+@rule("deleted_folders")
+def deleted_folders(effects: DataFrame, *, branches: DataFrame) -> DataFrame:
     """Return every folder that is deleted, directly or with an ancestor. `since` is the position of the deleting edit."""
-    roots = result.select(*STORE_KEY, F.inline("deleted_with"))
+    roots = effects.select(*STORE_KEY, F.inline("deleted_with"))
     descendants = branches.where("folder != branch").join(roots.withColumnRenamed("folder", "branch"), [*STORE_KEY, "branch"])
     return roots.unionByName(descendants.select(*REPLICA_KEY, "since"))
 
 
 @rule("too_deep")
-def too_deep(result: DataFrame) -> DataFrame:
+def too_deep(effects: DataFrame) -> DataFrame:
     """Return the positions (`nth`) of the edits that would put a folder too deep."""
-    return result.select(*STORE_KEY, F.explode("too_deep").alias("nth"))
+    return effects.select(*STORE_KEY, F.explode("too_deep").alias("nth"))

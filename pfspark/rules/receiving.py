@@ -13,17 +13,17 @@ from pfspark.spark.dag import rule
 
 
 @rule("carried", inline=True)
-def unpack(delivered: DataFrame) -> DataFrame:
+def unpack_ranges(delivered: DataFrame) -> DataFrame:
     """Return one row per range that a delivered message carries, with the recipient in `store` (R72)."""
     carried = delivered.select("org", F.col("recipient").alias("store"), "folder", "message_id", F.inline("carries"))
     return carried.select(*REPLICA_ORIGIN_KEY, "message_id", "cn_min", "cn_max")
 
 
 @rule("delivered", probed=True)
-def of_hierarchy(delivered: DataFrame) -> DataFrame:
+def hierarchy_messages(delivered: DataFrame) -> DataFrame:
     """Return the delivered messages that carry hierarchy changes and were not lost."""
-    carries = F.col("type").isin(MessageType.HIERARCHY, MessageType.HIERARCHY_RESPONSE)
-    return delivered.where(carries & F.col("lost").isNull())
+    is_hierarchy_type = F.col("type").isin(MessageType.HIERARCHY, MessageType.HIERARCHY_RESPONSE)
+    return delivered.where(is_hierarchy_type & F.col("lost").isNull())
 
 
 @rule("validated")
@@ -124,21 +124,21 @@ def receipts(validated: DataFrame, *, new: DataFrame) -> DataFrame:
 
     Source: R72-R74.
     """
-    carries = F.col("type").isin(*CHANGE_MESSAGE_TYPES)
-    message = ["org", "recipient", "message_id"]
-    new_counts = cnset.size(new.withColumnRenamed("store", "recipient"), message).withColumnRenamed("size", "new")
+    has_changes = F.col("type").isin(*CHANGE_MESSAGE_TYPES)
+    delivery_key = ["org", "recipient", "message_id"]
+    new_counts = cnset.size(new.withColumnRenamed("store", "recipient"), delivery_key).withColumnRenamed("size", "new")
     sizes = F.transform("carries", lambda each: each["cn_max"] - each["cn_min"] + 1)
-    carried = F.aggregate(sizes, F.lit(0).cast("bigint"), lambda sum, size: sum + size)
+    carried_count = F.aggregate(sizes, F.lit(0).cast("bigint"), lambda total, size: total + size)
     outcome = (
         F.when(F.col("lost").isin(*TRANSFER_REFUSALS), Outcome.REFUSED)
         .when(F.col("lost").isNotNull(), Outcome.LOST)
-        .when(F.col("reason").isNotNull() & carries, Outcome.REFUSED)
+        .when(F.col("reason").isNotNull() & has_changes, Outcome.REFUSED)
         .when(F.col("new").isNotNull(), Outcome.APPLIED)
         .otherwise(Outcome.NOTHING_NEW)
     )
     # The struct is cast where it is used, because Arrow rejects a null struct with non-nullable fields.
-    counts = F.struct(carried.alias("carried"), F.coalesce("new", F.lit(0)).alias("new"))
-    return validated.join(new_counts, message, "left").select(
+    counts = F.struct(carried_count.alias("carried"), F.coalesce("new", F.lit(0)).alias("new"))
+    return validated.join(new_counts, delivery_key, "left").select(
         "org",
         F.col("recipient").alias("store"),
         "message_id",
@@ -150,5 +150,5 @@ def receipts(validated: DataFrame, *, new: DataFrame) -> DataFrame:
         F.coalesce("lost", "reason").alias("reason"),
         F.lit(None).cast("bigint").alias("place"),
         F.col("now").alias("at"),
-        F.when(carries, counts).cast(CHANGE_COUNTS).alias("counts"),
+        F.when(has_changes, counts).cast(CHANGE_COUNTS).alias("counts"),
     )

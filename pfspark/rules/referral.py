@@ -45,12 +45,12 @@ def refer(readers: DataFrame, *, lists: DataFrame, replicas: DataFrame, stores: 
     local = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY, F.col("store").alias("peer"))
     remote = lists.where((F.col("peer") != F.col("store")) & (F.col("listing") == Listing.LISTED)).select(*REPLICA_KEY, "peer")
     candidates = readers.select(*REPLICA_KEY).distinct().join(local.unionByName(remote), list(REPLICA_KEY))
-    routes = sites.between(candidates, stores.where("not retired")).join(
+    routes = sites.with_sites(candidates, stores.where("not retired")).join(
         links.select("org", "from_site", "to_site", "cost"), ["org", "from_site", "to_site"], "left"
     )
-    priced = routes.withColumn("cost", sites.cost().cast("bigint"))
+    with_cost = routes.withColumn("cost", sites.cost().cast("bigint"))
     by_reader, order = Window.partitionBy(*REPLICA_KEY), (F.col("peer") != F.col("store"), F.col("cost"))
-    return priced.where(F.col("cost").between(0, MAX_COST)).select(
+    return with_cost.where(F.col("cost").between(0, MAX_COST)).select(
         *REPLICA_KEY,
         "peer",
         "cost",

@@ -37,7 +37,7 @@ def acknowledgements(messages: DataFrame, *, statuses: DataFrame, replicas: Data
     return replies.join(delete_pending.select(*REPLICA_KEY, F.col("at").alias("began")), list(REPLICA_KEY)).where("said > began")
 
 
-@rule("moves", inline=True)
+@rule("transitions", inline=True)
 def release(acknowledgements: DataFrame, *, applied: DataFrame, replicas: DataFrame, unlisted: DataFrame) -> DataFrame:
     """Release the delete-pending replicas whose changes are safe on other replicas: set their status to delete now.
 
@@ -50,15 +50,15 @@ def release(acknowledgements: DataFrame, *, applied: DataFrame, replicas: DataFr
         (F.col("about") == F.col("sender")) & (F.col("entry") == Entry.REPORTED)
     )
     keys = (*REPLICA_ORIGIN_KEY, "proof")
-    own = applied.join(acknowledgements.select(*REPLICA_KEY, "proof").distinct(), list(REPLICA_KEY))
-    lacking = cnset.subtract(own, reported, keys)
+    held = applied.join(acknowledgements.select(*REPLICA_KEY, "proof").distinct(), list(REPLICA_KEY))
+    lacking = cnset.subtract(held, reported, keys)
     sufficient = acknowledgements.join(lacking, [*REPLICA_KEY, "proof"], "left_anti")
     released = replicas.join(sufficient, list(REPLICA_KEY), "left_semi").join(unlisted, list(REPLICA_KEY), "left_anti")
     return released.select(*REPLICA_KEY, "life", F.lit(str(ReplicaStatus.DELETE_NOW)).alias("standing"))
 
 
-@rule("steps", drives=("released",))
-def departing(before: DataFrame, released: DataFrame, *, replicas: DataFrame) -> DataFrame:
+@rule("timed_transitions", drives=("released",))
+def departing_replicas(before: DataFrame, released: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the delete-pending rows (from `before`) of the replicas that this round `released`.
 
     These rows let the replicas exchange messages one last time. A replica that is no longer in status delete now is left out.
@@ -76,11 +76,11 @@ def unlisted(replicas: DataFrame, *, changed: DataFrame, tree: DataFrame) -> Dat
 
     Source: D3, D6; F31 for merging by object.
     """
-    removed = F.col("value").isin(Listing.REMOVED, Listing.LEAVING)
-    own = tree.where((F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")) & removed)
+    is_removed = F.col("value").isin(Listing.REMOVED, Listing.LEAVING)
+    shown_as_removed = tree.where((F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")) & is_removed)
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING).select(*REPLICA_KEY)
     return delete_pending.join(changed.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").join(
-        own, list(REPLICA_KEY), "left_anti"
+        shown_as_removed, list(REPLICA_KEY), "left_anti"
     )
 
 
@@ -98,35 +98,35 @@ def removed_again(replicas: DataFrame, *, lists: DataFrame) -> DataFrame:
     return gone.join(removed.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
 
 
-@rule("said_by_itself", inline=True)
-def announce_leaving(unlisted: DataFrame, *, tree: DataFrame, clock: DataFrame) -> DataFrame:
+@rule("automatic_edits", inline=True)
+def announce_delete_pending(unlisted: DataFrame, *, tree: DataFrame, clock: DataFrame) -> DataFrame:
     """Return an automatic edit for each `unlisted` replica that marks it as delete pending in its list (D3, F31).
 
     These edits precede all others in the round. Each is stamped just after the newest property that the store holds for the
     folder; there is no edit if it holds none.
     """
     newest = tree.groupBy(*REPLICA_KEY).agg(F.max("stamp.at").alias("decided"))
-    return _announcements(Listing.LEAVING, unlisted.join(newest, list(REPLICA_KEY)), clock, after=BEFORE_ALL)
+    return _announcements(Listing.LEAVING, unlisted.join(newest, list(REPLICA_KEY)), clock, base_position=BEFORE_ALL)
 
 
-@rule("said_by_itself", drives=("transitions", "removed_again"), inline=True)
+@rule("automatic_edits", drives=("transitions", "removed_again"), inline=True)
 def announce_gone(transitions: DataFrame, *, removed_again: DataFrame, tree: DataFrame, clock: DataFrame) -> DataFrame:
     """Return an automatic edit for each released or `removed_again` replica that marks it as gone in its list (D9).
 
     These edits follow all others in the round. Each is stamped just after the removal that it completes, so it cannot override a
     later edit that lists the replica again.
     """
-    own = tree.where(F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")).select(
+    own_entries = tree.where(F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")).select(
         *REPLICA_KEY, F.col("stamp.at").alias("decided")
     )
     gone = transitions.where(F.col("standing") == ReplicaStatus.DELETE_NOW).select(*REPLICA_KEY).unionByName(removed_again)
-    return _announcements(Listing.GONE, gone.join(own, list(REPLICA_KEY)), clock, after=AFTER_ALL)
+    return _announcements(Listing.GONE, gone.join(own_entries, list(REPLICA_KEY)), clock, base_position=AFTER_ALL)
 
 
-def _announcements(listing: Listing, replicas: DataFrame, clock: DataFrame, *, after: int) -> DataFrame:
+def _announcements(listing: Listing, replicas: DataFrame, clock: DataFrame, *, base_position: int) -> DataFrame:
     """Return edits, in the format of `intake.receive`, that set each replica's own list entry to `listing`.
 
-    Their positions follow `after`. Each is later stamped just after `decided`, the time of the change that caused it.
+    Their positions follow `base_position`. Each is later stamped just after `decided`, the time of the change that caused it.
     """
     order = Window.partitionBy(*STORE_KEY).orderBy("folder")
     return replicas.join(clock.select("org", "now"), "org").select(
@@ -139,12 +139,12 @@ def _announcements(listing: Listing, replicas: DataFrame, clock: DataFrame, *, a
         "folder",
         F.create_map(F.concat(F.lit(REPLICA_PREFIX), "store"), F.lit(str(listing))).alias("properties"),
         "now",
-        (after + F.row_number().over(order)).alias("nth"),
+        (base_position + F.row_number().over(order)).alias("nth"),
         "decided",
     )
 
 
-@rule("moves", needs=("due",), inline=True)
+@rule("transitions", needs=("due",), inline=True)
 def erase(
     replicas: DataFrame, *, due: DataFrame, applied: DataFrame, empty: DataFrame, confirmed: DataFrame | None = None
 ) -> DataFrame:

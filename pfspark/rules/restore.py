@@ -17,7 +17,7 @@ NIGHTLY = (TaskKind.ERASE, TaskKind.EXPIRE)
 DAY_MICROS = 86_400 * 10**6
 
 
-@rule("steps")
+@rule("timed_transitions")
 def replicas(backup: DataFrame, current: DataFrame, *, clocks: DataFrame) -> DataFrame:
     """Start a new incarnation of each restored replica, so that no change number is assigned twice.
 
@@ -42,7 +42,7 @@ def state(backup: DataFrame, *, old_replicas: DataFrame, new_replicas: DataFrame
     return backup.join(labels, [*REPLICA_KEY, "about"], "left").withColumn("about", F.coalesce("new", "about")).drop("new")
 
 
-@rule("entries")
+@rule("tasks")
 def agenda(backup: DataFrame, *, current: DataFrame, clocks: DataFrame) -> DataFrame:
     """Restore the scheduled tasks of the backup, except status requests.
 
@@ -50,16 +50,16 @@ def agenda(backup: DataFrame, *, current: DataFrame, clocks: DataFrame) -> DataF
     """
     is_nightly = F.col("why").isin(*NIGHTLY)
     due_tonight = current.join(clocks, "org").where(is_nightly & (F.col("due") <= F.col("now")))
-    tonight = due_tonight.select(*STORE_KEY, F.lit(True).alias("tonight")).distinct()
+    in_maintenance = due_tonight.select(*STORE_KEY, F.lit(True).alias("tonight")).distinct()
     tasks = (
         backup.where(~F.col("why").isin(TaskKind.INQUIRE, TaskKind.ASK))
         .join(clocks, "org")
-        .join(tonight, list(STORE_KEY), "left")
+        .join(in_maintenance, list(STORE_KEY), "left")
     )
     now, due = F.unix_micros("now"), F.unix_micros("due")
-    next_night = F.timestamp_micros(now + F.pmod(due - now, F.lit(DAY_MICROS)))
+    next_maintenance = F.timestamp_micros(now + F.pmod(due - now, F.lit(DAY_MICROS)))
     is_moved = is_nightly & F.col("tonight").isNull() & (due < now)
-    return tasks.withColumn("due", F.when(is_moved, next_night).otherwise(F.col("due"))).drop("now", "tonight")
+    return tasks.withColumn("due", F.when(is_moved, next_maintenance).otherwise(F.col("due"))).drop("now", "tonight")
 
 
 @rule("contacts")
@@ -68,8 +68,8 @@ def contacts(current: DataFrame, *, backup: DataFrame) -> DataFrame:
 
     A peer that has sent a message since the backup is available, so its deadline for replying (`silent`) is cleared.
     """
-    asked = backup.select(*PEER_KEY, F.col("heard").alias("heard_then"), "asked", "silent")
-    both = current.drop("asked", "silent").join(asked, list(PEER_KEY), "left").where("heard is not null or asked is not null")
+    at_backup = backup.select(*PEER_KEY, F.col("heard").alias("heard_then"), "asked", "silent")
+    both = current.drop("asked", "silent").join(at_backup, list(PEER_KEY), "left").where("heard is not null or asked is not null")
     return both.withColumn("silent", F.when(F.col("heard").eqNullSafe(F.col("heard_then")), F.col("silent"))).drop("heard_then")
 
 
@@ -80,13 +80,13 @@ def lists(backup: DataFrame, current: DataFrame) -> DataFrame:
 
 
 @rule(like="rows", adds="at timestamp")
-def stamped(rows: DataFrame, *, clocks: DataFrame) -> DataFrame:
+def with_restore_time(rows: DataFrame, *, clocks: DataFrame) -> DataFrame:
     """Add the time of the restore."""
     return rows.join(clocks, "org").withColumnRenamed("now", "at")
 
 
 @rule("backfill")
-def backfill_steps(array: DataFrame, contacts: DataFrame) -> DataFrame:
+def backfill_events(array: DataFrame, contacts: DataFrame) -> DataFrame:
     """Return `backfill` events from which the restored backfill array and contacts can be rebuilt.
 
     A gap gets one event for its detection and one per request. The rebuild sums `at - since` over the requests, so these columns
@@ -100,5 +100,5 @@ def backfill_steps(array: DataFrame, contacts: DataFrame) -> DataFrame:
         F.when(attempt == 0, F.col("heard")).otherwise(F.col("asked")).alias("at"),
         F.when(attempt > 1, F.col("asked")).alias("since"),
     )
-    asked = contacts.where("asked is not null").selectExpr(*STORE_KEY, "peer as of", "silent as due", "asked as at")
-    return gaps.unionByName(asked.withColumn("step", F.lit(str(BackfillStep.NAMED))), allowMissingColumns=True)
+    requests = contacts.where("asked is not null").selectExpr(*STORE_KEY, "peer as of", "silent as due", "asked as at")
+    return gaps.unionByName(requests.withColumn("step", F.lit(str(BackfillStep.NAMED))), allowMissingColumns=True)

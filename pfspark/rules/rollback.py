@@ -15,12 +15,12 @@ from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORI
 from pfspark.model.table import CHANGE_COUNTS, EXACT_JSON
 from pfspark.spark.dag import rule
 
-MEANING = ("object", "action", "name", "properties", "predecessors", "size", "hash", "made_at", "edit_id")
+CONTENT_COLUMNS = ("object", "action", "name", "properties", "predecessors", "size", "hash", "made_at", "edit_id")
 """The columns of a change that are equal in every lake that has it."""
 
 
 @rule("life bigint")
-def highest_life(labels: DataFrame, *, remote: DataFrame) -> DataFrame:
+def highest_incarnation(labels: DataFrame, *, remote: DataFrame) -> DataFrame:
     """Return the highest incarnation among the `labels`, ignoring the stores of other hosts."""
     local = labels.distinct().withColumn("store", cnset.store_of("label")).join(remote, list(STORE_KEY), "left_anti")
     return local.agg(F.max(cnset.life_of("label")).alias("life"))
@@ -32,41 +32,41 @@ def labels(rows: DataFrame, *, column: str) -> DataFrame:
     return rows.select("org", (cnset.label_of(column, "life") if column in ("store", "peer") else F.col(column)).alias("label"))
 
 
-@rule("steps")
-def raised(replicas: DataFrame, stores: DataFrame, *, floors: DataFrame, clocks: DataFrame) -> DataFrame:
+@rule("timed_transitions")
+def raise_incarnations(replicas: DataFrame, stores: DataFrame, *, floors: DataFrame, clocks: DataFrame) -> DataFrame:
     """Raise every replica to the incarnation in `floors`, and add a hierarchy replica for each of the `stores` that has none."""
     hierarchies = stores.select(*STORE_KEY, F.lit(HIERARCHY).alias("folder"))
     present = replicas.select(*REPLICA_KEY, "standing").join(hierarchies, list(REPLICA_KEY), "full")
-    dated = present.fillna(str(ReplicaStatus.ACTIVE), ["standing"]).join(floors, "org").join(clocks, "org")
-    return dated.withColumnRenamed("now", "at")
+    raised = present.fillna(str(ReplicaStatus.ACTIVE), ["standing"]).join(floors, "org").join(clocks, "org")
+    return raised.withColumnRenamed("now", "at")
 
 
 @rule(like="changes", inline=True)
-def originated(changes: DataFrame, *, stores: DataFrame) -> DataFrame:
+def numbered_by(changes: DataFrame, *, stores: DataFrame) -> DataFrame:
     """Return the changes that the given stores numbered, in any incarnation."""
     return changes.withColumn("store", cnset.store_of("origin")).join(stores, list(STORE_KEY), "left_semi").drop("store")
 
 
-def _with_meaning(changes: DataFrame) -> DataFrame:
-    text = F.to_json(F.struct(*MEANING), EXACT_JSON)
+def _with_fingerprint(changes: DataFrame) -> DataFrame:
+    text = F.to_json(F.struct(*CONTENT_COLUMNS), EXACT_JSON)
     return changes.withColumn("_meaning", F.sha2(text, 256))
 
 
-def _meanings(changes: DataFrame) -> DataFrame:
-    return _with_meaning(changes).select(*CHANGE_KEY, "_meaning")
+def _fingerprints(changes: DataFrame) -> DataFrame:
+    return _with_fingerprint(changes).select(*CHANGE_KEY, "_meaning")
 
 
-@rule(like="own", needs=("own", "theirs"))
-def since_collision(own: DataFrame, *, theirs: DataFrame, edits: DataFrame) -> DataFrame:
+@rule(like="own", needs=("own", "peer_changes"))
+def changes_since_collision(own: DataFrame, *, peer_changes: DataFrame, edits: DataFrame) -> DataFrame:
     """Return this lake's `own` changes from the first round in which it gave a number a second meaning.
 
-    `theirs` has the changes of the same stores that the peers hold. A change that they hold too is kept, and so is one whose
-    edit is not among this lake's `edits`, because it came back by backfill.
+    `peer_changes` has the changes of the same stores that the peers hold. A change that they hold too is kept, and so is one
+    whose edit is not among this lake's `edits`, because it came back by backfill.
     """
-    ours, others = _with_meaning(own), _meanings(theirs)
-    unshared = ours.join(others, [*CHANGE_KEY, "_meaning"], "left_anti")
-    first = unshared.join(others, list(CHANGE_KEY), "left_semi").groupBy("org").agg(F.min("round").alias("_first"))
-    later = unshared.join(first, "org").where("round >= _first")
+    local, at_peers = _with_fingerprint(own), _fingerprints(peer_changes)
+    unshared = local.join(at_peers, [*CHANGE_KEY, "_meaning"], "left_anti")
+    first_collision = unshared.join(at_peers, list(CHANGE_KEY), "left_semi").groupBy("org").agg(F.min("round").alias("_first"))
+    later = unshared.join(first_collision, "org").where("round >= _first")
     submitted = later.join(edits.select(*EDIT_KEY), list(EDIT_KEY), "left_semi")
     return submitted.unionByName(later.where("edit_id is null")).select(*own.columns)
 
@@ -75,8 +75,8 @@ def since_collision(own: DataFrame, *, theirs: DataFrame, edits: DataFrame) -> D
 def withdrawn_by_peer(changes: DataFrame, *, before: DataFrame, after: DataFrame) -> DataFrame:
     """Return the local `changes` that a peer had `before` a withdrawal and no longer has `after` it."""
     key = [*CHANGE_KEY, "_meaning"]
-    withdrawn = _meanings(before).join(_meanings(after), key, "left_anti")
-    return _with_meaning(changes).join(withdrawn, key, "left_semi").select(*changes.columns)
+    withdrawn = _fingerprints(before).join(_fingerprints(after), key, "left_anti")
+    return _with_fingerprint(changes).join(withdrawn, key, "left_semi").select(*changes.columns)
 
 
 @rule(like="changes", needs=("withdrawn",))
@@ -88,11 +88,11 @@ def with_dependents(withdrawn: DataFrame, *, changes: DataFrame) -> DataFrame:
     created = withdrawn.where(F.col("object") == cnset.number_of("origin", "cn")).select(*OBJECT_KEY)
     folders = created.where(F.col("folder") == HIERARCHY).select("org", F.col("object").alias("folder"))
     parent = F.get(F.filter("properties", lambda each: each["name"] == PARENT), 0)["value"]
-    placed = changes.where(F.col("folder") == HIERARCHY).withColumn("_parent", parent)
+    with_parent = changes.where(F.col("folder") == HIERARCHY).withColumn("_parent", parent)
     dependents = (
         changes.join(created, list(OBJECT_KEY), "left_semi"),
         changes.join(folders, list(FOLDER_KEY), "left_semi"),
-        placed.join(folders.withColumnRenamed("folder", "_parent"), ["org", "_parent"], "left_semi"),
+        with_parent.join(folders.withColumnRenamed("folder", "_parent"), ["org", "_parent"], "left_semi"),
     )
     keys = withdrawn.select(*CHANGE_KEY)
     for each in dependents:
@@ -121,30 +121,34 @@ def state_without(table: DataFrame, *, withdrawn: DataFrame, replicas: DataFrame
     return cnset.subtract(rows, numbers.join(rows.select(*key).distinct(), list(ORIGIN_KEY)), key)
 
 
-@rule("steps")
-def surviving(replicas: DataFrame, *, folders: DataFrame, moves: DataFrame) -> DataFrame:
-    """Return the replicas that are not erased after `moves` and whose folder still exists. They keep their incarnations."""
-    moved = replicas.join(moves.select(*REPLICA_KEY, F.col("standing").alias("_moved")), list(REPLICA_KEY), "left")
-    known = moved.join(folders.select(*REPLICA_KEY, F.lit(True).alias("_known")), list(REPLICA_KEY), "left")
-    current = known.withColumn("standing", F.coalesce("_moved", "standing")).where(F.col("standing") != ReplicaStatus.ERASED)
+@rule("timed_transitions")
+def surviving_replicas(replicas: DataFrame, *, folders: DataFrame, transitions: DataFrame) -> DataFrame:
+    """Return the replicas that are not erased after `transitions` and whose folder still exists. They keep their incarnations."""
+    with_transitions = replicas.join(
+        transitions.select(*REPLICA_KEY, F.col("standing").alias("_moved")), list(REPLICA_KEY), "left"
+    )
+    with_folders = with_transitions.join(folders.select(*REPLICA_KEY, F.lit(True).alias("_known")), list(REPLICA_KEY), "left")
+    current = with_folders.withColumn("standing", F.coalesce("_moved", "standing")).where(
+        F.col("standing") != ReplicaStatus.ERASED
+    )
     return current.where(F.col("_known") | (F.col("folder") == HIERARCHY))
 
 
 @rule("receipts")
-def cancelled(in_flight: DataFrame, *, clocks: DataFrame) -> DataFrame:
+def cancel_deliveries(in_flight: DataFrame, *, clocks: DataFrame) -> DataFrame:
     """Return a receipt that records each delivery in flight as lost, because it may carry withdrawn changes."""
     deliveries = in_flight.drop("store", "at").withColumnRenamed("recipient", "store").join(clocks, "org")
     return _receipts(deliveries, Outcome.LOST, Reason.ROLLED_BACK, edit_id="string", place="bigint")
 
 
-@rule("receipts", needs=("pending", "theirs"))
-def already_numbered(pending: DataFrame, *, theirs: DataFrame, clocks: DataFrame) -> DataFrame:
+@rule("receipts", needs=("pending", "peer_changes"))
+def already_numbered(pending: DataFrame, *, peer_changes: DataFrame, clocks: DataFrame) -> DataFrame:
     """Return a receipt for each `pending` edit that was ingested in the lost rounds. Its change returns by backfill."""
-    repeated = pending.join(theirs.select(*EDIT_KEY), list(EDIT_KEY), "left_semi").drop("at").join(clocks, "org")
+    repeated = pending.join(peer_changes.select(*EDIT_KEY), list(EDIT_KEY), "left_semi").drop("at").join(clocks, "org")
     edits = repeated.withColumnRenamed("action", "type")
     return _receipts(edits, Outcome.REFUSED, Reason.ALREADY_TAKEN_IN, message_id="string", sender="string")
 
 
-def _receipts(rows: DataFrame, outcome: Outcome, reason: Reason, **unused: str) -> DataFrame:
-    nulls = {name: F.lit(None).cast(kind) for name, kind in {**unused, "counts": CHANGE_COUNTS}.items()}
+def _receipts(rows: DataFrame, outcome: Outcome, reason: Reason, **null_columns: str) -> DataFrame:
+    nulls = {name: F.lit(None).cast(data_type) for name, data_type in {**null_columns, "counts": CHANGE_COUNTS}.items()}
     return rows.withColumns({**nulls, "outcome": F.lit(str(outcome)), "reason": F.lit(str(reason)), "at": F.col("now")})

@@ -18,7 +18,7 @@ from pfspark.spark.dag import Pushdown, rule
 _LATEST = Pushdown("changes", "issued", ORIGIN_KEY, "cn", lambda row: (row["cn_min"] - 1, sys.maxsize))
 
 
-@rule("last_given", needs=("changes", "issued"), inline=True, pushdown=_LATEST)
+@rule("last_assigned", needs=("changes", "issued"), inline=True, pushdown=_LATEST)
 def last_assigned(changes: DataFrame, *, issued: DataFrame) -> DataFrame:
     """Return the `last` change number in `changes` of each origin that has `issued` new ones, unless they skip a number."""
     latest = changes.join(issued.select(*ORIGIN_KEY, "cn_min"), list(ORIGIN_KEY)).where("cn >= cn_min - 1")

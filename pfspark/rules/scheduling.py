@@ -7,7 +7,7 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import MessageType, TaskKind
 from pfspark.model.keys import EDIT_KEY, STORE_KEY
-from pfspark.rules.suspension import content_waits
+from pfspark.rules.suspension import is_suspended_content
 from pfspark.spark.dag import rule
 
 PROMPT_TASKS = (TaskKind.SEND, TaskKind.ASK, TaskKind.NEWS)
@@ -29,8 +29,8 @@ def next_work(in_flight: DataFrame, agenda: DataFrame, *, conditions: DataFrame,
         .join(suspended.withColumn("suspended", F.lit(True)), "org", "left")
         .fillna(False, ["down", "cut", "suspended"])
     )
-    message_waits = content_waits() & (F.col("type") == MessageType.BACKFILL_REQUEST) & ~(F.col("down") | F.col("cut"))
-    task_waits = F.col("down") | (content_waits() & F.col("why").isin(TaskKind.BACKFILL, TaskKind.SEND))
+    message_waits = is_suspended_content() & (F.col("type") == MessageType.BACKFILL_REQUEST) & ~(F.col("down") | F.col("cut"))
+    task_waits = F.col("down") | (is_suspended_content() & F.col("why").isin(TaskKind.BACKFILL, TaskKind.SEND))
     waits = F.when(F.col("why").isNull(), message_waits).otherwise(task_waits)
     busy = ~F.col("why").eqNullSafe(TaskKind.EXPIRE)
     kinds = {
@@ -38,8 +38,8 @@ def next_work(in_flight: DataFrame, agenda: DataFrame, *, conditions: DataFrame,
         "prompt": F.col("why").isNull() | F.col("why").isin(*PROMPT_TASKS),
         "erase": F.col("why") == TaskKind.ERASE,
     }
-    firsts = (F.min(F.when(~waits & is_kind, F.col("due"))).alias(name) for name, is_kind in kinds.items())
-    return work.groupBy("org").agg(*firsts, F.max(busy).alias("busy"))
+    earliest = (F.min(F.when(~waits & is_kind, F.col("due"))).alias(name) for name, is_kind in kinds.items())
+    return work.groupBy("org").agg(*earliest, F.max(busy).alias("busy"))
 
 
 @rule("org string, due timestamp")
@@ -48,7 +48,7 @@ def next_edit(edits: DataFrame, *, clocks: DataFrame) -> DataFrame:
     return edits.join(clocks, "org").groupBy("org").agg(F.min(F.coalesce("at", "now")).alias("due"))
 
 
-@rule("repeated", needs=("receipts",))
-def remembered(receipts: DataFrame, *, memory: DataFrame) -> DataFrame:
+@rule("edit_ids", needs=("receipts",))
+def remembered_edit_ids(receipts: DataFrame, *, memory: DataFrame) -> DataFrame:
     """Return the edit IDs that still count as duplicates: those ingested after their organization's `memory.since`."""
     return receipts.join(memory, "org").where("at > since").select(*EDIT_KEY).distinct()

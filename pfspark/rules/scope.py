@@ -28,18 +28,23 @@ HIERARCHY_TYPES = (MessageType.HIERARCHY, MessageType.HIERARCHY_RESPONSE)
 
 
 @rule(MENTIONS)
-def mentioned(in_flight: DataFrame, agenda: DataFrame, edits: DataFrame, *, clock: DataFrame) -> DataFrame:
+def mentioned_folders(in_flight: DataFrame, agenda: DataFrame, edits: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Return the folders that due messages, tasks and edits refer to, including unresolved `@edit_id` references."""
     # After an acknowledgement, a delete-pending replica may announce in the hierarchy that it is gone (F62).
-    announces = F.col("type").isin(*HIERARCHY_TYPES) | F.array_contains("flags", Flag.DELETE_PENDING)
-    of_folder, parent = F.col("action").isin(*HIERARCHY_ACTIONS), F.try_element_at("properties", F.lit(PARENT))
-    moves = of_folder & (parent.isNotNull() | (F.col("action") == Action.DELETE_FOLDER))
+    may_change_hierarchy = F.col("type").isin(*HIERARCHY_TYPES) | F.array_contains("flags", Flag.DELETE_PENDING)
+    is_folder_edit, parent = F.col("action").isin(*HIERARCHY_ACTIONS), F.try_element_at("properties", F.lit(PARENT))
+    may_move = is_folder_edit & (parent.isNotNull() | (F.col("action") == Action.DELETE_FOLDER))
     reference = F.when(F.col("item").startswith("@"), F.col("item"))
-    by_edit = (_mention("folder", moves), _mention(F.when(of_folder, parent)), _mention(reference), _hierarchy_if(of_folder))
+    edit_mentions = (
+        _mention("folder", may_move),
+        _mention(F.when(is_folder_edit, parent)),
+        _mention(reference),
+        _hierarchy_if(is_folder_edit),
+    )
     parts = (
-        _due(in_flight, clock).select("org", F.inline(F.array(_mention("folder"), _hierarchy_if(announces)))),
+        _due(in_flight, clock).select("org", F.inline(F.array(_mention("folder"), _hierarchy_if(may_change_hierarchy)))),
         _due(agenda, clock).select("org", F.inline(F.array(_mention("folder")))),
-        edits.join(clock.select("org", "now"), "org").where(intake.is_due()).select("org", F.inline(F.array(*by_edit))),
+        edits.join(clock.select("org", "now"), "org").where(intake.is_due()).select("org", F.inline(F.array(*edit_mentions))),
     )
     return parts[0].union(parts[1]).union(parts[2]).where("folder is not null").distinct()
 
@@ -48,13 +53,13 @@ def _due(rows: DataFrame, clock: DataFrame) -> DataFrame:
     return rows.join(clock.select("org", "now"), "org").where("due <= now")
 
 
-def _mention(folder: str | Column, moving: Column | bool = False, reshapes: bool = False) -> Column:
+def _mention(folder: str | Column, may_move: Column | bool = False, changes_hierarchy: bool = False) -> Column:
     name = F.col(folder) if isinstance(folder, str) else folder
-    return F.struct(name.alias("folder"), F.lit(moving).alias("moving"), F.lit(reshapes).alias("reshapes"))
+    return F.struct(name.alias("folder"), F.lit(may_move).alias("moving"), F.lit(changes_hierarchy).alias("reshapes"))
 
 
 def _hierarchy_if(condition: Column) -> Column:
-    return _mention(F.when(condition, HIERARCHY), reshapes=True)
+    return _mention(F.when(condition, HIERARCHY), changes_hierarchy=True)
 
 
 @rule(MENTIONS, probed=True)
@@ -64,63 +69,63 @@ def references(mentions: DataFrame) -> DataFrame:
 
 
 @rule("orgs", probed=True)
-def reshaped(mentions: DataFrame) -> DataFrame:
+def orgs_with_hierarchy_work(mentions: DataFrame) -> DataFrame:
     """Return the organizations whose hierarchy may change."""
     return mentions.where("reshapes").select("org")
 
 
 @rule(MENTIONS, needs=("references",))
-def referenced(references: DataFrame, *, changes: DataFrame) -> DataFrame:
+def resolve_references(references: DataFrame, *, changes: DataFrame) -> DataFrame:
     """Resolve `@edit_id` references: return the object that each edit changed, and the folder that contains it."""
     edits = references.select("org", F.expr("substring(folder, 2)").alias("edit_id"), "moving")
-    both = F.array(_mention("object", F.col("moving")), _mention("folder"))
-    return changes.join(edits, list(EDIT_KEY)).select("org", F.inline(both)).distinct()
+    mentions = F.array(_mention("object", F.col("moving")), _mention("folder"))
+    return changes.join(edits, list(EDIT_KEY)).select("org", F.inline(mentions)).distinct()
 
 
-@rule("mail", needs=("in_flight", "reshaped"))
-def hierarchy_messages(in_flight: DataFrame, *, reshaped: DataFrame, clock: DataFrame) -> DataFrame:
+@rule("mail", needs=("in_flight", "orgs"))
+def hierarchy_messages(in_flight: DataFrame, *, orgs: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the due messages that carry hierarchy changes."""
-    return _due(in_flight, clock).where(F.col("type").isin(*HIERARCHY_TYPES)).join(reshaped, "org", "left_semi").drop("now")
+    return _due(in_flight, clock).where(F.col("type").isin(*HIERARCHY_TYPES)).join(orgs, "org", "left_semi").drop("now")
 
 
 @rule(MENTIONS)
-def announced(changes: DataFrame, *, in_flight: DataFrame, folders: DataFrame) -> DataFrame:
+def mentioned_by_changes(changes: DataFrame, *, in_flight: DataFrame, folders: DataFrame) -> DataFrame:
     """Return the folders that incoming hierarchy `changes` affect, and their new parents.
 
     A folder is `moving` if it is deleted, or if a recipient of `in_flight` does not yet have it under that parent.
     """
     parent = F.get(F.filter("properties", lambda each: each["name"] == PARENT), 0)["value"]
     deleted = F.array_contains("properties.name", DELETED)
-    placed = changes.select("org", F.col("object").alias("folder"), parent.alias("parent"), deleted.alias("deleted"))
+    incoming = changes.select("org", F.col("object").alias("folder"), parent.alias("parent"), deleted.alias("deleted"))
     recipients = in_flight.select("org", F.col("recipient").alias("store")).distinct()
     known = folders.select(*REPLICA_KEY, "parent", F.lit(True).alias("known"))
-    compared = placed.join(recipients, "org").join(known, [*REPLICA_KEY, "parent"], "left")
-    both = F.array(_mention("folder", F.col("deleted") | F.col("known").isNull()), _mention("parent"))
-    return compared.select("org", F.inline(both)).where("folder is not null").distinct()
+    compared = incoming.join(recipients, "org").join(known, [*REPLICA_KEY, "parent"], "left")
+    mentions = F.array(_mention("folder", F.col("deleted") | F.col("known").isNull()), _mention("parent"))
+    return compared.select("org", F.inline(mentions)).where("folder is not null").distinct()
 
 
 @rule(EDGES, needs=("orgs",))
-def edges(folders: DataFrame, *, orgs: DataFrame) -> DataFrame:
+def parent_edges(folders: DataFrame, *, orgs: DataFrame) -> DataFrame:
     """Return the parent links of the folder trees in `orgs`. A folder has several if stores disagree about its parent."""
     return folders.where(F.col("parent") != ROOT).join(orgs, "org", "left_semi").select(*FOLDER_KEY, "parent").distinct()
 
 
 @rule(EDGES)
-def doubled(edges: DataFrame) -> DataFrame:
+def double_edges(edges: DataFrame) -> DataFrame:
     """Join the parent links with themselves, so that `parent` becomes the ancestor twice as many levels up."""
-    upper = edges.select("org", F.col("folder").alias("parent"), F.col("parent").alias("above"))
-    return edges.join(upper, ["org", "parent"]).select(*FOLDER_KEY, F.col("above").alias("parent")).distinct()
+    next_edges = edges.select("org", F.col("folder").alias("parent"), F.col("parent").alias("above"))
+    return edges.join(next_edges, ["org", "parent"]).select(*FOLDER_KEY, F.col("above").alias("parent")).distinct()
 
 
 @rule(needs=("folders", "edges"), amends="folders")
-def extended(folders: DataFrame, *, edges: DataFrame, start: str, end: str) -> DataFrame:
+def follow_edges(folders: DataFrame, *, edges: DataFrame, start: str, end: str) -> DataFrame:
     """Add to `folders` those that are one edge away, following each edge from column `start` to column `end`."""
     reached = edges.join(folders.withColumnRenamed("folder", start), ["org", start], "left_semi")
     return folders.union(reached.select("org", end)).distinct()
 
 
 @rule(FOLDERS, needs=("edges",))
-def moving(mentions: DataFrame, *, edges: DataFrame) -> DataFrame:
+def moving_parents(mentions: DataFrame, *, edges: DataFrame) -> DataFrame:
     """Return the folders that may move or be deleted and that have subfolders."""
     parents = edges.select("org", F.col("parent").alias("folder"))
     return mentions.where("moving").select(*FOLDER_KEY).join(parents, list(FOLDER_KEY), "left_semi")
@@ -134,15 +139,15 @@ def distinct_folders(mentions: DataFrame) -> DataFrame:
 
 def with_relatives(mentions: DataFrame, *, edges: DataFrame) -> DataFrame:
     """Return the folders in `mentions`, the descendants of the `moving` ones, and the ancestors of all these."""
-    spans = [edges]
+    edges_by_distance = [edges]
     for _ in range(ancestors.doublings(ancestors.MAX_DEPTH)):
-        spans.append(doubled(spans[-1]))
-    below = moving(mentions, edges=edges)
-    for span in spans:
-        below = extended(below, edges=span, start="parent", end="folder")
-    folders = distinct_folders(union_all(mentions, below))
-    for span in spans:
-        folders = extended(folders, edges=span, start="folder", end="parent")
+        edges_by_distance.append(double_edges(edges_by_distance[-1]))
+    descendants = moving_parents(mentions, edges=edges)
+    for each in edges_by_distance:
+        descendants = follow_edges(descendants, edges=each, start="parent", end="folder")
+    folders = distinct_folders(union_all(mentions, descendants))
+    for each in edges_by_distance:
+        folders = follow_edges(folders, edges=each, start="folder", end="parent")
     return folders
 
 
@@ -153,11 +158,11 @@ def with_hierarchy(folders: DataFrame, *, clock: DataFrame) -> DataFrame:
 
 
 @rule("orgs")
-def unforeseen(changed: DataFrame, *, scope: DataFrame, reshaped: DataFrame, folders: DataFrame) -> DataFrame:
+def orgs_outside_scope(changed: DataFrame, *, scope: DataFrame, hierarchy_orgs: DataFrame, folders: DataFrame) -> DataFrame:
     """Return the organizations whose scope was too narrow for the hierarchy changes that the round made.
 
-    Either the organization is not in `reshaped`, or an existing folder outside `scope` has `changed`.
+    Either the organization is not in `hierarchy_orgs`, or an existing folder outside `scope` has `changed`.
     """
     keys = changed.select(*FOLDER_KEY).distinct()
     unread = folders.select(*FOLDER_KEY).join(keys.join(scope, list(FOLDER_KEY), "left_anti"), list(FOLDER_KEY), "left_semi")
-    return keys.join(reshaped, "org", "left_anti").select("org").union(unread.select("org")).distinct()
+    return keys.join(hierarchy_orgs, "org", "left_anti").select("org").union(unread.select("org")).distinct()

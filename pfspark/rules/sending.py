@@ -20,7 +20,7 @@ from pfspark.model.constants import (
     TaskKind,
 )
 from pfspark.model.keys import CHANGE_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
-from pfspark.rules.suspension import content_waits
+from pfspark.rules.suspension import is_suspended_content
 from pfspark.spark.dag import rule
 
 LIMITS = ("schedule", "size_limit", "priority")
@@ -51,8 +51,8 @@ def pending(held: DataFrame, *, sent: DataFrame, returned: DataFrame, replicas: 
     return cnset.subtract(own, sent.unionByName(returned), REPLICA_ORIGIN_KEY)
 
 
-@rule("cycle")
-def cycle(
+@rule("send_times")
+def send_times(
     pending: DataFrame,
     *,
     agenda: DataFrame,
@@ -61,7 +61,7 @@ def cycle(
     limits: DataFrame,
     clock: DataFrame,
 ) -> DataFrame:
-    """Return when each replica's pending changes are sent: `since`, `due` (null for never) and `goes` (true for now).
+    """Return when each replica's pending changes are sent: `since`, `due` (null for never) and `send_now` (true for now).
 
     A store with interval I has a cycle at the organization's start + k × I. Changes are sent in the first cycle at or after their
     ingestion in which the schedule is open: the folder's schedule, else the store's. If no cycle falls in the open period, the
@@ -73,7 +73,7 @@ def cycle(
     >>> views = {name: frame(name) for name in ("agenda", "replicas", "limits")}
     >>> stores = frame("stores", {"org": "o", "store": "PFS1", "interval_s": 900})
     >>> clock = frame("clock", {"org": "o", "now": "2026-01-05T12:05Z", "start": "2026-01-05T00:00Z", "suspended": False})
-    >>> cycle(ranges, stores=stores, clock=clock, **views).select("since", "due", "goes").show()
+    >>> send_times(ranges, stores=stores, clock=clock, **views).select("since", "due", "goes").show()
     +-------------------+-------------------+-----+
     |              since|                due| goes|
     +-------------------+-------------------+-----+
@@ -82,11 +82,11 @@ def cycle(
 
     Source: R4, R43; F42-F44, Q21; F69, Q22; D7.
     """
-    since = agenda.where(F.col("why") == TaskKind.SEND).select(*REPLICA_KEY, "since")
+    send_tasks = agenda.where(F.col("why") == TaskKind.SEND).select(*REPLICA_KEY, "since")
     joined = (
         pending.select(*REPLICA_KEY)
         .distinct()
-        .join(since, list(REPLICA_KEY), "left")
+        .join(send_tasks, list(REPLICA_KEY), "left")
         .join(replicas.select(*REPLICA_KEY, "standing"), list(REPLICA_KEY), "left")
         .join(stores.select(*STORE_KEY, "interval_s", F.col("schedule").alias("of_store")), list(STORE_KEY))
         .join(limits.select(*REPLICA_KEY, F.col("schedule").alias("of_folder")), list(REPLICA_KEY), "left")
@@ -104,9 +104,9 @@ def cycle(
             "due": _next_cycle(pending_since, F.col("start"), F.coalesce(interval, "of_policy"), schedule),
         }
     )
-    is_suspended = content_waits() & ~is_delete_pending
-    goes = ~is_suspended & (F.col("due") <= F.col("now"))
-    return timed.select(*REPLICA_KEY, "since", "due", F.coalesce(goes, F.lit(False)).alias("goes"))
+    is_suspended = is_suspended_content() & ~is_delete_pending
+    send_now = ~is_suspended & (F.col("due") <= F.col("now"))
+    return timed.select(*REPLICA_KEY, "since", "due", F.coalesce(send_now, F.lit(False)).alias("goes"))
 
 
 def _next_cycle(since: Column, start: Column, interval_s: Column, schedule: Column) -> Column:
@@ -116,25 +116,27 @@ def _next_cycle(since: Column, start: Column, interval_s: Column, schedule: Colu
     first cycle after the earliest opening is used.
     """
 
-    def at_cycle(micros: Column) -> Column:
-        first = F.unix_micros(start)
-        every = interval_s * 1_000_000
-        return first + F.ceil((micros - first) / every).cast("bigint") * every
+    def round_up_to_cycle(micros: Column) -> Column:
+        start_micros = F.unix_micros(start)
+        interval_micros = interval_s * 1_000_000
+        return start_micros + F.ceil((micros - start_micros) / interval_micros).cast("bigint") * interval_micros
 
-    first = at_cycle(F.unix_micros(since))
-    minute = F.pmod(F.floor(first / 60_000_000).cast("bigint") + THURSDAY, F.lit(WEEK))
+    first_cycle = round_up_to_cycle(F.unix_micros(since))
+    minute_of_week = F.pmod(F.floor(first_cycle / 60_000_000).cast("bigint") + THURSDAY, F.lit(WEEK))
 
-    def opening(slot: Column) -> Column:
+    def cycle_for_slot(slot: Column) -> Column:
         opens, closes = (F.element_at(F.split(slot, "-"), part).cast("bigint") for part in (1, 2))
-        is_open = (opens <= minute) & (minute < closes)
-        wait = F.pmod(opens - minute, F.lit(WEEK))
-        later = F.floor(first / 60_000_000).cast("bigint") * 60_000_000 + wait * 60_000_000
-        cycle = F.when(is_open, first).otherwise(at_cycle(later))
-        misses = ~is_open & (cycle >= later + (closes - opens) * 60_000_000)
-        return F.struct(misses.alias("misses"), cycle.alias("cycle"))
+        is_open = (opens <= minute_of_week) & (minute_of_week < closes)
+        wait_minutes = F.pmod(opens - minute_of_week, F.lit(WEEK))
+        opens_at = F.floor(first_cycle / 60_000_000).cast("bigint") * 60_000_000 + wait_minutes * 60_000_000
+        cycle = F.when(is_open, first_cycle).otherwise(round_up_to_cycle(opens_at))
+        misses_slot = ~is_open & (cycle >= opens_at + (closes - opens) * 60_000_000)
+        return F.struct(misses_slot.alias("misses"), cycle.alias("cycle"))
 
     slots = F.filter(F.split(schedule, ","), lambda slot: slot != "")
-    return F.timestamp_micros(F.when(schedule.isNull(), first).otherwise(F.array_min(F.transform(slots, opening))["cycle"]))
+    return F.timestamp_micros(
+        F.when(schedule.isNull(), first_cycle).otherwise(F.array_min(F.transform(slots, cycle_for_slot))["cycle"])
+    )
 
 
 @rule("limits")
@@ -187,7 +189,9 @@ def superseded(revisions: DataFrame, *, ranges: DataFrame, changes: DataFrame, c
         .distinct()
         .join(later, list(OBJECT_KEY))
     )
-    is_predecessor = F.exists("predecessors", lambda p: (p["origin"] == F.col("origin")) & (p["cn"] >= F.col("cn")))
+    is_predecessor = F.exists(
+        "predecessors", lambda predecessor: (predecessor["origin"] == F.col("origin")) & (predecessor["cn"] >= F.col("cn"))
+    )
     held = contents.select(
         *REPLICA_KEY, F.col("origin").alias("by"), F.col("cn_min").alias("_low"), F.col("cn_max").alias("_high")
     )
@@ -206,13 +210,13 @@ def updates(ranges: DataFrame, *, changes: DataFrame, superseded: DataFrame, emp
     """
     selected = cnset.within(changes.select(*CHANGE_KEY, "action", "size"), ranges, ORIGIN_KEY)
     rows = cnset.without(selected, empty, REPLICA_ORIGIN_KEY)
-    bodyless = (F.col("action") == Action.DELETE) | F.coalesce("superseded", F.lit(False))
+    has_no_body = (F.col("action") == Action.DELETE) | F.coalesce("superseded", F.lit(False))
     joined = rows.join(superseded.withColumn("superseded", F.lit(True)), [*REPLICA_ORIGIN_KEY, "cn"], "left")
-    return joined.select(*REPLICA_KEY, "asker", "origin", "cn", F.when(bodyless, 0).otherwise(F.col("size")).alias("bytes"))
+    return joined.select(*REPLICA_KEY, "asker", "origin", "cn", F.when(has_no_body, 0).otherwise(F.col("size")).alias("bytes"))
 
 
 @rule("ranges", inline=True)
-def returned(gained: DataFrame) -> DataFrame:
+def returned_ranges(gained: DataFrame) -> DataFrame:
     """Return the store's own change numbers that come back after a restore, in a message or as empty ranges.
 
     Peers already have them, so they count as sent.
@@ -221,16 +225,16 @@ def returned(gained: DataFrame) -> DataFrame:
 
 
 @rule("ranges", needs=("pending", "deferred"))
-def hidden(pending: DataFrame, *, deferred: DataFrame, replicas: DataFrame) -> DataFrame:
+def still_unadvertised(pending: DataFrame, *, deferred: DataFrame, replicas: DataFrame) -> DataFrame:
     """Return the pending ranges that are not sent in this round and therefore not advertised (F60).
 
     A delete-pending replica advertises everything it holds (D7).
     """
-    return unsent(pending, replicas=replicas).join(deferred.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+    return unadvertised(pending, replicas=replicas).join(deferred.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
 
 
 @rule("ranges", inline=True)
-def unsent(pending: DataFrame, *, replicas: DataFrame) -> DataFrame:
+def unadvertised(pending: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the `pending` ranges that were not advertised before this cycle (F60).
 
     Delete-pending replicas have none, because they advertise everything they hold (D7).

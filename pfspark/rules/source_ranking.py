@@ -27,31 +27,31 @@ from pfspark.rules import edit_refs, sites
 from pfspark.spark.dag import rule
 
 
-@rule("gives")
-def available(peer_ranges: DataFrame) -> DataFrame:
+@rule("offers")
+def offered_ranges(peer_ranges: DataFrame) -> DataFrame:
     """Return the ranges that each peer can supply: reported and not empty, canonical per peer."""
     keys = (*REPLICA_ORIGIN_KEY, "peer")
     reported = peer_ranges.where(F.col("entry") == Entry.REPORTED)
     return cnset.subtract(reported, peer_ranges.where(F.col("entry") == Entry.EMPTY), keys)
 
 
-@rule("ranked", needs=("missing", "gives"))
+@rule("ranked_sources", needs=("missing", "offers"))
 def rank(
-    missing: DataFrame, *, gives: DataFrame, stores: DataFrame, links: DataFrame, contacts: DataFrame, clock: DataFrame
+    missing: DataFrame, *, offers: DataFrame, stores: DataFrame, links: DataFrame, contacts: DataFrame, clock: DataFrame
 ) -> DataFrame:
     """Rank the backfill sources of each replica: `peer`, and `nth` from 1.
 
-    `missing` has all gaps of the replica that a peer reports, whether due or not; a full match can supply all of them. `gives`
+    `missing` has all gaps of the replica that a peer reports, whether due or not; a full match can supply all of them. `offers`
     has the ranges that each peer can supply. A peer that can supply none of the gaps is not a source.
 
     Source: R97-R105 (Exchange 2007, "Backfill Requests and Backfill Messages"); R107-R118 (KB 812857).
     """
-    scored = score(missing, gives=gives, stores=stores, links=links, contacts=contacts, clock=clock)
+    scored = score(missing, offers=offers, stores=stores, links=links, contacts=contacts, clock=clock)
     return scored.select(*REPLICA_KEY, "peer", "nth")
 
 
 def score(
-    missing: DataFrame, *, gives: DataFrame, stores: DataFrame, links: DataFrame, contacts: DataFrame, clock: DataFrame
+    missing: DataFrame, *, offers: DataFrame, stores: DataFrame, links: DataFrame, contacts: DataFrame, clock: DataFrame
 ) -> DataFrame:
     """Return the ranked sources of each replica with the values that determined their order.
 
@@ -63,10 +63,10 @@ def score(
     conditions that it meets.
     """
     total = cnset.size(missing, REPLICA_KEY).withColumnRenamed("size", "whole")
-    candidates = _amounts(missing, gives).join(total, list(REPLICA_KEY))
-    described = _with_criteria(candidates, stores=stores, links=links, contacts=contacts, clock=clock)
+    candidates = _offered_counts(missing, offers).join(total, list(REPLICA_KEY))
+    with_criteria = _with_criteria(candidates, stores=stores, links=links, contacts=contacts, clock=clock)
     groups = F.transform("source_keys", _is_in_group)
-    grouped = described.withColumn("group", F.coalesce(F.array_position(groups, True), F.lit(0)))
+    grouped = with_criteria.withColumn("group", F.coalesce(F.array_position(groups, True), F.lit(0)))
     has_less = F.col("full_match_first") & (F.col("amount") < F.col("whole"))
     earlier_group = has_less & (F.col("group") < F.max("group").over(Window.partitionBy(*REPLICA_KEY)))
     leading_keys = {"has_less": has_less.cast("bigint"), "earlier_group": earlier_group.cast("bigint")}
@@ -80,11 +80,11 @@ def score(
     return scored.withColumn("nth", F.row_number().over(Window.partitionBy(*REPLICA_KEY).orderBy("values", "peer")))
 
 
-def _amounts(missing: DataFrame, gives: DataFrame) -> DataFrame:
+def _offered_counts(missing: DataFrame, offers: DataFrame) -> DataFrame:
     """Return the `amount` of missing changes that each peer can supply. Peers that can supply none have no row."""
-    candidates = missing.join(gives.select(*REPLICA_ORIGIN_KEY, "peer").distinct(), list(REPLICA_ORIGIN_KEY))
+    candidates = missing.join(offers.select(*REPLICA_ORIGIN_KEY, "peer").distinct(), list(REPLICA_ORIGIN_KEY))
     return cnset.size(
-        cnset.intersect(candidates, gives, (*REPLICA_ORIGIN_KEY, "peer")), (*REPLICA_KEY, "peer")
+        cnset.intersect(candidates, offers, (*REPLICA_ORIGIN_KEY, "peer")), (*REPLICA_KEY, "peer")
     ).withColumnRenamed("size", "amount")
 
 
@@ -94,7 +94,7 @@ def _with_criteria(
     """Add two maps to each candidate: `facts`, the value of each condition, and `values`, the value of each sort key."""
     policy = clock.select("org", "now", "source_keys", "full_match_first")
     joined = (
-        sites.between(candidates, stores, "version", "preferred")
+        sites.with_sites(candidates, stores, "version", "preferred")
         .join(links.select("org", "from_site", "to_site", "cost", "delay_s"), ["org", "from_site", "to_site"], "left")
         .join(contacts.select(*PEER_KEY, "asked", "silent"), list(PEER_KEY), "left")
         .join(policy, "org")
@@ -103,15 +103,15 @@ def _with_criteria(
     conditions = {
         "since_2000": version >= EXCHANGE_2000,
         "before_2000": version < EXCHANGE_2000,
-        "same_site": sites.near(),
-        "affinity": ~sites.near() & F.col("cost").isNotNull(),
-        "no_affinity": ~sites.near() & F.col("cost").isNull(),
+        "same_site": sites.is_same_site(),
+        "affinity": ~sites.is_same_site() & F.col("cost").isNotNull(),
+        "no_affinity": ~sites.is_same_site() & F.col("cost").isNull(),
     }
     values = {
         "unavailable": F.coalesce(F.col("silent") <= F.col("now"), F.lit(False)).cast("bigint"),
         "not_preferred": (~F.coalesce("preferred", F.lit(False))).cast("bigint"),
         "cost": sites.cost(),
-        "delay": F.when(sites.near(), 0).otherwise(F.coalesce("delay_s", F.lit(0))),
+        "delay": F.when(sites.is_same_site(), 0).otherwise(F.coalesce("delay_s", F.lit(0))),
         "older_version": (-version * 1000).cast("bigint"),
         "fewer": -F.col("amount"),
         "longest_ago": F.coalesce(F.unix_micros("asked"), F.lit(0)),
@@ -141,8 +141,8 @@ def _is_in_group(entry: Column) -> Column:
     return entry.contains(" ") & _conditions_hold(entry)
 
 
-@rule("chosen", needs=("ranked",), inline=True)
-def choose(due: DataFrame, *, ranked: DataFrame, gives: DataFrame) -> DataFrame:
+@rule("assigned_gaps", needs=("ranked",), inline=True)
+def choose(due: DataFrame, *, ranked: DataFrame, offers: DataFrame) -> DataFrame:
     """Assign each due gap to the best-ranked source that can supply it, in `peer`.
 
     A range that an earlier source can supply is not requested from a later one. A gap that is split between sources yields one
@@ -150,11 +150,11 @@ def choose(due: DataFrame, *, ranked: DataFrame, gives: DataFrame) -> DataFrame:
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> numbers = {**key, "origin": "PFS1"}
-    >>> gap = frame("timed", {**numbers, "cn_min": 4, "cn_max": 9, "near": 1, "leaving": 0, "attempt": 0})
-    >>> ranked = frame("ranked", {**key, "peer": "PFS2", "nth": 1}, {**key, "peer": "PFS3", "nth": 2})
+    >>> gap = frame("timed_gaps", {**numbers, "cn_min": 4, "cn_max": 9, "near": 1, "leaving": 0, "attempt": 0})
+    >>> ranked = frame("ranked_sources", {**key, "peer": "PFS2", "nth": 1}, {**key, "peer": "PFS3", "nth": 2})
     >>> spans = (("PFS2", 4, 6), ("PFS3", 5, 9))
-    >>> gives = frame("gives", *({**numbers, "peer": peer, "cn_min": low, "cn_max": high} for peer, low, high in spans))
-    >>> choose(gap, ranked=ranked, gives=gives).select("peer", "cn_min", "cn_max").orderBy("peer").show()
+    >>> offers = frame("offers", *({**numbers, "peer": peer, "cn_min": low, "cn_max": high} for peer, low, high in spans))
+    >>> choose(gap, ranked=ranked, offers=offers).select("peer", "cn_min", "cn_max").orderBy("peer").show()
     +----+------+------+
     |peer|cn_min|cn_max|
     +----+------+------+
@@ -166,12 +166,12 @@ def choose(due: DataFrame, *, ranked: DataFrame, gives: DataFrame) -> DataFrame:
     """
     gaps = due.select(*REPLICA_RANGE_KEY)
     offered = cnset.intersect(
-        gaps.join(ranked.select(*REPLICA_KEY, "peer"), list(REPLICA_KEY)), gives, (*REPLICA_ORIGIN_KEY, "peer")
+        gaps.join(ranked.select(*REPLICA_KEY, "peer"), list(REPLICA_KEY)), offers, (*REPLICA_ORIGIN_KEY, "peer")
     )
-    assigned = _first_source(offered.join(ranked, [*REPLICA_KEY, "peer"])).join(ranked, [*REPLICA_KEY, "peer"])
+    assigned = _best_offers(offered.join(ranked, [*REPLICA_KEY, "peer"])).join(ranked, [*REPLICA_KEY, "peer"])
     sources = assigned.select(*REPLICA_RANGE_KEY, F.col("nth").alias("source"))
     # In a coverage, 0 means that a layer is absent, so attempts are counted from 1 here.
-    timed = due.select(
+    timing = due.select(
         *REPLICA_RANGE_KEY,
         "near",
         "leaving",
@@ -179,7 +179,7 @@ def choose(due: DataFrame, *, ranked: DataFrame, gives: DataFrame) -> DataFrame:
         F.coalesce(F.unix_micros("asked"), F.lit(0)).alias("asked"),
         F.unix_micros("now").alias("now"),
     )
-    split = cnset.coverage(REPLICA_ORIGIN_KEY, sources, timed).where("source > 0 and next_attempt > 0")
+    split = cnset.coverage(REPLICA_ORIGIN_KEY, sources, timing).where("source > 0 and next_attempt > 0")
     return split.join(ranked.withColumnRenamed("nth", "source"), [*REPLICA_KEY, "source"]).select(
         *REPLICA_ORIGIN_KEY,
         "cn_min",
@@ -193,13 +193,13 @@ def choose(due: DataFrame, *, ranked: DataFrame, gives: DataFrame) -> DataFrame:
     )
 
 
-def _first_source(offered: DataFrame) -> DataFrame:
+def _best_offers(offered: DataFrame) -> DataFrame:
     """Return the ranges that each source can supply and no better-ranked source can."""
     keys = (*REPLICA_ORIGIN_KEY, "peer")
-    earlier = offered.withColumnsRenamed({"nth": "before", "peer": "first"}).join(
+    pairs = offered.withColumnsRenamed({"nth": "before", "peer": "first"}).join(
         offered.select(*keys, "nth").distinct(), list(REPLICA_ORIGIN_KEY)
     )
-    return cnset.subtract(offered, earlier.where("before < nth").select(*keys, "cn_min", "cn_max"), keys)
+    return cnset.subtract(offered, pairs.where("before < nth").select(*keys, "cn_min", "cn_max"), keys)
 
 
 @rule("responders")
@@ -208,7 +208,7 @@ def responders(
     *,
     holders: DataFrame,
     missing: DataFrame,
-    gives: DataFrame,
+    offers: DataFrame,
     stores: DataFrame,
     links: DataFrame,
     contacts: DataFrame,
@@ -223,35 +223,39 @@ def responders(
     - `three`: the first three in source order, which considers how much of `missing` each is known to hold (R102). Holders that
       have none of it remain eligible.
     - `three_and_oldest`: the first three by the six steps of Exchange 2000, plus the holder of the oldest replica. Those of the
-      three that are in the same site get `stamped`: their request time is set, so other peers are preferred next time.
+      three that are in the same site get `counts_as_request`: their request time is set, so other peers are preferred next time.
 
     Source: R120-R128, R130-R134; Q4, Q5.
     """
     candidates = (
         requests.join(holders, list(REPLICA_KEY))
-        .join(_amounts(missing, gives), [*REPLICA_KEY, "peer"], "left")
+        .join(_offered_counts(missing, offers), [*REPLICA_KEY, "peer"], "left")
         .fillna(0, "amount")
     )
-    described = _with_criteria(candidates, stores=stores, links=links, contacts=contacts, clock=clock)
+    with_criteria = _with_criteria(candidates, stores=stores, links=links, contacts=contacts, clock=clock)
     active = contacts.select(*PEER_KEY, F.col("sent").isNotNull().alias("active"))
     listed_at = tree.where(F.col("property").startswith(REPLICA_PREFIX)).select(
         *REPLICA_KEY, edit_refs.peer_of(F.col("property")).alias("peer"), F.col("stamp.at").alias("placed")
     )
-    ranked = _with_ranks(described.join(active, list(PEER_KEY), "left").join(listed_at, [*REPLICA_KEY, "peer"], "left"))
+    ranked = _with_ranks(with_criteria.join(active, list(PEER_KEY), "left").join(listed_at, [*REPLICA_KEY, "peer"], "left"))
     is_responder = (
         (F.col("rule") == "all")
         | ((F.col("rule") == "three") & (F.col("by_source") <= MAX_RESPONDERS))
         | ((F.col("rule") == "three_and_oldest") & ((F.col("by_step") <= MAX_RESPONDERS) | (F.col("by_age") == 1)))
     )
-    stamped = (F.col("rule") == "three_and_oldest") & F.col("facts")["same_site"] & (F.col("by_step") <= MAX_RESPONDERS)
-    return ranked.where(is_responder).select(*REPLICA_KEY, "peer", stamped.alias("stamped"), "now")
+    counts_as_request = (F.col("rule") == "three_and_oldest") & F.col("facts")["same_site"] & (F.col("by_step") <= MAX_RESPONDERS)
+    return ranked.where(is_responder).select(*REPLICA_KEY, "peer", counts_as_request.alias("stamped"), "now")
 
 
 def _with_ranks(candidates: DataFrame) -> DataFrame:
     """Add three ranks: by source order, by the six steps of Exchange 2000 (R122-R127), and by replica age."""
-    near, linked = F.col("facts")["same_site"], F.col("facts")["affinity"]
-    group = F.when(near, 1).when(linked & F.coalesce("active", F.lit(False)), 2).when(linked, 4).otherwise(5)
-    key = F.when(near, F.col("values")["longest_ago"]).when(linked, F.col("values")["cost"]).otherwise(F.col("values")["delay"])
+    is_same_site, has_affinity = F.col("facts")["same_site"], F.col("facts")["affinity"]
+    group = F.when(is_same_site, 1).when(has_affinity & F.coalesce("active", F.lit(False)), 2).when(has_affinity, 4).otherwise(5)
+    key = (
+        F.when(is_same_site, F.col("values")["longest_ago"])
+        .when(has_affinity, F.col("values")["cost"])
+        .otherwise(F.col("values")["delay"])
+    )
     by_replica = Window.partitionBy(*REPLICA_KEY)
     return candidates.withColumns(
         {
@@ -294,9 +298,9 @@ def record_requests(contacts: DataFrame, *, requested: DataFrame, responders: Da
     Source: R105 (Q9); R108, R122.
     """
     sources = requested.select(*PEER_KEY, F.col("now").alias("new_asked"), F.col("due").alias("new_silent"))
-    stamped = responders.where("stamped").select(*PEER_KEY, F.col("now").alias("new_asked"))
+    status_requests = responders.where("stamped").select(*PEER_KEY, F.col("now").alias("new_asked"))
     updates = (
-        sources.unionByName(stamped, allowMissingColumns=True)
+        sources.unionByName(status_requests, allowMissingColumns=True)
         .groupBy(*PEER_KEY)
         .agg(F.max("new_asked").alias("new_asked"), F.min("new_silent").alias("new_silent"))
     )
@@ -311,13 +315,13 @@ def record_requests(contacts: DataFrame, *, requested: DataFrame, responders: Da
 
 @rule("backfill")
 def responder_events(responders: DataFrame, *, requested: DataFrame) -> DataFrame:
-    """Return a `backfill` event for each `stamped` status responder, to record its request time.
+    """Return a `backfill` event for each status responder with `stamped` set, to record its request time.
 
     A peer that is also sent a backfill request is left out, because that request records the time.
 
     Source: R126.
     """
-    stamped = (
+    recorded = (
         responders.where("stamped")
         .select(*PEER_KEY, "now")
         .distinct()
@@ -325,6 +329,9 @@ def responder_events(responders: DataFrame, *, requested: DataFrame) -> DataFram
     )
     values = {name: F.col(name) for name in ("org", "store")}
     values |= {"of": F.col("peer"), "at": F.col("now"), "step": F.lit(str(BackfillStep.NAMED))}
-    return stamped.select(
-        *(values.get(c.name, F.lit(None).cast(c.type)).alias(c.name) for c in INTERMEDIATE_SCHEMAS["backfill"].columns)
+    return recorded.select(
+        *(
+            values.get(column.name, F.lit(None).cast(column.type)).alias(column.name)
+            for column in INTERMEDIATE_SCHEMAS["backfill"].columns
+        )
     )

@@ -11,24 +11,26 @@ from pfspark.rules import hierarchy
 from pfspark.spark.dag import rule
 
 
-@rule("steps")
-def admitted(stores: DataFrame, *, hierarchies: DataFrame, floors: DataFrame, clocks: DataFrame) -> DataFrame:
+@rule("timed_transitions")
+def new_hierarchy_replicas(stores: DataFrame, *, hierarchies: DataFrame, floors: DataFrame, clocks: DataFrame) -> DataFrame:
     """Return a new hierarchy replica for each store that has none, in the first incarnation above `floors` (R86)."""
-    unknown = _members(stores, clocks).join(hierarchies.select(*STORE_KEY), list(STORE_KEY), "left_anti")
-    new, first = unknown.join(floors, "org", "left"), (F.coalesce("life", F.lit(0)) + 1).alias("life")
-    return new.select(*REPLICA_KEY, first, F.lit(str(ReplicaStatus.ACTIVE)).alias("standing"), F.col("now").alias("at"))
+    without_replica = _members(stores, clocks).join(hierarchies.select(*STORE_KEY), list(STORE_KEY), "left_anti")
+    new, incarnation = without_replica.join(floors, "org", "left"), (F.coalesce("life", F.lit(0)) + 1).alias("life")
+    return new.select(*REPLICA_KEY, incarnation, F.lit(str(ReplicaStatus.ACTIVE)).alias("standing"), F.col("now").alias("at"))
 
 
-@rule("entries", drives=("hierarchies", "remote"))
-def joining(stores: DataFrame, *, hierarchies: DataFrame, remote: DataFrame, returned: DataFrame, clocks: DataFrame) -> DataFrame:
-    """Schedule a hierarchy status request at each store that is new or has `returned` from retirement (R131).
+@rule("tasks", drives=("hierarchies", "remote"))
+def join_requests(
+    stores: DataFrame, *, hierarchies: DataFrame, remote: DataFrame, reactivated: DataFrame, clocks: DataFrame
+) -> DataFrame:
+    """Schedule a hierarchy status request at each store that is new or was `reactivated` after retirement (R131).
 
     The first stores of an organization send none, because there is no hierarchy to catch up with. A store of another host
     (`remote`) may always have one.
     """
-    settled = hierarchies.select(*STORE_KEY).join(returned, list(STORE_KEY), "left_anti")
+    established = hierarchies.select(*STORE_KEY).join(reactivated, list(STORE_KEY), "left_anti")
     members = _members(stores, clocks).join(hierarchies.select("org").union(remote.select("org")), "org", "left_semi")
-    return _tasks(members.join(settled, list(STORE_KEY), "left_anti"), TaskKind.ASK, since=F.lit(None))
+    return _tasks(members.join(established, list(STORE_KEY), "left_anti"), TaskKind.ASK, since=F.lit(None))
 
 
 @rule("lists")
@@ -37,8 +39,8 @@ def hierarchy_lists(stores: DataFrame) -> DataFrame:
     return hierarchy.hierarchy_list(stores)
 
 
-@rule("entries")
-def reviews(replicas: DataFrame, *, clocks: DataFrame) -> DataFrame:
+@rule("tasks")
+def review_tasks(replicas: DataFrame, *, clocks: DataFrame) -> DataFrame:
     """Schedule a task for every replica, so that the next round applies a configuration change even to idle ones.
 
     For example, a new age limit may expire items (F58).
@@ -53,7 +55,7 @@ def with_gaps(replicas: DataFrame, *, array: DataFrame) -> DataFrame:
     return replicas.join(gaps, list(REPLICA_KEY), "left").where(F.col("gap") | (F.col("folder") == HIERARCHY)).drop("gap")
 
 
-@rule("entries")
+@rule("tasks")
 def status_requests(replicas: DataFrame, *, clocks: DataFrame) -> DataFrame:
     """Schedule a status request for each active or delete-pending replica (R132, R133)."""
     return _tasks(replicas.where(F.col("standing").isin(*LIVE)).join(clocks, "org"), TaskKind.ASK, since=F.col("now"))

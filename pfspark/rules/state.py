@@ -23,7 +23,7 @@ from pfspark.rules import sites
 from pfspark.spark.dag import rule
 
 
-@rule("told")
+@rule("received_reports")
 def received_reports(accepted: DataFrame, *, statuses: DataFrame, recorded: DataFrame) -> DataFrame:
     """Return the ranges that accepted messages report about other replicas, one row per recipient, range and sender.
 
@@ -36,7 +36,7 @@ def received_reports(accepted: DataFrame, *, statuses: DataFrame, recorded: Data
     ...                                 for to in ("PFS2", "PFS3")))
     >>> entry = {"about": "PFS1", "entry": "reported", "origin": "PFS1", "cn_min": 1, "cn_max": 6}
     >>> statuses = frame("letters", {"org": "o", "message_id": "m", "status": [entry]})
-    >>> recorded = frame("beliefs", *({**entry, "org": "o", "folder": "1-1", "store": store, "cn_max": last}
+    >>> recorded = frame("peer_reports", *({**entry, "org": "o", "folder": "1-1", "store": store, "cn_max": last}
     ...                               for store, last in {"PFS2": 9, "PFS3": 4}.items()))
     >>> reports = received_reports(messages, statuses=statuses, recorded=recorded)
     >>> reports.select("store", "about", "cn_min", "cn_max", "sender").show()
@@ -91,7 +91,7 @@ def new_reports(reports: DataFrame, *, recorded: DataFrame, incarnations: DataFr
     return new.select(*REPORTED_KEY, "cn_min", "cn_max", (F.col("direct") == 0).alias("relayed"))
 
 
-@rule("moves", inline=True)
+@rule("transitions", inline=True)
 def detect_rollbacks(accepted: DataFrame, *, statuses: DataFrame, applied: DataFrame, replicas: DataFrame) -> DataFrame:
     """Return a transition to a new incarnation, with the same status, for each replica that was rolled back.
 
@@ -110,16 +110,16 @@ def detect_rollbacks(accepted: DataFrame, *, statuses: DataFrame, applied: DataF
     return rolled_back.select(*REPLICA_KEY, (F.col("life") + 1).alias("life"), "standing")
 
 
-@rule("state_rows", needs=("started",))
-def carried_over(rows: DataFrame, *, started: DataFrame) -> DataFrame:
-    """Copy the rows of each replica's previous incarnation to the one that has just `started`."""
-    before = started.select(
+@rule("state_rows", needs=("restarted",))
+def inherited_rows(rows: DataFrame, *, restarted: DataFrame) -> DataFrame:
+    """Copy the rows of each replica's previous incarnation to the one that has just `restarted`."""
+    labels = restarted.select(
         *REPLICA_KEY,
         cnset.label_of("store", F.col("life") - 1).alias("about"),
         cnset.label_of("store", "life").alias("now_about"),
     )
-    own = rows.join(before, [*REPLICA_KEY, "about"])
-    return own.select(*REPLICA_KEY, "entry", F.col("now_about").alias("about"), "origin", "cn_min", "cn_max", "relayed")
+    previous = rows.join(labels, [*REPLICA_KEY, "about"])
+    return previous.select(*REPLICA_KEY, "entry", F.col("now_about").alias("about"), "origin", "cn_min", "cn_max", "relayed")
 
 
 @rule("lives", amends="incarnations")
@@ -135,19 +135,19 @@ def peer_incarnations(accepted: DataFrame, *, statuses: DataFrame, incarnations:
     messages = accepted.join(statuses.select(*MESSAGE_KEY, status_labels.alias("said")), list(MESSAGE_KEY))
     labels = F.flatten(F.array(F.array("sender"), "said", "carries.origin", "asks.origin"))
     seen = messages.select("org", F.col("recipient").alias("store"), "folder", F.explode(F.array_distinct(labels)).alias("label"))
-    later = seen.where(cnset.life_of("label") > 1).select(
+    restarted = seen.where(cnset.life_of("label") > 1).select(
         *REPLICA_KEY, cnset.store_of("label").alias("peer"), cnset.life_of("label").alias("life")
     )
-    return incarnations.unionByName(later).groupBy(*REPLICA_KEY, "peer").agg(F.max("life").alias("life"))
+    return incarnations.unionByName(restarted).groupBy(*REPLICA_KEY, "peer").agg(F.max("life").alias("life"))
 
 
 @rule(like="rows", inline=True)
-def current_only(rows: DataFrame, *, incarnations: DataFrame, about: str = "about") -> DataFrame:
-    """Drop the rows whose `about` column names an older incarnation than the newest one that the store knows."""
-    peer = rows.withColumn("_peer", cnset.store_of(about)).withColumn("_life", cnset.life_of(about))
+def current_only(rows: DataFrame, *, incarnations: DataFrame, label_column: str = "about") -> DataFrame:
+    """Drop the rows whose `label_column` names an older incarnation than the newest one that the store knows."""
+    with_peer = rows.withColumn("_peer", cnset.store_of(label_column)).withColumn("_life", cnset.life_of(label_column))
     newest = incarnations.select(*REPLICA_KEY, F.col("peer").alias("_peer"), F.col("life").alias("_newest"))
     return (
-        peer.join(newest, [*REPLICA_KEY, "_peer"], "left")
+        with_peer.join(newest, [*REPLICA_KEY, "_peer"], "left")
         .where("_life >= coalesce(_newest, 1)")
         .drop("_peer", "_life", "_newest")
     )
@@ -160,12 +160,12 @@ def from_current_replicas(accepted: DataFrame, *, incarnations: DataFrame) -> Da
     Source: Q12, F8.
     """
     by_recipient = accepted.withColumnsRenamed({"store": "by", "recipient": "store"})
-    return current_only(by_recipient, incarnations=incarnations, about="sender").withColumnsRenamed(
+    return current_only(by_recipient, incarnations=incarnations, label_column="sender").withColumnsRenamed(
         {"store": "recipient", "by": "store"}
     )
 
 
-@rule("claims")
+@rule("source_ranges")
 def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataFrame, stores: DataFrame) -> DataFrame:
     """Return the recorded ranges of the peers that a store can ask: the listed and delete-pending `holders`.
 
@@ -176,7 +176,7 @@ def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataF
     >>> sites = {"PFS1": "Redmond", "PFS2": "Redmond", "PFS3": "Paris"}
     >>> stores = frame("stores", *({"org": "o", "store": store, "site": site} for store, site in sites.items()))
     >>> report = {**key, "entry": "reported", "origin": "PFS2", "cn_min": 1, "cn_max": 9}
-    >>> reports = frame("beliefs", *({**report, "about": peer} for peer in ("PFS2", "PFS3", "PFS4")))
+    >>> reports = frame("peer_reports", *({**report, "about": peer} for peer in ("PFS2", "PFS3", "PFS4")))
     >>> holders = frame("holders", {**key, "peer": "PFS2", "listing": "listed"}, {**key, "peer": "PFS3", "listing": "removed"})
     >>> result = source_ranges(reports, holders=holders, incarnations=frame("lives"), stores=stores)
     >>> result.select("peer", "near", "leaving", "cn_min", "cn_max").orderBy("peer").show()
@@ -189,8 +189,8 @@ def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataF
 
     Source: R9, R88, R97.
     """
-    sources = sites.between(holders, stores).select(
-        *REPLICA_KEY, "peer", sites.near().alias("near"), (F.col("listing") == Listing.REMOVED).alias("leaving")
+    sources = sites.with_sites(holders, stores).select(
+        *REPLICA_KEY, "peer", sites.is_same_site().alias("near"), (F.col("listing") == Listing.REMOVED).alias("leaving")
     )
     current = current_only(reports, incarnations=incarnations).withColumn("peer", cnset.store_of("about"))
     return current.join(sources, [*REPLICA_KEY, "peer"]).select(
@@ -198,7 +198,7 @@ def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataF
     )
 
 
-@rule("claim_layer", inline=True)
+@rule("report_layer", inline=True)
 def report_layer(ranges: DataFrame) -> DataFrame:
     """Convert `source_ranges` to an input of `cnset.coverage` that counts the peers with content for each range.
 
@@ -216,10 +216,10 @@ def report_layer(ranges: DataFrame) -> DataFrame:
     )
 
 
-@rule(drives=("hidden",), amends="applied")
-def advertised(applied: DataFrame, *, hidden: DataFrame) -> DataFrame:
+@rule(drives=("unadvertised",), amends="applied")
+def advertised(applied: DataFrame, *, unadvertised: DataFrame) -> DataFrame:
     """Return each replica's advertised CNSet: its applied ranges minus unsent local changes (F60)."""
-    return cnset.subtract(applied, hidden, REPLICA_ORIGIN_KEY)
+    return cnset.subtract(applied, unadvertised, REPLICA_ORIGIN_KEY)
 
 
 @rule("statuses")
@@ -238,15 +238,15 @@ def build_status(
         empty.select(*REPLICA_KEY, F.lit(str(Entry.EMPTY)).alias("entry"), "origin", "cn_min", "cn_max")
     )
     relaying = senders.select(*REPLICA_KEY).join(clock.where("relay_status").select("org"), "org", "left_semi")
-    others = reports.join(relaying, list(REPLICA_KEY), "left_semi").select(
+    relayed = reports.join(relaying, list(REPLICA_KEY), "left_semi").select(
         *REPLICA_KEY, "about", "entry", "origin", "cn_min", "cn_max"
     )
-    entries = own.join(own_label, list(REPLICA_KEY)).unionByName(others)
+    entries = own.join(own_label, list(REPLICA_KEY)).unionByName(relayed)
     return entries.groupBy(*REPLICA_KEY).agg(F.array_sort(F.collect_list(entry)).alias("status"))
 
 
 @rule(like="rows", inline=True)
-def own(rows: DataFrame, *, replicas: DataFrame) -> DataFrame:
+def own_rows(rows: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the rows about each store's own replica in its current incarnation, unless the replica is erased."""
     current = replicas.where(F.col("standing") != ReplicaStatus.ERASED).select(
         *REPLICA_KEY, cnset.label_of("store", "life").alias("about")
@@ -257,11 +257,11 @@ def own(rows: DataFrame, *, replicas: DataFrame) -> DataFrame:
 @rule("ranges", inline=True)
 def contents_of(table: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the ranges that each replica holds with content, given the replication state `table`."""
-    own_rows = own(table, replicas=replicas)
-    return contents(ranges_of(own_rows, entry=Entry.APPLIED), empty=ranges_of(own_rows, entry=Entry.EMPTY))
+    rows = own_rows(table, replicas=replicas)
+    return contents(ranges_of(rows, entry=Entry.APPLIED), empty=ranges_of(rows, entry=Entry.EMPTY))
 
 
-@rule("beliefs", inline=True)
+@rule("peer_reports", inline=True)
 def peer_reports(rows: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the ranges that each store has recorded for its peers, in the folders where it has a replica (R7)."""
     hosted = replicas.where(F.col("standing") != ReplicaStatus.ERASED).select(*REPLICA_KEY)
@@ -269,7 +269,7 @@ def peer_reports(rows: DataFrame, *, replicas: DataFrame) -> DataFrame:
     return others.join(hosted, list(REPLICA_KEY), "left_semi").select(*REPORTED_KEY, "cn_min", "cn_max")
 
 
-@rule("beliefs", inline=True)
+@rule("peer_reports", inline=True)
 def with_new_reports(reports: DataFrame, new: DataFrame) -> DataFrame:
     """Add this round's `new` reports to the recorded ones."""
     return reports.unionByName(new.select(*reports.columns))
@@ -288,7 +288,7 @@ def ranges_of(own: DataFrame, *, entry: Entry) -> DataFrame:
 
 
 @rule("ranges", inline=True)
-def gained(received: DataFrame, empty: DataFrame, issued: DataFrame) -> DataFrame:
+def gained_ranges(received: DataFrame, empty: DataFrame, issued: DataFrame) -> DataFrame:
     """Return the ranges that become applied in this round: the received, the newly empty and the locally issued ones."""
     return received.unionByName(empty).unionByName(issued.select(*REPLICA_RANGE_KEY))
 
@@ -312,7 +312,7 @@ def contents(applied: DataFrame, *, empty: DataFrame) -> DataFrame:
 
 
 @rule("state")
-def record(
+def new_rows(
     gained: DataFrame,
     sending: DataFrame,
     expired: DataFrame,

@@ -17,7 +17,7 @@ from pfspark.spark.dag import rule
 
 INQUIRY_KEY = (*REPLICA_KEY, "peer")
 """The key of an inquiry: the requesting replica and the peer."""
-FIRST, AGAIN, ANSWERED, OVER = "first", "again", "answered", "over"
+STARTED, RETRIED, ANSWERED, ENDED = "first", "again", "answered", "over"
 """The states of an inquiry: just started, repeated to a silent peer, answered but still delete pending, and ended."""
 
 
@@ -43,7 +43,7 @@ def requests_to_answer(requests: DataFrame, *, statuses: DataFrame) -> DataFrame
     )
 
 
-@rule("answered")
+@rule("status_replies")
 def replies(
     requests: DataFrame,
     *,
@@ -61,7 +61,7 @@ def replies(
     Source: R135, R138, R150, C4; F62 for the acknowledgement.
     """
     by_peer = (*REPLICA_ORIGIN_KEY, "peer")
-    lacking = _lacking(advertised, reports=reports, peers=requests.select(*INQUIRY_KEY).distinct())
+    lacking = _unreported(advertised, reports=reports, peers=requests.select(*INQUIRY_KEY).distinct())
     has_more = lacking.select(*INQUIRY_KEY, F.lit(True).alias("more")).distinct()
     requester_ranges = requests.select(*INQUIRY_KEY, F.inline("status"))
     held = applied.join(requests.select(*INQUIRY_KEY).distinct(), list(REPLICA_KEY))
@@ -84,7 +84,7 @@ def replies(
     return joined.where(is_answered).select(*INQUIRY_KEY, flags.alias("flags"))
 
 
-@rule("beginning", drives=("transitions", "tasks"))
+@rule("new_status_requests", drives=("transitions", "tasks"))
 def new_requests(transitions: DataFrame, *, tasks: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the replicas that start a status request now, with the `rule` that selects the responders.
 
@@ -99,11 +99,11 @@ def new_requests(transitions: DataFrame, *, tasks: DataFrame, clock: DataFrame) 
         .select(*REPLICA_KEY, task_rule.alias("rule"))
         .unionByName(changed.select(*REPLICA_KEY, F.col("responders_list_change").alias("rule")))
     )
-    width = F.array_position(F.array(*map(F.lit, ("three", "three_and_oldest", "all"))), F.col("rule"))
-    return requests.groupBy(*REPLICA_KEY).agg(F.max_by("rule", width).alias("rule"))
+    breadth = F.array_position(F.array(*map(F.lit, ("three", "three_and_oldest", "all"))), F.col("rule"))
+    return requests.groupBy(*REPLICA_KEY).agg(F.max_by("rule", breadth).alias("rule"))
 
 
-@rule("beginning", inline=True)
+@rule("new_status_requests", inline=True)
 def with_responder_choice(requests: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the new requests that need responders chosen: those of active replicas.
 
@@ -150,37 +150,39 @@ def inquiries(
     requesters = live_replicas(replicas).select(
         *REPLICA_KEY, (F.col("standing") == ReplicaStatus.DELETE_PENDING).alias("leaver"), F.col("at").alias("began")
     )
-    others = (
+    peers = (
         holders(lists)
         .join(requesters.drop("began"), list(REPLICA_KEY))
         .where((F.col("listing") == Listing.LISTED) | ~F.col("leaver"))
     )
-    first = _first_requests(others, requests=requests, responders=responders)
-    ongoing = tasks.select(*INQUIRY_KEY, "attempt", "due").join(first.select(*INQUIRY_KEY), list(INQUIRY_KEY), "left_anti")
-    new_peers = _new_peers(others, requests=requests, ongoing=ongoing)
-    continued = _advance(ongoing, others=others, answers=_answers(accepted, current=current, requesters=requesters), clock=clock)
-    return _with_retry_time(first.unionByName(new_peers).unionByName(continued), stores=stores, clock=clock)
+    started = _first_requests(peers, requests=requests, responders=responders)
+    ongoing = tasks.select(*INQUIRY_KEY, "attempt", "due").join(started.select(*INQUIRY_KEY), list(INQUIRY_KEY), "left_anti")
+    new_peers = _new_peers(peers, requests=requests, ongoing=ongoing)
+    continued = _advance(ongoing, peers=peers, answers=_answers(accepted, current=current, requesters=requesters), clock=clock)
+    return _with_retry_time(started.unionByName(new_peers).unionByName(continued), stores=stores, clock=clock)
 
 
-def _first_requests(others: DataFrame, *, requests: DataFrame, responders: DataFrame) -> DataFrame:
+def _first_requests(peers: DataFrame, *, requests: DataFrame, responders: DataFrame) -> DataFrame:
     """Start inquiries to all other holders. The responders must answer, as must all peers of a delete-pending replica."""
-    named = responders.select(*INQUIRY_KEY, F.lit(True).alias("named"))
-    peers = others.join(requests.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").join(named, list(INQUIRY_KEY), "left")
-    return _started(peers, must=F.col("leaver") | F.coalesce("named", F.lit(False)))
+    flagged = responders.select(*INQUIRY_KEY, F.lit(True).alias("named"))
+    recipients = peers.join(requests.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").join(
+        flagged, list(INQUIRY_KEY), "left"
+    )
+    return _started(recipients, must_respond=F.col("leaver") | F.coalesce("named", F.lit(False)))
 
 
-def _new_peers(others: DataFrame, *, requests: DataFrame, ongoing: DataFrame) -> DataFrame:
+def _new_peers(peers: DataFrame, *, requests: DataFrame, ongoing: DataFrame) -> DataFrame:
     """Extend the `ongoing` inquiries of each delete-pending replica to the peers that it has not asked yet."""
-    delete_pending = others.where("leaver").join(requests.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
+    delete_pending = peers.where("leaver").join(requests.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
     candidates = delete_pending.join(ongoing.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
-    return _started(candidates.join(ongoing, list(INQUIRY_KEY), "left_anti"), must=F.lit(True))
+    return _started(candidates.join(ongoing, list(INQUIRY_KEY), "left_anti"), must_respond=F.lit(True))
 
 
-def _started(peers: DataFrame, *, must: Column) -> DataFrame:
+def _started(peers: DataFrame, *, must_respond: Column) -> DataFrame:
     """Return a new inquiry for each peer."""
     attempt = F.lit(0).cast("bigint").alias("attempt")
     return peers.select(
-        *INQUIRY_KEY, "leaver", F.lit(True).alias("asks"), must.alias("must"), attempt, F.lit(FIRST).alias("kind")
+        *INQUIRY_KEY, "leaver", F.lit(True).alias("asks"), must_respond.alias("must"), attempt, F.lit(STARTED).alias("kind")
     )  # fmt: skip
 
 
@@ -210,33 +212,33 @@ def _senders(messages: DataFrame) -> DataFrame:
     )
 
 
-def _advance(ongoing: DataFrame, *, others: DataFrame, answers: DataFrame, clock: DataFrame) -> DataFrame:
+def _advance(ongoing: DataFrame, *, peers: DataFrame, answers: DataFrame, clock: DataFrame) -> DataFrame:
     """Advance the `ongoing` inquiries. Those that do not change in this round are left out."""
-    joined = ongoing.join(others.drop("listing"), list(INQUIRY_KEY), "left").join(answers, list(INQUIRY_KEY), "left")
-    timed = joined.join(clock.select("org", "now"), "org")
+    joined = ongoing.join(peers.drop("listing"), list(INQUIRY_KEY), "left").join(answers, list(INQUIRY_KEY), "left")
+    with_time = joined.join(clock.select("org", "now"), "org")
     ended = F.col("leaver").isNull() | (~F.col("leaver") & F.col("answers").isNotNull())
     answered = F.col("leaver") & F.coalesce("answers", F.lit(False))
-    kind = F.when(ended, OVER).when(answered, ANSWERED).when(F.col("due") <= F.col("now"), AGAIN)
-    is_retry = kind == AGAIN
-    attempt = F.when(is_retry, F.col("attempt") + 1).when(kind == ANSWERED, F.lit(-1)).otherwise(F.col("attempt"))
-    return timed.select(
+    inquiry_state = F.when(ended, ENDED).when(answered, ANSWERED).when(F.col("due") <= F.col("now"), RETRIED)
+    is_retry = inquiry_state == RETRIED
+    attempt = F.when(is_retry, F.col("attempt") + 1).when(inquiry_state == ANSWERED, F.lit(-1)).otherwise(F.col("attempt"))
+    return with_time.select(
         *INQUIRY_KEY, F.coalesce("leaver", F.lit(False)).alias("leaver"), is_retry.alias("asks"), is_retry.alias("must"),
-        attempt.cast("bigint").alias("attempt"), kind.alias("kind"),
+        attempt.cast("bigint").alias("attempt"), inquiry_state.alias("kind"),
     ).where("kind is not null")  # fmt: skip
 
 
 def _with_retry_time(inquiries: DataFrame, *, stores: DataFrame, clock: DataFrame) -> DataFrame:
     """Add `due`: the time at which each inquiry is repeated, or null for never."""
-    timed = sites.between(inquiries.join(clock.select("org", "now", *TIMEOUTS), "org"), stores)
-    backfill_timeout = timeout(F.col("attempt"), near=sites.near())
+    with_policy = sites.with_sites(inquiries.join(clock.select("org", "now", *TIMEOUTS), "org"), stores)
+    backfill_timeout = timeout(F.col("attempt"), is_same_site=sites.is_same_site())
     wait = F.when(F.col("kind") == ANSWERED, F.col("delete_pending_timeout_s")).otherwise(backfill_timeout)
     has_retries = F.col("must") & (F.col("leaver") | (F.col("attempt") < MAX_STATUS_RETRIES))
-    is_retried = (F.col("kind") == ANSWERED) | ((F.col("kind") != OVER) & has_retries)
+    is_retried = (F.col("kind") == ANSWERED) | ((F.col("kind") != ENDED) & has_retries)
     due = F.when(is_retried, F.timestamp_add("SECOND", wait, F.col("now")))
-    return timed.select(*INQUIRY_KEY, "asks", "must", "attempt", F.col("now").alias("since"), due.alias("due"), "leaver")
+    return with_policy.select(*INQUIRY_KEY, "asks", "must", "attempt", F.col("now").alias("since"), due.alias("due"), "leaver")
 
 
-@rule("strokes", inline=True)
+@rule("status_timers", inline=True)
 def restart_timer(changed: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Schedule the next unsolicited status of each replica that received or assigned a change number in this round.
 
@@ -245,9 +247,9 @@ def restart_timer(changed: DataFrame, *, clock: DataFrame) -> DataFrame:
     Source: R136, R137; V31-V33, Q27.
     """
     policy = clock.select("org", "now", "status_after_s", "status_clock_s")
-    timed = changed.select(*REPLICA_KEY).distinct().join(policy, "org")
-    after = F.timestamp_add("SECOND", F.col("status_after_s"), F.col("now"))
-    return timed.select(*REPLICA_KEY, F.col("now").alias("since"), _next_status_time(after).alias("due"))
+    with_policy = changed.select(*REPLICA_KEY).distinct().join(policy, "org")
+    earliest = F.timestamp_add("SECOND", F.col("status_after_s"), F.col("now"))
+    return with_policy.select(*REPLICA_KEY, F.col("now").alias("since"), _next_status_time(earliest).alias("due"))
 
 
 def _next_status_time(earliest: Column) -> Column:
@@ -287,55 +289,61 @@ def unsolicited_due(due: DataFrame, *, changed: DataFrame) -> DataFrame:
 @rule("keys", inline=True)
 def with_lagging_peers(advertised: DataFrame, *, reports: DataFrame, peers: DataFrame) -> DataFrame:
     """Return the replicas that advertise a range that at least one of their `peers` has not reported."""
-    return _lacking(advertised, reports=reports, peers=peers).select(*REPLICA_KEY).distinct()
+    return _unreported(advertised, reports=reports, peers=peers).select(*REPLICA_KEY).distinct()
 
 
-def _lacking(advertised: DataFrame, *, reports: DataFrame, peers: DataFrame) -> DataFrame:
+def _unreported(advertised: DataFrame, *, reports: DataFrame, peers: DataFrame) -> DataFrame:
     """Return, for each peer, the advertised ranges that it has not reported."""
     reported = reports.where(F.col("entry") == Entry.REPORTED).withColumn("peer", cnset.store_of("about"))
     return cnset.subtract(advertised.join(peers, list(REPLICA_KEY)), reported, (*REPLICA_ORIGIN_KEY, "peer"))
 
 
 @rule("repeating", probed=True)
-def repeating(clock: DataFrame) -> DataFrame:
+def repeating_orgs(clock: DataFrame) -> DataFrame:
     """Return the organizations whose policy repeats status messages."""
     return clock.where("size(status_again_s) > 0").select("org", "now", "status_again_s")
 
 
-@rule("repeats", drives=("behind", "noted"), needs=("keys", "policies"))
+@rule("repeats", drives=("behind", "repeat_tasks"), needs=("keys", "policies"))
 def repeat(
-    behind: DataFrame, noted: DataFrame, *, strokes: DataFrame, keys: DataFrame, changed: DataFrame, policies: DataFrame
+    behind: DataFrame,
+    repeat_tasks: DataFrame,
+    *,
+    status_tasks: DataFrame,
+    keys: DataFrame,
+    changed: DataFrame,
+    policies: DataFrame,
 ) -> DataFrame:
     """Schedule repeated status messages, with exponential backoff, for the replicas with a lagging peer (`behind`).
 
-    `keys` are the replicas in this round, `noted` their repeat tasks, `strokes` their unsolicited status tasks, and `policies`
-    the result of `repeating`.
+    `keys` are the replicas in this round, `repeat_tasks` their repeat tasks, `status_tasks` their unsolicited status tasks, and
+    `policies` the result of `repeating_orgs`.
 
-    In the result, `goes` is true if a status is sent now. `due` is null while the unsolicited status is still pending or no peer
-    lags. Otherwise the wait starts at the first value of `status_again_s` and doubles up to the second.
+    In the result, `send_now` is true if a status is sent now. `due` is null while the unsolicited status is still pending or no
+    peer lags. Otherwise the wait starts at the first value of `status_again_s` and doubles up to the second.
     """
     joined = (
         keys.select(*REPLICA_KEY)
         .distinct()
         .join(policies, "org")
-        .join(noted.select(*REPLICA_KEY, "attempt", "due"), list(REPLICA_KEY), "left")
-        .join(strokes.select(*REPLICA_KEY, F.col("due").alias("status_due")), list(REPLICA_KEY), "left")
+        .join(repeat_tasks.select(*REPLICA_KEY, "attempt", "due"), list(REPLICA_KEY), "left")
+        .join(status_tasks.select(*REPLICA_KEY, F.col("due").alias("status_due")), list(REPLICA_KEY), "left")
         .join(behind.withColumn("behind", F.lit(True)), list(REPLICA_KEY), "left")
         .join(changed.select(*REPLICA_KEY).distinct().withColumn("changed", F.lit(True)), list(REPLICA_KEY), "left")
     )
     status_pending = F.col("changed").isNotNull() | F.coalesce(F.col("status_due") > F.col("now"), F.lit(False))
-    off = status_pending | F.col("behind").isNull()
-    goes = ~off & F.coalesce(F.col("due") <= F.col("now"), F.lit(False))
-    attempt = F.when(F.col("due").isNull(), F.lit(0)).when(goes, F.col("attempt") + 1).otherwise(F.col("attempt"))
-    first, longest = F.element_at("status_again_s", 1), F.element_at("status_again_s", 2)
-    doubled = F.pow(F.lit(2.0), F.least(attempt, F.lit(30)))
-    wait = F.least((first * doubled).cast("bigint"), longest)
-    next_due = F.when(goes | F.col("due").isNull(), F.timestamp_add("SECOND", wait, F.col("now"))).otherwise(F.col("due"))
+    is_paused = status_pending | F.col("behind").isNull()
+    send_now = ~is_paused & F.coalesce(F.col("due") <= F.col("now"), F.lit(False))
+    attempt = F.when(F.col("due").isNull(), F.lit(0)).when(send_now, F.col("attempt") + 1).otherwise(F.col("attempt"))
+    first_wait, longest_wait = F.element_at("status_again_s", 1), F.element_at("status_again_s", 2)
+    backoff_factor = F.pow(F.lit(2.0), F.least(attempt, F.lit(30)))
+    wait = F.least((first_wait * backoff_factor).cast("bigint"), longest_wait)
+    next_due = F.when(send_now | F.col("due").isNull(), F.timestamp_add("SECOND", wait, F.col("now"))).otherwise(F.col("due"))
     return joined.select(
         *REPLICA_KEY,
-        goes.alias("goes"),
+        send_now.alias("goes"),
         attempt.cast("bigint").alias("attempt"),
         F.col("now").alias("since"),
-        F.when(~off, next_due).alias("due"),
+        F.when(~is_paused, next_due).alias("due"),
         F.col("due").alias("before"),
     ).where("due is not null or before is not null")

@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import HIERARCHY
 
 
-def content_waits() -> Column:
+def is_suspended_content() -> Column:
     """Return whether a row belongs to a content folder of a `suspended` organization.
 
     Callers must apply the exception for delete-pending replicas themselves (D7).

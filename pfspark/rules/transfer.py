@@ -43,7 +43,7 @@ INTACT = "sha2(body, 256) = hash AND octet_length(body) = size"
 
 
 @rule(like="messages")
-def addressed(messages: DataFrame, *, local: DataFrame, hosted: DataFrame) -> DataFrame:
+def addressed_to_local(messages: DataFrame, *, local: DataFrame, hosted: DataFrame) -> DataFrame:
     """Return a peer's messages to the `local` stores, with only these as recipients.
 
     A message is refused unless its sender is one of the stores that the directory places at the peer (`hosted`).
@@ -53,13 +53,16 @@ def addressed(messages: DataFrame, *, local: DataFrame, hosted: DataFrame) -> Da
     stores = local.groupBy("org").agg(F.collect_set("store").alias("_local"))
     joined = messages.join(stores, "org").join(hosted.withColumn("_hosted", F.lit(True)), list(STORE_KEY), "left")
     is_genuine = F.col("_hosted").isNotNull() & cnset.store_of("sender").eqNullSafe(F.col("store"))
-    own = F.filter("recipients", lambda to: F.array_contains("_local", to["store"]))
-    checked = F.transform(own, lambda to: to.withField("lost", F.when(is_genuine, to["lost"]).otherwise(Reason.WRONG_HOST)))
+    local_recipients = F.filter("recipients", lambda recipient: F.array_contains("_local", recipient["store"]))
+    checked = F.transform(
+        local_recipients,
+        lambda recipient: recipient.withField("lost", F.when(is_genuine, recipient["lost"]).otherwise(Reason.WRONG_HOST)),
+    )
     return joined.withColumn("recipients", checked).where("size(recipients) > 0").select(*messages.columns)
 
 
 @rule("carried", inline=True)
-def carried(messages: DataFrame) -> DataFrame:
+def carried_ranges(messages: DataFrame) -> DataFrame:
     """Return the ranges that the messages carry, for each recipient (`store`) to which they are deliverable."""
     deliveries = messages.where(F.col("type").isin(*CHANGE_MESSAGE_TYPES)).select(
         *MESSAGE_KEY, "folder", "carries", F.inline("recipients")
@@ -82,12 +85,12 @@ def receiving_replicas(replicas: DataFrame, announced: DataFrame, *, local: Data
 @rule("ranges")
 def at_replicas(ranges: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the ranges of the hierarchy and of the given replicas. A host copies no content of any other folder."""
-    placed = ranges.join(replicas.withColumn("_placed", F.lit(True)), list(REPLICA_KEY), "left")
-    return placed.where(F.col("_placed") | (F.col("folder") == HIERARCHY)).select(*REPLICA_RANGE_KEY)
+    marked = ranges.join(replicas.withColumn("_placed", F.lit(True)), list(REPLICA_KEY), "left")
+    return marked.where(F.col("_placed") | (F.col("folder") == HIERARCHY)).select(*REPLICA_RANGE_KEY)
 
 
 @rule("ranges", needs=("ranges",))
-def outside(ranges: DataFrame, *, needed: DataFrame) -> DataFrame:
+def outside_replicas(ranges: DataFrame, *, needed: DataFrame) -> DataFrame:
     """Return the ranges of the replicas that are not in `needed`."""
     return ranges.join(needed.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
 
@@ -100,7 +103,7 @@ def new_changes(offered: DataFrame, *, known: DataFrame, clocks: DataFrame) -> D
 
 
 @rule("ranges", needs=("needed",))
-def incomplete(needed: DataFrame, *, changes: DataFrame) -> DataFrame:
+def incomplete_ranges(needed: DataFrame, *, changes: DataFrame) -> DataFrame:
     """Return the `needed` ranges of each origin for which `changes`, the rows in these ranges, has too few or too many."""
     expected = cnset.size(cnset.canonical(needed, ORIGIN_KEY), ORIGIN_KEY)
     found = changes.groupBy(*ORIGIN_KEY).agg(F.count(F.lit(1)).alias("size"))
@@ -128,7 +131,7 @@ def absent_bodies(hashes: DataFrame, *, present: DataFrame) -> DataFrame:
 
 
 @rule("hash string, rows bigint, first timestamp, last timestamp", drives=("hashes",))
-def survey(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
+def survey_bodies(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
     """Compare the wanted `hashes` with a peer's `content` in one shuffle, without reading a body.
 
     The row without a hash sums up the wanted bodies: their number of `rows`, and when the `first` and the `last` were added. Each
@@ -143,29 +146,29 @@ def survey(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
         F.max("at").alias("last"),
         F.count("at").alias("dated"),
     )
-    exception = F.when(~F.col("wanted") | (F.col("rows") == 0), F.col("hash"))
+    separate_hash = F.when(~F.col("wanted") | (F.col("rows") == 0), F.col("hash"))
     # A scan by time also returns the rows that an external writer left undated, so such a surplus body has no `first`.
-    first = F.when(exception.isNull() | (F.col("dated") == F.col("rows")), F.col("first"))
-    return by_hash.groupBy(exception.alias("hash")).agg(
+    first = F.when(separate_hash.isNull() | (F.col("dated") == F.col("rows")), F.col("first"))
+    return by_hash.groupBy(separate_hash.alias("hash")).agg(
         F.sum("rows").alias("rows"), F.min(first).alias("first"), F.max("last").alias("last")
     )
 
 
 @rule(like="surveyed")
 def wanted_total(surveyed: DataFrame) -> DataFrame:
-    """Return the row of a `survey` that sums up the wanted bodies, if the peer has any."""
+    """Return the row of `survey_bodies` that sums up the wanted bodies, if the peer has any."""
     return surveyed.where("hash is null")
 
 
 @rule(HASHES)
 def not_offered(surveyed: DataFrame) -> DataFrame:
-    """Return the wanted hashes of a `survey` that the peer lacks."""
+    """Return the wanted hashes in `survey_bodies` that the peer lacks."""
     return surveyed.where("rows = 0").select("hash")
 
 
 @rule(HASHES)
-def surplus(surveyed: DataFrame, *, total: DataFrame) -> DataFrame:
-    """Return the other hashes of a `survey` that may have been added between the first and the last wanted body."""
+def surplus_hashes(surveyed: DataFrame, *, total: DataFrame) -> DataFrame:
+    """Return the other hashes in `survey_bodies` that may have been added between the first and the last wanted body."""
     span = F.broadcast(total.select(F.col("first").alias("_first"), F.col("last").alias("_last")))
     return (
         surveyed.where("hash is not null and rows > 0")
@@ -176,7 +179,7 @@ def surplus(surveyed: DataFrame, *, total: DataFrame) -> DataFrame:
 
 
 @rule(like="content", inline=True)
-def verified(content: DataFrame, *, clock: DataFrame) -> DataFrame:
+def verified_bodies(content: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Return the bodies that match their hash and size, dated `now` (X10)."""
     return content.where(INTACT).crossJoin(F.broadcast(clock)).withColumn("at", F.col("now")).select(*content.columns)
 
@@ -189,21 +192,21 @@ def failure_reasons(failed: DataFrame, *, offered: DataFrame) -> DataFrame:
 
 
 @rule(like="changes", adds="reason string", needs=("changes", "failed"))
-def bodyless(changes: DataFrame, *, failed: DataFrame) -> DataFrame:
+def changes_without_body(changes: DataFrame, *, failed: DataFrame) -> DataFrame:
     """Return the changes whose body could not be copied, with the reason."""
     return changes.where(F.col("action") != Action.DELETE).join(failed, "hash")
 
 
 @rule("ranges", adds="reason string", needs=("changes", "needed"))
 def at_recipients(changes: DataFrame, *, needed: DataFrame) -> DataFrame:
-    """Return the `bodyless` changes as ranges of the recipients that need them."""
+    """Return the result of `changes_without_body` as ranges of the recipients that need them."""
     return cnset.within(changes.select(*CHANGE_KEY, "reason"), needed, ORIGIN_KEY).select(
         *REPLICA_ORIGIN_KEY, *cnset.alone(), "reason"
     )
 
 
 @rule("ranges", inline=True)
-def usable(ranges: DataFrame, *, unusable: DataFrame) -> DataFrame:
+def usable_ranges(ranges: DataFrame, *, unusable: DataFrame) -> DataFrame:
     """Return the ranges without the `unusable` ones."""
     return cnset.subtract(ranges, unusable, REPLICA_ORIGIN_KEY)
 
@@ -214,14 +217,14 @@ def unless_superseded(bodyless: DataFrame, *, superseded: DataFrame) -> DataFram
     return bodyless.join(superseded.withColumnRenamed("cn", "cn_min"), [*REPLICA_ORIGIN_KEY, "cn_min"], "left_anti")
 
 
-@rule(needs=("messages", "unplaced"), amends="messages")
-def refuse_without_replica(messages: DataFrame, *, unplaced: DataFrame) -> DataFrame:
-    """Refuse the content that is addressed to the `unplaced` replicas, because its changes and bodies were not copied (R74)."""
-    stores = unplaced.groupBy(*FOLDER_KEY).agg(F.collect_set("store").alias("_unplaced"))
+@rule(needs=("messages", "without_replica"), amends="messages")
+def refuse_without_replica(messages: DataFrame, *, without_replica: DataFrame) -> DataFrame:
+    """Refuse the content for the stores in `without_replica`, because its changes and bodies were not copied (R74)."""
+    stores = without_replica.groupBy(*FOLDER_KEY).agg(F.collect_set("store").alias("_unplaced"))
 
-    def refused(to: Column) -> Column:
-        is_refused = F.col("type").isin(*CHANGE_MESSAGE_TYPES) & F.array_contains("_unplaced", to["store"])
-        return to.withField("lost", F.coalesce(to["lost"], F.when(is_refused, Reason.NO_REPLICA_HERE)))
+    def refused(recipient: Column) -> Column:
+        is_refused = F.col("type").isin(*CHANGE_MESSAGE_TYPES) & F.array_contains("_unplaced", recipient["store"])
+        return recipient.withField("lost", F.coalesce(recipient["lost"], F.when(is_refused, Reason.NO_REPLICA_HERE)))
 
     joined = messages.join(stores, list(FOLDER_KEY), "left")
     return joined.withColumn("recipients", F.transform("recipients", refused)).select(*messages.columns)
@@ -235,22 +238,24 @@ def split_refused(messages: DataFrame, *, refused: DataFrame) -> DataFrame:
     the message keeps the sender's status, from which the recipient detects the gap.
     """
     by_message = (*MESSAGE_KEY, "origin")
-    overlap = cnset.meet(carried(messages), cnset.canonical(refused, (*REPLICA_ORIGIN_KEY, "reason")), REPLICA_ORIGIN_KEY)
-    parts = cnset.canonical(overlap, (*by_message, "reason"))
-    affected = messages.join(parts.select(*MESSAGE_KEY), list(MESSAGE_KEY), "left_semi")
-    rest = cnset.subtract(affected.select(*MESSAGE_KEY, F.inline("carries")), parts, by_message)
-    trimmed = affected.drop("carries").join(_as_arrays(rest, *MESSAGE_KEY), list(MESSAGE_KEY), "left")
-    refusals = affected.drop("carries").join(_as_arrays(parts, *MESSAGE_KEY, "reason"), list(MESSAGE_KEY))
-    marked = {
+    overlap = cnset.meet(carried_ranges(messages), cnset.canonical(refused, (*REPLICA_ORIGIN_KEY, "reason")), REPLICA_ORIGIN_KEY)
+    refused_ranges = cnset.canonical(overlap, (*by_message, "reason"))
+    affected = messages.join(refused_ranges.select(*MESSAGE_KEY), list(MESSAGE_KEY), "left_semi")
+    remaining_ranges = cnset.subtract(affected.select(*MESSAGE_KEY, F.inline("carries")), refused_ranges, by_message)
+    trimmed = affected.drop("carries").join(_as_arrays(remaining_ranges, *MESSAGE_KEY), list(MESSAGE_KEY), "left")
+    refusals = affected.drop("carries").join(_as_arrays(refused_ranges, *MESSAGE_KEY, "reason"), list(MESSAGE_KEY))
+    refusal_columns = {
         "message_id": F.concat_ws("/", "message_id", "reason"),
-        "recipients": F.transform("recipients", lambda to: to.withField("lost", F.coalesce(to["lost"], "reason"))),
+        "recipients": F.transform(
+            "recipients", lambda recipient: recipient.withField("lost", F.coalesce(recipient["lost"], "reason"))
+        ),
         "status": F.slice("status", 1, 0),
         "bytes": F.lit(0).cast("bigint"),
     }
     return (
         messages.join(affected.select(*MESSAGE_KEY), list(MESSAGE_KEY), "left_anti")
         .unionByName(trimmed.withColumn("carries", F.coalesce("carries", F.array().cast(f"array<{RANGE}>"))))
-        .unionByName(refusals.withColumns(marked).drop("reason"))
+        .unionByName(refusals.withColumns(refusal_columns).drop("reason"))
     )
 
 
@@ -273,29 +278,29 @@ def stale_replies(replies: DataFrame, *, ledger: DataFrame, echo_key: str, repli
     """
     echoes = ledger.select("round", F.try_element_at("cursors", F.lit(echo_key)).alias("echo"))
     deliveries = replies.select(*MESSAGE_KEY, "folder", "round", F.explode("recipients.store").alias("store"))
-    leaving = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING).select(*REPLICA_KEY, "at")
-    dated = deliveries.join(leaving, list(REPLICA_KEY)).join(echoes, "round", "left")
-    return dated.where("coalesce(echo, 0) < unix_micros(at)").select(*MESSAGE_KEY)
+    delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING).select(*REPLICA_KEY, "at")
+    joined = deliveries.join(delete_pending, list(REPLICA_KEY)).join(echoes, "round", "left")
+    return joined.where("coalesce(echo, 0) < unix_micros(at)").select(*MESSAGE_KEY)
 
 
 @rule(like="messages")
-def arrived(messages: DataFrame, *, stale: DataFrame, clocks: DataFrame) -> DataFrame:
+def mark_arrived(messages: DataFrame, *, stale: DataFrame, clocks: DataFrame) -> DataFrame:
     """Date pulled messages with the local round, in which they are due. A `stale` reply becomes an ordinary status message."""
     joined = messages.join(clocks, "org").join(stale.distinct().withColumn("_stale", F.lit(True)), list(MESSAGE_KEY), "left")
     removal_flags = F.array(F.lit(str(Flag.DELETE_PENDING)), F.lit(str(Flag.ACKNOWLEDGE)))
-    local = {
+    local_columns = {
         "at": F.col("now"),
-        "recipients": F.transform("recipients", lambda to: to.withField("due", F.col("now"))),
+        "recipients": F.transform("recipients", lambda recipient: recipient.withField("due", F.col("now"))),
         "flags": F.when(F.col("_stale"), F.array_except("flags", removal_flags)).otherwise(F.col("flags")),
     }
-    return joined.withColumns(local).select(*messages.columns)
+    return joined.withColumns(local_columns).select(*messages.columns)
 
 
 @rule(needs=("rows", "remote"), amends="rows", inline=True)
 def local_only(rows: DataFrame, *, remote: DataFrame, column: str = "store") -> DataFrame:
     """Drop the rows whose `column` names a store of another host."""
-    others = remote.select("org", F.col("store").alias(column))
-    return rows.join(others, ["org", column], "left_anti").select(*rows.columns)
+    remote_stores = remote.select("org", F.col("store").alias(column))
+    return rows.join(remote_stores, ["org", column], "left_anti").select(*rows.columns)
 
 
 @rule("org string, host string", needs=("messages", "remote"))
@@ -311,7 +316,7 @@ def folders_to_erase(agenda: DataFrame, *, clocks: DataFrame) -> DataFrame:
     return agenda.where(F.col("why") == TaskKind.ERASE).join(clocks, "org").where("due <= now").select(*FOLDER_KEY).distinct()
 
 
-@rule("repeated")
+@rule("edit_ids")
 def due_edit_ids(edits: DataFrame, *, clocks: DataFrame) -> DataFrame:
     """Return the IDs of the edits that are due in the organizations of `clocks`."""
     return edits.join(clocks, "org").where("at <= now").select(*EDIT_KEY)

@@ -22,14 +22,14 @@ DELETED = "deleted boolean"
 
 
 @rule(like="log")
-def current(log: DataFrame, *, key: Sequence[str]) -> DataFrame:
+def current_rows(log: DataFrame, *, key: Sequence[str]) -> DataFrame:
     """Return the rows that the latest round wrote for each key, without tombstones."""
     latest = log.withColumn("_latest", F.max("round").over(Window.partitionBy(*key)))
     return latest.where("round = _latest and not deleted").drop("_latest")
 
 
 @rule(drives=("update",), amends="rows")
-def applied(rows: DataFrame, update: DataFrame, *, key: Sequence[str]) -> DataFrame:
+def apply_update(rows: DataFrame, update: DataFrame, *, key: Sequence[str]) -> DataFrame:
     """Return the rows after an update."""
     return rows.join(update.select(*key), list(key), "left_anti").unionByName(update.where("not deleted").drop("deleted"))
 
@@ -46,19 +46,19 @@ def difference(before: DataFrame, after: DataFrame, *, key: Sequence[str]) -> Da
 
 
 @rule("state_rows", adds=DELETED)
-def of_state(learned: DataFrame, replica_transitions: DataFrame, *, before: DataFrame) -> DataFrame:
+def state_update(new_rows: DataFrame, replica_transitions: DataFrame, *, before: DataFrame) -> DataFrame:
     """Merge newly learned ranges into the state table. A replica that is erased loses its rows (R7)."""
     erased = replica_transitions.where(F.col("standing") == ReplicaStatus.ERASED).select(*REPLICA_KEY)
-    touched = before.join(learned.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").unionByName(
-        learned.select(*before.columns)
+    touched = before.join(new_rows.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").unionByName(
+        new_rows.select(*before.columns)
     )
     return _update(cnset.canonical(touched.join(erased, list(REPLICA_KEY), "left_anti"), CNSET_KEY), erased)
 
 
-@rule(like="entries", adds=DELETED)
-def of_agenda(entries: DataFrame) -> DataFrame:
+@rule(like="tasks", adds=DELETED)
+def agenda_update(tasks: DataFrame) -> DataFrame:
     """Convert task changes to an update: a cancelled task, whose `due` is null, becomes a tombstone."""
-    return entries.withColumn("deleted", F.col("due").isNull())
+    return tasks.withColumn("deleted", F.col("due").isNull())
 
 
 def deliveries(messages: DataFrame) -> DataFrame:
@@ -67,15 +67,15 @@ def deliveries(messages: DataFrame) -> DataFrame:
     return messages.select(*shared, F.inline("recipients").alias("recipient", "due", "lost"))
 
 
-def received(receipts: DataFrame) -> DataFrame:
+def received_deliveries(receipts: DataFrame) -> DataFrame:
     """Return the keys of the deliveries that have a receipt."""
     return receipts.where("message_id is not null").select(*MESSAGE_KEY, F.col("store").alias("recipient"))
 
 
 @rule("mail", adds=DELETED)
-def of_in_flight(messages: DataFrame, receipts: DataFrame) -> DataFrame:
+def in_flight_update(messages: DataFrame, receipts: DataFrame) -> DataFrame:
     """Add the new messages to those in flight, and remove the deliveries that have a receipt."""
-    return _update(deliveries(messages), received(receipts))
+    return _update(deliveries(messages), received_deliveries(receipts))
 
 
 @rule("letters", needs=("in_flight",))
@@ -85,7 +85,7 @@ def statuses_in_flight(messages: DataFrame, *, in_flight: DataFrame) -> DataFram
 
 
 @rule(like="edits")
-def deferred(postponed: DataFrame, *, edits: DataFrame, receipts: DataFrame, ingested: DataFrame) -> DataFrame:
+def deferred_edits(postponed: DataFrame, *, edits: DataFrame, receipts: DataFrame, ingested: DataFrame) -> DataFrame:
     """Return the `postponed` edits, which wait for a later round. Those whose ID was already ingested are dropped."""
     remaining = postponed.join(receipts.select(*EDIT_KEY).union(ingested.select(*EDIT_KEY)), list(EDIT_KEY), "left_anti")
     return edits.join(remaining, list(EDIT_KEY), "left_semi")

@@ -7,10 +7,10 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import Flag, MessageType, Reason, ReplicaStatus
 from pfspark.model.keys import STORE_KEY
-from pfspark.rules.suspension import content_waits
+from pfspark.rules.suspension import is_suspended_content
 from pfspark.spark.dag import rule
 
-DRAWS = 2**32
+HASH_VALUES = 2**32
 """The number of possible values of a pseudorandom draw, which is the first 32 bits of a hash."""
 
 
@@ -28,28 +28,28 @@ def inject_faults(messages: DataFrame, *, faults: DataFrame) -> DataFrame:
     # Inside the lambdas, `message_id` would be the ID of the duplicate. Faults are drawn from the original ID.
     joined = messages.join(routes, list(STORE_KEY), "left").withColumn("letter", F.col("message_id"))
 
-    def draw(recipient: Column, purpose: str) -> Column:
+    def random_fraction(recipient: Column, purpose: str) -> Column:
         key = F.concat_ws("/", route(recipient)["seed"], "letter", recipient["store"], F.lit(purpose))
-        return F.conv(F.substring(F.md5(key), 1, 8), 16, 10).cast("bigint") / F.lit(DRAWS)
+        return F.conv(F.substring(F.md5(key), 1, 8), 16, 10).cast("bigint") / F.lit(HASH_VALUES)
 
     def route(recipient: Column) -> Column:
         return F.try_element_at("ways", recipient["store"])
 
-    def delivered(recipient: Column, purpose: str) -> Column:
-        late = F.floor(draw(recipient, purpose) * (F.coalesce(route(recipient)["late_s"], F.lit(0)) + 1))
-        lost = F.when(draw(recipient, "lost") < route(recipient)["lost"], str(Reason.UNREACHABLE))
-        due = F.timestamp_add("SECOND", late, recipient["due"])
+    def with_faults(recipient: Column, purpose: str) -> Column:
+        delay = F.floor(random_fraction(recipient, purpose) * (F.coalesce(route(recipient)["late_s"], F.lit(0)) + 1))
+        lost = F.when(random_fraction(recipient, "lost") < route(recipient)["lost"], str(Reason.UNREACHABLE))
+        due = F.timestamp_add("SECOND", delay, recipient["due"])
         return F.struct(recipient["store"].alias("store"), due.alias("due"), F.coalesce(recipient["lost"], lost).alias("lost"))
 
-    duplicated = F.filter("recipients", lambda to: draw(to, "twice") < route(to)["twice"])
+    duplicated = F.filter("recipients", lambda recipient: random_fraction(recipient, "twice") < route(recipient)["twice"])
     copies = joined.withColumns(
         {
-            "recipients": F.transform(duplicated, lambda to: delivered(to, "late again")),
+            "recipients": F.transform(duplicated, lambda recipient: with_faults(recipient, "late again")),
             "message_id": F.concat_ws("/", "message_id", F.lit(Flag.COPY)),
             "flags": F.concat("flags", F.array(F.lit(Flag.COPY))),
         }
     )
-    originals = joined.withColumn("recipients", F.transform("recipients", lambda to: delivered(to, "late")))
+    originals = joined.withColumn("recipients", F.transform("recipients", lambda recipient: with_faults(recipient, "late")))
     return originals.unionByName(copies.where("size(recipients) > 0")).select(*messages.columns)
 
 
@@ -67,13 +67,15 @@ def deliver(in_flight: DataFrame, *, conditions: DataFrame, replicas: DataFrame,
         "org", F.col("store").alias("recipient"), "folder", F.lit(True).alias("leaves")
     )
     unreachable = F.coalesce(F.col("down") | F.col("cut"), F.lit(False))
-    waits = content_waits() & (F.col("type") == MessageType.BACKFILL_REQUEST) & F.col("leaves").isNull() & ~unreachable
+    is_held_back = (
+        is_suspended_content() & (F.col("type") == MessageType.BACKFILL_REQUEST) & F.col("leaves").isNull() & ~unreachable
+    )
     due = (
         in_flight.join(clock.select("org", "now", "suspended"), "org")
         .where("due <= now")
         .join(delete_pending, ["org", "recipient", "folder"], "left")
         .join(conditions.withColumnRenamed("store", "recipient"), ["org", "recipient"], "left")
-        .where(~waits)
+        .where(~is_held_back)
     )
     reason = F.coalesce("lost", F.when(F.col("down"), Reason.DOWN), F.when(F.col("cut"), Reason.CUT_OFF))
     return due.withColumn("lost", reason).drop("cut", "down", "suspended", "due", "leaves")

@@ -25,7 +25,7 @@ from pfspark.spark.relation import ArrowTables, Relation
 TABLES = ("state", "backfill", "receipts", "messages")
 """The outputs of a round that `why` reads later."""
 _STEPS = "org string, store string, folder string, item string, properties map<string,string>, place bigint"
-"""`why` steps in the columns that `subjects.resolved` reads."""
+"""`why` steps in the columns that `subjects.resolve_folder_refs` reads."""
 
 Replica = tuple[str, str, str]
 
@@ -97,7 +97,7 @@ class WhyHistory:
             }
             for position, (org, args) in enumerate(steps)
         )  # fmt: skip
-        resolved = subjects.resolved(Relation.of(rows, _STEPS).node, changes=state.node("changes"))
+        resolved = subjects.resolve_folder_refs(Relation.of(rows, _STEPS).node, changes=state.node("changes"))
         batches: list[dict[Replica, JsonRecord]] = []
         for step in self._evaluator.records(resolved, ["place"]):
             replica = step["org"], step["store"], step["folder"]

@@ -3,10 +3,10 @@
 A rule is a function of DataFrames. Called with DataFrames, it is applied immediately. Called with a `Node`, it adds a node to
 the graph and does not call Spark:
 
-    @rule("noted")
-    def note(coverage: DataFrame, *, replicas: DataFrame, clock: DataFrame) -> DataFrame: ...
+    @rule("gaps")
+    def record_gaps(coverage: DataFrame, *, replicas: DataFrame, clock: DataFrame) -> DataFrame: ...
 
-    noted = note(coverage, replicas=replicas, clock=clock)
+    gaps = record_gaps(coverage, replicas=replicas, clock=clock)
 
 Code that builds a graph treats nodes as DataFrames. `pfspark.spark.scheduler` runs the nodes that the outputs depend on.
 """

@@ -128,7 +128,7 @@ def test_relatives_equal_a_graph_search(spark):
 def test_edges_are_the_parents_that_any_store_sees(spark):
     seen = ["oAba", "oBba", "oBbc", "pAba", (*"oAa", ""), (*"oAd", None)]
     rows = [dict(zip(("org", "store", "folder", "parent"), row, strict=True)) for row in seen]
-    edges = scope.edges(Relation.of(rows, SCHEMAS["folders"]).node, orgs=organizations(["o"]).node)
+    edges = scope.parent_edges(Relation.of(rows, SCHEMAS["folders"]).node, orgs=organizations(["o"]).node)
     assert values(spark, edges, "org", "folder", "parent") == [("o", "b", "a"), ("o", "b", "c")]
 
 
@@ -136,10 +136,10 @@ def test_changes_outside_the_scope_are_detected(spark):
     def folder_in(*orgs):
         return Relation.of([{"org": org, "folder": "A:1"} for org in orgs], scope.FOLDERS).node
 
-    missed = scope.unforeseen(
+    missed = scope.orgs_outside_scope(
         folder_in("read", "new", "unread", "static"),
         scope=folder_in("read", "static"),
-        reshaped=organizations(["read", "new", "unread"]).node,
+        hierarchy_orgs=organizations(["read", "new", "unread"]).node,
         folders=folder_in("read", "unread", "static"),
     )
     assert values(spark, missed, "org") == [("static",), ("unread",)]

@@ -76,7 +76,7 @@ def test_limit_set_in_the_maintenance_round_applies_at_once(spark: SparkSession,
     statuses = {"new": "delete pending", "noted": "active", "due": "active", "unlimited": "active", "reborn": "erased"}
     before = frame_of(spark, [("o", "A", *each) for each in statuses.items()], f"{key}, standing string")
     clock = frame_of(spark, [("o", NOW, night)], "org string, now timestamp, night boolean")
-    new = aging.newly_limited(limited, scheduled=scheduled, before=before, orgs=aging.in_maintenance(clock))
+    new = aging.newly_limited(limited, scheduled=scheduled, previous_replicas=before, orgs=aging.in_maintenance(clock))
     due = scheduled.where("folder = 'due'")
     processed = aging.due_for_expiry(limited, due=due, new=new, clock=clock).collect()
     assert sorted((row["folder"], row["now"].replace(tzinfo=UTC), row["limit_s"]) for row in processed) == [

@@ -60,7 +60,7 @@ def edits(spark: SparkSession, cases: Mapping[str, Sequence[Edit]]) -> DataFrame
 
 
 def resolved(spark: SparkSession, cases: Mapping[str, Sequence[Edit]]) -> DataFrame:
-    return folder_edits.resolve(edits(spark, cases), ids=frame_of(spark, [], struct(INTERMEDIATE_SCHEMAS["names"].ddl)))
+    return folder_edits.resolve(edits(spark, cases), ids=frame_of(spark, [], struct(INTERMEDIATE_SCHEMAS["object_ids"].ddl)))
 
 
 TREE = {"A": "", "A1": "A", "A2": "A1", "B": "", "L": "", "M": "", "DEAD": ""}
@@ -100,7 +100,9 @@ def run_validation(spark: SparkSession, cases: Mapping[str, Sequence[Edit]]) -> 
     inputs = {name: _relation(table, schema_of(name)) for name, table in rows.items()}
     submitted, schema = edits(spark, cases), struct(INTERMEDIATE_SCHEMAS["edits"].ddl)
     inputs["edits"] = _relation(submitted.toArrow(), schema)
-    inputs["names"] = _relation(arrow(struct(INTERMEDIATE_SCHEMAS["names"].ddl), []), struct(INTERMEDIATE_SCHEMAS["names"].ddl))
+    inputs["names"] = _relation(
+        arrow(struct(INTERMEDIATE_SCHEMAS["object_ids"].ddl), []), struct(INTERMEDIATE_SCHEMAS["object_ids"].ddl)
+    )
     targets = folder_edits.resolve(source("edits"), ids=source("names"))
     folders = source("folders")
     deleting, deep = placement.deletions(targets), placement.deep_stores(placement.placements(targets), folders=folders)
@@ -284,7 +286,7 @@ def numbered(spark: SparkSession, *overrides: Edit, tree: DataFrame | None = Non
     """Number the accepted edits. P1, in its second incarnation, has assigned seven numbers, and P2 none."""
     last = [("o", "P1", "1-1", "P1~2", 7), ("o", "P1", "A", "P1", 90), ("o", "P2", "1-1", "P2", 0), ("p", "P1", "1-1", "P1", 3)]
     numbers = frame_of(spark, last, struct(INTERMEDIATE_SCHEMAS["last_numbers"].ddl))
-    return folder_edits.number(validated(spark, *overrides), numbers=numbers)
+    return folder_edits.number(validated(spark, *overrides), last_numbers=numbers)
 
 
 @pytest.mark.rule("R31", "R40", "R41", "R141")

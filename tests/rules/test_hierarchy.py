@@ -124,7 +124,7 @@ def test_changed_returns_updated_new_and_newly_dead_folders(spark: SparkSession)
     after = [touched, ("o", "P1", "dies", "told", True), ("o", "P1", "new", "", False)]
     current = frame_of(spark, [*unchanged, *after], schema)
     updated = frame_of(spark, [("o", "P1", "told")] * 2 + [("o", "P1", "new")], "org string, store string, folder string")
-    found = hierarchy.changed(current, before=before, updated=updated).collect()
+    found = hierarchy.changed_folders(current, before=before, updated=updated).collect()
     assert sorted(map(tuple, found)) == sorted(after)
 
 

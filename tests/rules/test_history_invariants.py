@@ -105,7 +105,7 @@ def test_pulled_changes_were_not_ingested_here(spark: SparkSession) -> None:
     ]
     applied = {"store": "A", "outcome": "applied"}
     receipts = [{**applied, "edit_id": "before the rollback", "round": 3}, {**applied, "edit_id": "twice", "round": 4}]
-    ingested = history_invariants.ingested_here(
+    ingested = history_invariants.ingested_locally(
         table(spark, "changes", own, *others), own=table(spark, "changes", own), receipts=table(spark, "receipts", *receipts)
     )
     assert sorted(row["cn"] for row in ingested.collect()) == [1, 2]

@@ -160,7 +160,7 @@ def test_first_edit_with_a_duplicate_id_is_accepted(spark: SparkSession) -> None
 def test_refused_edits_get_a_receipt_and_go_no_further(spark: SparkSession) -> None:
     """This includes an edit without an action, which would otherwise trigger rounds forever."""
     found = ingest(spark, edits(spark, BAD))
-    assert not intake.of_folders(found).count() + intake.of_items(found).count()
+    assert not intake.select_folder_edits(found).count() + intake.select_item_edits(found).count()
     receipts = intake.receipts(found, found.limit(0), found.limit(0))
     outcomes = {row["edit_id"]: (row["outcome"], row["reason"]) for row in receipts.collect()}
     assert outcomes == dict.fromkeys(BAD, ("refused", "bad_value"))

@@ -40,7 +40,7 @@ def numbered(spark: SparkSession, edits: DataFrame) -> DataFrame:
     return item_edits.number(
         edits,
         replicas=frame_of(spark, [("o", "A", "F", 2), ("o", "B", "F", 1)], f"{KEY}, life int"),
-        numbers=frame_of(spark, [("o", "A", "F", "A~2", 7), ("o", "B", "F", "B", 0)], f"{KEY}, label string, last bigint"),
+        last_numbers=frame_of(spark, [("o", "A", "F", "A~2", 7), ("o", "B", "F", "B", 0)], f"{KEY}, label string, last bigint"),
     )
 
 
@@ -101,8 +101,8 @@ def validate_with_folder_edits(spark: SparkSession) -> DataFrame:
     folders = [*((store, folder, False) for store, folder, _ in statuses), ("B", "N", False), ("B", "D", True)]
     return item_edits.validate_folder(
         placed,
-        as_of=as_of,
-        standing=frame_of(spark, [("o", *row) for row in statuses], f"{KEY}, standing string"),
+        effects=as_of,
+        replicas=frame_of(spark, [("o", *row) for row in statuses], f"{KEY}, standing string"),
         folders=frame_of(spark, [("o", *row) for row in folders], f"{KEY}, dead boolean"),
     )
 

@@ -80,7 +80,7 @@ def readable(spark: SparkSession) -> Mapping[str, list[Row]]:
     }
     origins = {case: {"A": 9, "B": 9, "C": 9} for case in cases} | HELD
     held_versions = items.held_versions(changes(spark, cases | dict.fromkeys(HELD, CHAIN)), applied=held(spark, origins))
-    return by_org(items.readable(items.versions(held_versions)))
+    return by_org(items.winning_versions(items.versions(held_versions)))
 
 
 @pytest.mark.parametrize("case", WINNERS)

@@ -136,7 +136,7 @@ def test_departing_replica_keeps_its_previous_status_for_the_round(spark: SparkS
     before = replicas(spark, GOES="delete_pending", BACK="delete_pending", STAYS="active")
     transitions = replicas(spark, GOES="delete_now", BACK="delete_now")
     after = replicas(spark, GOES="delete_now", BACK="active", STAYS="active")
-    found = removal.departing(before, transitions, replicas=after).collect()
+    found = removal.departing_replicas(before, transitions, replicas=after).collect()
     assert [(row["store"], row["standing"]) for row in found] == [("GOES", "delete pending")]
 
 

@@ -46,7 +46,7 @@ def test_edit_without_a_time_is_due_at_once(spark):
 def test_edit_ids_are_remembered_only_within_the_window(spark):
     rows = [{"org": "o", "edit_id": name, "at": at} for name, at in (("old", NOW), ("new", LATER), ("new", LATER))]
     memory = Relation.of([{"org": "o", "since": NOW}], "org string, since timestamp")
-    remembered = scheduling.remembered(Relation.of(rows, schema_of("receipts")).node, memory=memory.node)
+    remembered = scheduling.remembered_edit_ids(Relation.of(rows, schema_of("receipts")).node, memory=memory.node)
     assert values(spark, remembered, "edit_id") == [("new",)]
 
 

@@ -86,7 +86,7 @@ def cycles(spark: SparkSession, *cases: Case) -> list[dict[str, tuple[timedelta 
     """Return, per case and folder, the due time relative to `START` and whether the changes are sent now."""
     by_org = {f"o{nth}": case for nth, case in enumerate(cases)}
     by_key = {(org, "P1", folder): case for org, case in by_org.items() for folder in (HIERARCHY, SALES)}
-    timed = sending.cycle(
+    timed = sending.send_times(
         frame_of(spark, [(*at, "P1", *cns) for at in by_key for cns in ((1, 1), (3, 4))], RANGES),
         agenda=frame_of(
             spark,
@@ -252,7 +252,7 @@ def test_only_own_numbers_count_as_returned(spark: SparkSession) -> None:
     gained = ranges(
         spark, ("P1", SALES, "P1", 1, 3), ("P1", SALES, "P1~2", 1, 1), ("P1", SALES, "P2", 1, 9), ("P2", SALES, "P1", 1, 3)
     )
-    assert sets(sending.returned(gained)) == [("P1", SALES, "P1", 1, 3), ("P1", SALES, "P1~2", 1, 1)]
+    assert sets(sending.returned_ranges(gained)) == [("P1", SALES, "P1", 1, 3), ("P1", SALES, "P1~2", 1, 1)]
 
 
 def test_unsent_ranges_are_hidden_unless_delete_pending(spark: SparkSession) -> None:
@@ -260,8 +260,8 @@ def test_unsent_ranges_are_hidden_unless_delete_pending(spark: SparkSession) -> 
     pending = ranges(spark, *((store, SALES, store, 1, 2) for store in ("P1", "P2", "P3")))
     statuses = replicas(spark, P1=ACTIVE, P2=ACTIVE, P3=PENDING)
     deferred = ranges(spark, ("P1", SALES, "P1", 1, 2), ("P3", SALES, "P3", 1, 2)).select("org", "store", "folder")
-    assert sets(sending.hidden(pending, deferred=deferred, replicas=statuses)) == [("P1", SALES, "P1", 1, 2)]
-    assert sets(sending.unsent(pending, replicas=statuses)) == [("P1", SALES, "P1", 1, 2), ("P2", SALES, "P2", 1, 2)]
+    assert sets(sending.still_unadvertised(pending, deferred=deferred, replicas=statuses)) == [("P1", SALES, "P1", 1, 2)]
+    assert sets(sending.unadvertised(pending, replicas=statuses)) == [("P1", SALES, "P1", 1, 2), ("P2", SALES, "P2", 1, 2)]
 
 
 @pytest.mark.rule("R44", "R58")

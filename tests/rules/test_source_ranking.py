@@ -37,7 +37,7 @@ class Peer:
     version: str | None = "2007"
     preferred: bool | None = False
     silent: bool = False
-    gives: str = WANTED
+    offers: str = WANTED
     asked: int | None = None
     """Hours since it was last asked."""
     active: bool = False
@@ -74,25 +74,25 @@ SOURCES = [
     case("R98 an unavailable source is last, even if preferred and local", FAR, Peer(silent=True, preferred=True)),
     case("R99 the preferred one comes first, however far", Peer(cost=9, preferred=True), NEAR),
     case("R100 lower cost first, whatever the version", Peer(version=OLD), Peer(cost=2, version="2003"), FAR),
-    case("R101 newest first, whatever the amount", Peer(gives="X:1"), Peer(version="2003"), Peer(version="2000")),
+    case("R101 newest first, whatever the amount", Peer(offers="X:1"), Peer(version="2003"), Peer(version="2000")),
     case(
         "R101 versions compare by their leading number",
         *(Peer(version=version) for version in ("123456789012", "2003", "6.5 SP1", "6.0", "5.5.2653", "4.0.9", "v6")),
     ),
-    case("R101 a missing version is the oldest", Peer(version="4.0", gives="X:1"), Peer(version=None), Peer(version="", cost=1)),
+    case("R101 a missing version is the oldest", Peer(version="4.0", offers="X:1"), Peer(version=None), Peer(version="", cost=1)),
     case("R99 a null preference counts as false", NEAR, Peer(cost=1, preferred=None), FAR),
     case("R100 a null cost counts as 1", NEAR, Peer(cost=None), Peer(cost=2)),
     case_2000("R110 a null delay counts as 0", Peer(cost=None, delay=None), Peer(cost=None, delay=1)),
-    case("R102 the source with more changes comes first", NEAR, Peer(gives="X:2-4"), Peer(gives="X:1")),
+    case("R102 the source with more changes comes first", NEAR, Peer(offers="X:2-4"), Peer(offers="X:1")),
     case(
         "R103 a source without the changes is dropped",
-        Peer(gives="X:1"),
-        others=(Peer(gives="Y:1", preferred=True), Peer(gives="")),
+        Peer(offers="X:1"),
+        others=(Peer(offers="Y:1", preferred=True), Peer(offers="")),
     ),
     case(
         "R104 what the first lacks is asked of the next",
-        Peer(gives="X:1-2", preferred=True),
-        Peer(gives="X:2-3"),
+        Peer(offers="X:1-2", preferred=True),
+        Peer(offers="X:2-3"),
         Peer(cost=1),
         asks=("X:1-2", "X:3", "X:4"),
     ),
@@ -116,25 +116,25 @@ SOURCES = [
     case_2000(
         "R114 a remote 2000 server beats a local 5.5 server", Peer(cost=9, version="2000"), Peer(version=OLD), asks=(WANTED,)
     ),
-    case_2000("R115 partial matches are passed over", Peer(cost=9, version=OLD), Peer(gives="X:1-3"), asks=(WANTED,)),
+    case_2000("R115 partial matches are passed over", Peer(cost=9, version=OLD), Peer(offers="X:1-3"), asks=(WANTED,)),
     case_2000(
         "R115 without a full match, the last group comes first",
-        Peer(gives="X:1", version=OLD),
-        Peer(gives="X:1-3"),
-        Peer(cost=9, gives="X:1-3"),
+        Peer(offers="X:1", version=OLD),
+        Peer(offers="X:1-3"),
+        Peer(cost=9, offers="X:1-3"),
         asks=("X:1", "X:2-3"),
     ),
     case_2000(
         "R116 R107 one request to a full match is enough",
         Peer(cost=None, version=OLD),
-        Peer(gives="X:1-2"),
-        Peer(gives="X:3-4", asked=1),
+        Peer(offers="X:1-2"),
+        Peer(offers="X:3-4", asked=1),
         asks=(WANTED,),
     ),
     case_2000(
         "R118 R119 without a full match, several are asked, also in other sites",
-        Peer(cost=9, gives="X:3-4"),
-        Peer(gives="X:1-3"),
+        Peer(cost=9, offers="X:3-4"),
+        Peer(offers="X:1-3"),
         asks=("X:3-4", "X:1-2"),
     ),
 ]
@@ -148,7 +148,7 @@ def test_sources_are_ranked_and_asked_in_order(spark: SparkSession) -> None:
     missing = frame_of(spark, [(org, "ME", "/F", "X", 1, 4) for org in orgs], MISSING)
     context = {name: inputs[name] for name in ("stores", "links", "contacts", "clock")}
     order: dict[str, dict[int, str]] = defaultdict(dict)
-    ranking = source_ranking.rank(missing, gives=inputs["gives"], **context)
+    ranking = source_ranking.rank(missing, offers=inputs["offers"], **context)
     rows = ranking.collect()
     for row in rows:
         order[row["org"]][row["nth"]] = row["peer"]
@@ -158,7 +158,7 @@ def test_sources_are_ranked_and_asked_in_order(spark: SparkSession) -> None:
     due = frame_of(spark, [(org, "ME", "/F", "X", 1, 4, 0, 0, 0, None, NOW) for org in orgs], DUE)
     asked: dict[tuple[str, str], str] = {}
     ranked = frame_of(spark, rows, ranking.schema)
-    for row in source_ranking.choose(due, ranked=ranked, gives=inputs["gives"]).collect():
+    for row in source_ranking.choose(due, ranked=ranked, offers=inputs["offers"]).collect():
         previous = cntext.parse(asked.get((row["org"], row["peer"]), ""))
         asked[row["org"], row["peer"]] = cntext.show(cntext.union(previous, {"X": ((row["cn_min"], row["cn_max"]),)}))
     for org, (one, names, _) in orgs.items():
@@ -174,7 +174,7 @@ def test_ranking_breaks_ties_by_name_and_skips_unknown_stores(spark: SparkSessio
     ranked = source_ranking.rank(
         frame_of(spark, [("o", "ME", "/F", "X", 1, 4)], MISSING),
         stores=frame_of(spark, [("o", store, site, "2007", False) for store, site in sites.items()], DDL["stores"]),
-        **{name: inputs[name] for name in ("gives", "links", "contacts", "clock")},
+        **{name: inputs[name] for name in ("offers", "links", "contacts", "clock")},
     )
     assert sorted((row["nth"], row["peer"]) for row in ranked.collect()) == [(1, "P10"), (2, "P2"), (3, "é"), (4, "A")]
 
@@ -185,7 +185,7 @@ def test_split_range_keeps_times_before_1970(spark: SparkSession) -> None:
     chosen = source_ranking.choose(
         frame_of(spark, [(*replica, "X", 1, 4, 0, 0, 2, asked, asked + HOUR)], DUE),
         ranked=frame_of(spark, [(*replica, "B", 1), (*replica, "A", 2)], f"{KEY}, peer string, nth int"),
-        gives=frame_of(spark, [(*replica, "X", "B", 2, 3), (*replica, "X", "A", 1, 9)], DDL["gives"]),
+        offers=frame_of(spark, [(*replica, "X", "B", 2, 3), (*replica, "X", "A", 1, 9)], DDL["offers"]),
     )
     rows = chosen.toArrow().to_pylist()
     assert sorted((row["cn_min"], row["cn_max"], row["peer"]) for row in rows) == [(1, 1, "A"), (2, 3, "B"), (4, 4, "A")]
@@ -239,14 +239,14 @@ RESPONDERS = [
 RESTORE_RESPONDERS = [
     case(
         "R102 R132 peers with the most missing changes first",
-        Peer(gives="X:1-4"), Peer(gives="X:2-4"), Peer(gives="X:1"), others=(Peer(gives="Y:1"), Peer(gives="")),
+        Peer(offers="X:1-4"), Peer(offers="X:2-4"), Peer(offers="X:1"), others=(Peer(offers="Y:1"), Peer(offers="")),
     ),
-    case("R132 R121 a peer without the changes is named if there is room", Peer(gives="X:1"), Peer(gives="")),
+    case("R132 R121 a peer without the changes is named if there is room", Peer(offers="X:1"), Peer(offers="")),
     case(
-        "R133 cost and version before amount", Peer(gives=""), Peer(version="2003"), Peer(version="2000", gives="X:1"),
-        others=(Peer(version="2000", gives=""), FAR, Peer(silent=True)),
+        "R133 cost and version before amount", Peer(offers=""), Peer(version="2003"), Peer(version="2000", offers="X:1"),
+        others=(Peer(version="2000", offers=""), FAR, Peer(silent=True)),
     ),
-    case("R134 the preferred one", Peer(cost=9, preferred=True, gives=""), NEAR, Peer(gives="X:1"), others=(FAR,)),
+    case("R134 the preferred one", Peer(cost=9, preferred=True, offers=""), NEAR, Peer(offers="X:1"), others=(FAR,)),
 ]  # fmt: skip
 
 
@@ -292,7 +292,7 @@ def select_responders(spark: SparkSession, orgs: NamedCases, rule: str) -> set[t
     inputs = frames(spark, orgs)
     requests = frame_of(spark, [(org, "ME", "/F", rule) for org in orgs], f"{KEY}, rule string")
     missing = frame_of(spark, [(org, "ME", "/F", "X", 1, 4) for org in orgs], MISSING)
-    context = {name: inputs[name] for name in ("holders", "gives", "stores", "links", "contacts", "tree", "clock")}
+    context = {name: inputs[name] for name in ("holders", "offers", "stores", "links", "contacts", "tree", "clock")}
     found = source_ranking.responders(requests, missing=missing, **context).collect()
     return {(row["org"], row["peer"], row["stamped"]) for row in found}
 
@@ -311,9 +311,9 @@ def frames(spark: SparkSession, orgs: NamedCases) -> dict[str, DataFrame]:
                 rows["links"].append((org, "HERE", site, peer.cost, peer.delay))
             asked = None if peer.asked is None else NOW - peer.asked * HOUR
             rows["contacts"].append((org, "ME", name, asked, NOW if peer.silent else None, NOW if peer.active else None))
-            rows["gives"] += [
+            rows["offers"] += [
                 (org, "ME", "/F", origin, name, low, high)
-                for origin, spans in cntext.parse(peer.gives).items()
+                for origin, spans in cntext.parse(peer.offers).items()
                 for low, high in spans
             ]
             rows["holders"].append((org, "ME", "/F", name))
@@ -326,7 +326,7 @@ DDL = {
     "stores": "org string, store string, site string, version string, preferred boolean",
     "links": "org string, from_site string, to_site string, cost bigint, delay_s bigint",
     "contacts": "org string, store string, peer string, asked timestamp, silent timestamp, sent timestamp",
-    "gives": f"{KEY}, origin string, peer string, cn_min bigint, cn_max bigint",
+    "offers": f"{KEY}, origin string, peer string, cn_min bigint, cn_max bigint",
     "holders": f"{KEY}, peer string",
     "tree": f"{KEY}, property string, stamp struct<at:timestamp>",
 }

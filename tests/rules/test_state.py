@@ -149,7 +149,7 @@ def test_new_incarnation_inherits_own_ranges(spark: SparkSession) -> None:
             (*ME, "applied", "ME", "A", 9, 9, False), (*ME, "reported", "B", "A", 1, 7, True),
             ("o", "ME", "G", "applied", "ME~2", "A", 1, 1, False)]  # fmt: skip
     started = frame_of(spark, [(*ME, 3, "active")], REPLICAS)
-    copied = state.carried_over(frame_of(spark, rows, STATE), started=started)
+    copied = state.inherited_rows(frame_of(spark, rows, STATE), restarted=started)
     assert ranges(copied, "store", "folder", "entry", "about", "origin", "relayed") == {
         ("ME", "F", "applied", "ME~3", "A", False, 1, 5), ("ME", "F", "empty", "ME~3", "A", False, 2, 2),
     }  # fmt: skip
@@ -172,7 +172,7 @@ def test_state_rows_split_into_own_ranges_and_peer_reports(spark: SparkSession) 
     assert ranges(reports, "folder", "entry", "about", "origin") == {
         ("F", "reported", "B", "A", 1, 7), ("F", "empty", "B", "A", 5, 5), ("GOING", "reported", "B", "A", 8, 8),
     }  # fmt: skip
-    own = state.own(rows, replicas=replicas)
+    own = state.own_rows(rows, replicas=replicas)
     applied, empty = (state.ranges_of(own, entry=entry) for entry in (Entry.APPLIED, Entry.EMPTY))
     assert ranges(applied, "folder", "origin") == {("F", "A", 1, 9)}
     assert ranges(empty, "folder", "origin") == {("F", "A", 3, 4)}
@@ -185,7 +185,7 @@ def test_state_rows_split_into_own_ranges_and_peer_reports(spark: SparkSession) 
 def test_gained_ranges_are_merged_per_replica(spark: SparkSession) -> None:
     issued = frame_of(spark, [(*ME, "ME", 1, 2, 2)], f"{RANGES}, rows bigint")
     received, empty = (frame_of(spark, rows, RANGES) for rows in ([(*ME, "A", 1, 3)], [(*ME, "A", 4, 4), (*ME, "A", 9, 9)]))
-    gained = state.gained(received, empty, issued)
+    gained = state.gained_ranges(received, empty, issued)
     before = frame_of(spark, [(*ME, "A", 2, 2), ("o", "ME", "G", "A", 4, 4), ("o", "B", "F", "A", 5, 5)], RANGES)
     assert ranges(state.canonical(gained.unionByName(before)), "store", "folder", "origin") == {
         ("ME", "F", "A", 1, 4), ("ME", "F", "A", 9, 9), ("ME", "F", "ME", 1, 2), ("ME", "G", "A", 4, 4), ("B", "F", "A", 5, 5),
@@ -195,9 +195,11 @@ def test_gained_ranges_are_merged_per_replica(spark: SparkSession) -> None:
 def test_unsent_ranges_are_not_advertised(spark: SparkSession) -> None:
     """Without hidden ranges, the whole applied set is advertised (F60)."""
     applied = frame_of(spark, [(*ME, "ME", 1, 9), (*ME, "A", 1, 9), ("o", "ME", "G", "ME", 1, 9)], RANGES)
-    found = state.advertised(applied, hidden=frame_of(spark, [(*ME, "ME", 6, 9)], RANGES))
+    found = state.advertised(applied, unadvertised=frame_of(spark, [(*ME, "ME", 6, 9)], RANGES))
     assert ranges(found, "folder", "origin") == {("F", "ME", 1, 5), ("F", "A", 1, 9), ("G", "ME", 1, 9)}
-    assert ranges(state.advertised(applied, hidden=applied.limit(0)), "folder", "origin") == ranges(applied, "folder", "origin")
+    assert ranges(state.advertised(applied, unadvertised=applied.limit(0)), "folder", "origin") == ranges(
+        applied, "folder", "origin"
+    )
 
 
 @pytest.mark.rule("R7", "R48")
@@ -236,7 +238,7 @@ def test_record_writes_each_range_under_its_entry(spark: SparkSession) -> None:
     now = datetime(2026, 1, 5, 12, tzinfo=UTC)
     gained, sending, expired, empty, returned = (frame_of(spark, [(*ME, "A", nth, nth)], RANGES) for nth in range(1, 6))
     without_replica = frame_of(spark, [("o", "ME", "NONE", "A", 1, 1)], RANGES)
-    found = state.record(
+    found = state.new_rows(
         gained.unionByName(without_replica), sending, expired, frame_of(spark, [(*ME, "reported", "B", "A", 1, 7, True)], STATE),
         empty=empty, returned=returned, replicas=frame_of(spark, [(*ME, 2, "active")], REPLICAS),
         clock=frame_of(spark, [("o", now)], "org string, now timestamp"),

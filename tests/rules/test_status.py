@@ -170,11 +170,11 @@ def repeated(spark: SparkSession) -> Mapping[str, list[Row]]:
             key = f"{case}{condition}", "ME", "F"
             rows["keys"].append(key)
             rows["behind"] += [key] if lacks or condition else []
-            rows["noted"] += [] if attempt is None else [(*key, attempt, NOW + timedelta(seconds=seconds))]
-            rows["strokes"] += [(*key, 0, NOW + timedelta(seconds=1))] if condition == STATUS_PENDING else []
+            rows["repeat_tasks"] += [] if attempt is None else [(*key, attempt, NOW + timedelta(seconds=seconds))]
+            rows["status_tasks"] += [(*key, 0, NOW + timedelta(seconds=1))] if condition == STATUS_PENDING else []
             rows["changed"] += [key] if condition == CHANGED else []
             rows["policies"].append((key[0], NOW, [60, 3_600]))
-    columns = dict.fromkeys(("noted", "strokes"), f"{KEY}, attempt bigint, due timestamp")
+    columns = dict.fromkeys(("repeat_tasks", "status_tasks"), f"{KEY}, attempt bigint, due timestamp")
     columns["policies"] = "org string, now timestamp, status_again_s array<bigint>"
     return by_org(status.repeat(**{name: frame_of(spark, data, columns.get(name, KEY)) for name, data in rows.items()}))
 

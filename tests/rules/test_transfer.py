@@ -33,7 +33,7 @@ def test_reply_is_fresh_if_the_peer_had_read_the_request_whatever_its_clock_show
     replicas = frame(spark, "replicas", {**KEY, "store": "B", "standing": "delete pending", "at": BEGAN})
     stale = transfer.stale_replies(replies, ledger=ledger, echo_key="echo", replicas=replicas)
     clocks = frame(spark, "org string, now timestamp", {"org": "o", "now": BEGAN.replace(hour=13)})
-    rows = transfer.arrived(replies, stale=stale, clocks=clocks).toArrow().to_pylist()
+    rows = transfer.mark_arrived(replies, stale=stale, clocks=clocks).toArrow().to_pylist()
     assert {row["message_id"]: row["flags"] for row in rows} == {"stale": [], "fresh": ["delete_pending", "acknowledge"]}
     assert {(row["at"], row["recipients"][0]["due"]) for row in rows} == {(BEGAN.replace(hour=13),) * 2}
 
@@ -42,7 +42,7 @@ def test_reply_is_fresh_if_the_peer_had_read_the_request_whatever_its_clock_show
 def test_content_is_refused_only_for_the_recipients_without_a_replica(spark):
     messages = frame(spark, "messages", message("content", "B", "C", type="0x4"), message("status", "C", type="0x10"))
     unplaced = frame(spark, "org string, folder string, store string", {**KEY, "store": "C"})
-    rows = transfer.refuse_without_replica(messages, unplaced=unplaced).collect()
+    rows = transfer.refuse_without_replica(messages, without_replica=unplaced).collect()
     lost = {(row["message_id"], to["store"]): to["lost"] for row in rows for to in row["recipients"]}
     assert lost == {("content", "B"): None, ("content", "C"): "no_replica_here", ("status", "C"): None}
 

@@ -24,7 +24,7 @@ def test_difference_has_only_changed_keys_and_applying_it_gives_the_new_rows(spa
     expected = [("gone", True), ("later", False), ("new", False), ("twice", False), ("twice", False)]
     assert values(spark, update, "edit_id", "deleted") == expected
     columns = SCHEMAS["edits"].names
-    assert values(spark, transitions.applied(before, update, key=key), *columns) == values(spark, after, *columns)
+    assert values(spark, transitions.apply_update(before, update, key=key), *columns) == values(spark, after, *columns)
 
 
 def test_adjacent_ranges_merge_and_an_erased_replica_loses_its_state(spark):
@@ -41,7 +41,7 @@ def test_adjacent_ranges_merge_and_an_erased_replica_loses_its_state(spark):
 
     before = table("state", reported("kept", 1), reported("kept", 3, about="C"), reported("erased", 1), reported("idle", 1))
     learned = table("state", reported("kept", 2), reported("kept", 3, relayed=True), reported("erased", 2))
-    update = transitions.of_state(learned, table("replicas", {"folder": "erased", "standing": "erased"}), before=before)
+    update = transitions.state_update(learned, table("replicas", {"folder": "erased", "standing": "erased"}), before=before)
     assert values(spark, update, "folder", "about", "cn_min", "cn_max", "deleted") == [
         ("erased", None, None, None, True), ("kept", "B", 1, 2, False), ("kept", "B", 3, 3, False), ("kept", "C", 3, 3, False),
     ]  # fmt: skip
@@ -49,7 +49,7 @@ def test_adjacent_ranges_merge_and_an_erased_replica_loses_its_state(spark):
 
 def test_messages_add_deliveries_and_receipts_remove_them(spark):
     messages = table("messages", {"message_id": "new", "recipients": [{"store": store, "due": NOW} for store in "BC"]})
-    update = transitions.of_in_flight(messages, table("receipts", {"message_id": "old"}, {"edit_id": "edit"}))
+    update = transitions.in_flight_update(messages, table("receipts", {"message_id": "old"}, {"edit_id": "edit"}))
     expected = [("new", "B", False), ("new", "C", False), ("old", "A", True)]
     assert values(spark, update, "message_id", "recipient", "deleted") == expected
 
@@ -59,7 +59,7 @@ def test_edits_are_deferred_unless_they_are_due_or_duplicates(spark):
     cases |= {name: {"at": LATER} for name in ("later", "ingested now", "ingested before")}
     edits = table("edits", *({"edit_id": name, "at": NOW, **row} for name, row in cases.items()))
     conditions = table("conditions", {"store": "B", "down": True})
-    deferred = transitions.deferred(
+    deferred = transitions.deferred_edits(
         intake.postponed(edits, conditions=conditions, clock=table("clock", {"now": NOW})),
         edits=edits,
         receipts=table("receipts", {"edit_id": "ingested now"}),

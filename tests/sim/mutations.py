@@ -103,28 +103,30 @@ def reverse_rank(ranked: DataFrame) -> DataFrame:
 
 
 def reset_detection_time(original: Rule) -> Rule:
-    def note(missing: DataFrame, *, clock: DataFrame, **kwargs: DataFrame) -> DataFrame:
-        noted = original(missing, clock=clock, **kwargs)
-        return noted.join(clock.select("org", "now"), "org").withColumn("heard", F.col("now")).select(*noted.columns)
+    def record_gaps(missing: DataFrame, *, clock: DataFrame, **kwargs: DataFrame) -> DataFrame:
+        gaps = original(missing, clock=clock, **kwargs)
+        return gaps.join(clock.select("org", "now"), "org").withColumn("heard", F.col("now")).select(*gaps.columns)
 
-    return note
+    return record_gaps
 
 
 def skip_removal_proof(original: Rule) -> Rule:
-    def advance(acknowledgements: DataFrame, *, replicas: DataFrame, **kwargs: DataFrame) -> DataFrame:
+    def release(acknowledgements: DataFrame, *, replicas: DataFrame, **kwargs: DataFrame) -> DataFrame:
         delete_now = set_column("standing", f"'{ReplicaStatus.DELETE_NOW}'")(
             replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING)
         )
         return delete_now.select(original(acknowledgements, replicas=replicas, **kwargs).columns)
 
-    return advance
+    return release
 
 
 MUTATIONS = (
-    Mutation("a number is given twice", item_edits, "number", with_inputs(numbers=set_column("last", "greatest(last - 1, 0)"))),
-    Mutation("a number is left out", item_edits, "number", with_inputs(numbers=set_column("last", "last + 1"))),
     Mutation(
-        "readers write at a leaver", item_edits, "validate_folder", with_inputs(standing=set_column("standing", "'active'"))
+        "a number is given twice", item_edits, "number", with_inputs(last_numbers=set_column("last", "greatest(last - 1, 0)"))
+    ),
+    Mutation("a number is left out", item_edits, "number", with_inputs(last_numbers=set_column("last", "last + 1"))),
+    Mutation(
+        "readers write at a leaver", item_edits, "validate_folder", with_inputs(replicas=set_column("standing", "'active'"))
     ),
     Mutation(
         "the last number waits",
@@ -132,7 +134,7 @@ MUTATIONS = (
         "pending",
         with_output(lambda rows: set_column("cn_max", "cn_max - 1")(rows).where("cn_min <= cn_max")),
     ),
-    Mutation("sent goes one too far", state, "record", with_output(set_column("cn_max", "cn_max + int(entry = 'sent')"))),
+    Mutation("sent goes one too far", state, "new_rows", with_output(set_column("cn_max", "cn_max + int(entry = 'sent')"))),
     Mutation(
         "no message is full",
         packing,
@@ -149,7 +151,7 @@ MUTATIONS = (
     Mutation(
         "schedules are not kept",
         sending,
-        "cycle",
+        "send_times",
         lambda original: (
             lambda rows, *, stores, limits, **kwargs: original(
                 rows, stores=set_column("schedule", "null")(stores), limits=set_column("schedule", "null")(limits), **kwargs
@@ -164,7 +166,7 @@ MUTATIONS = (
     Mutation("news begins the waiting anew", backfill, "record_gaps", reset_detection_time),
     Mutation("all sources are far", backfill, "with_due_time", with_first_input(set_column("near", "0"))),
     Mutation("a retry counts from the first news", backfill, "with_due_time", with_first_input(set_column("asked", "null"))),
-    Mutation("suspension holds back nothing", sending, "cycle", with_inputs(clock=set_column("suspended", "false"))),
+    Mutation("suspension holds back nothing", sending, "send_times", with_inputs(clock=set_column("suspended", "false"))),
     Mutation("the last source comes first", source_ranking, "rank", with_output(reverse_rank)),
     Mutation("one source is asked for all", source_ranking, "choose", with_inputs(ranked=lambda ranked: ranked.where("nth = 1"))),
     Mutation("nobody is unavailable", source_ranking, "record_requests", with_output(set_column("silent", "null"))),
@@ -184,11 +186,11 @@ MUTATIONS = (
         "a list counts only in the end", hierarchy, "replica_transitions", with_inputs(membership=no_rows), seeds=(4208, 2293)
     ),
     Mutation("folders merge by property", hierarchy, "merge", with_inputs(by_object=no_rows)),
-    Mutation("losers are dropped", items, "readable", with_output(set_column("losers", "array()"))),
+    Mutation("losers are dropped", items, "winning_versions", with_output(set_column("losers", "array()"))),
     Mutation(
         "the oldest version wins",
         items,
-        "readable",
+        "winning_versions",
         with_first_input(set_column("made_at", "timestamp_micros(-unix_micros(made_at))")),
         seeds=(),
         generator=conflict_scenario,
@@ -234,11 +236,11 @@ def _patch_direct_calls(original: Rule, combined: Rule) -> Rule:
 
 def _combine(original: Rule, bugs: list[Mutation]) -> Rule:
     mutants = [(F.col("org").startswith(f"{bug.name}: "), bug.mutate(original)) for bug in bugs]
-    unaffected = reduce(lambda all, one: all & ~one, (affected for affected, _ in mutants), F.lit(True))
+    unaffected = reduce(lambda others, affected: others & ~affected, (affected for affected, _ in mutants), F.lit(True))
 
     @wraps(original)
     def combined(*args: Any, **kwargs: Any) -> DataFrame:
         outputs = [rule(*args, **kwargs).where(affected) for affected, rule in mutants]
-        return reduce(lambda all, one: all.unionByName(one), outputs, original(*args, **kwargs).where(unaffected))
+        return reduce(DataFrame.unionByName, outputs, original(*args, **kwargs).where(unaffected))
 
     return combined

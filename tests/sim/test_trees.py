@@ -107,12 +107,12 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
 
     def without_flags(in_flight, agenda, edits, *, clock):
         hidden = in_flight.withColumn("flags", F.when(F.col("org") != MISPREDICTED_ORG, F.col("flags")))
-        return scope.mentioned(hidden, agenda, edits, clock=clock)
+        return scope.mentioned_folders(hidden, agenda, edits, clock=clock)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(advance, "UNSCOPED_ROWS", 0)
         patch.setattr(Evaluator, "run_all", recording)
-        replace_rule(patch, "scope.mentioned", without_flags)
+        replace_rule(patch, "scope.mentioned_folders", without_flags)
         yield
 
 

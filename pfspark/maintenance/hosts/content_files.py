@@ -54,7 +54,7 @@ def remove(tables: TableIO, evaluator: Evaluator, names: Collection[str], peers:
     files = [path for name, path in _data_files(tables).items() if name in names]
     clock = Relation.of([{"now": datetime.now(UTC)}], "now timestamp")
     for rows in (rows for path in files for rows in _row_groups(path) if rows is not None):
-        intact = evaluator.run(transfer.verified(Relation.of(rows, schema_of("content")).node, clock=clock.node))
+        intact = evaluator.run(transfer.verified_bodies(Relation.of(rows, schema_of("content")).node, clock=clock.node))
         if not intact.is_empty:
             tables.append("content", intact.rows if intact.is_cached else evaluator.frame(intact))
     try:

@@ -21,7 +21,7 @@ from pfspark.replication.phases.send_cycle import plan_send_cycle
 from pfspark.replication.phases.state_update import OwnCnsets, compare_with_sources
 from pfspark.rules import addressing, items, sending, state, status
 from pfspark.rules.dataframe_ops import in_ranges, materialized, union_all
-from pfspark.rules.suspension import content_waits
+from pfspark.rules.suspension import is_suspended_content
 from pfspark.spark.dag import rule
 
 DETAIL_COLUMNS = tuple(name for name in INTERMEDIATE_SCHEMAS["explained"].names if name not in REPLICA_RANGE_KEY)
@@ -36,29 +36,37 @@ PASSIVE_TASKS = (*STATUS_TASKS, TaskKind.EXPIRE, TaskKind.ERASE)
 
 
 def graph(source: Callable[[str], DataFrame]) -> DataFrame:
-    """Build the graph that explains the requested ranges, and all changes missing at the replicas in `pairs`.
+    """Build the graph that explains the `item_ranges`, and all changes that are missing at the `queried_replicas`.
 
     The graph runs the phases of a round without incoming messages, from the applied CNSets to source selection. `source` returns
     an input by name; `why_queries.explain` lists the inputs.
     """
     clock, grid, replicas, lists = source("clock"), source("grid"), source("replicas"), source("lists")
     stores, links, agenda, contacts = source("stores"), source("links"), source("agenda"), source("contacts")
-    conditions, in_flight, no_ranges = source("conditions"), source("mail"), source("none")
-    log, requests, refusals = source("log"), source("requests"), source("refusals")
-    own = materialized(state.own(source("state"), replicas=replicas))
+    conditions, in_flight, no_ranges = source("conditions"), source("mail"), source("no_ranges")
+    state_log, requests, refusals = source("state_log"), source("requests"), source("refusals")
+    own_rows = materialized(state.own_rows(source("state"), replicas=replicas))
     reported = materialized(state.peer_reports(source("state"), replicas=replicas))
-    applied, empty = (materialized(state.ranges_of(own, entry=entry)) for entry in (Entry.APPLIED, Entry.EMPTY))
-    requested = materialized(union_all(source("asked"), lacking(source("pairs"), applied=applied, array=source("array"))))
+    applied, empty = (materialized(state.ranges_of(own_rows, entry=entry)) for entry in (Entry.APPLIED, Entry.EMPTY))
+    requested = materialized(
+        union_all(source("item_ranges"), missing_ranges(source("queried_replicas"), applied=applied, array=source("array")))
+    )
     source_ranges, coverage = compare_with_sources(
         applied, reported, arriving=no_ranges, array=source("array"), lists=lists, incarnations=source("lives"), stores=stores
     )
-    missing, timed = detect_gaps(coverage, replicas=replicas, clock=clock)
+    gaps, timed_gaps = detect_gaps(coverage, replicas=replicas, clock=clock)
     # A round chooses sources only for the gaps that are due. Here every gap gets one, to predict its next request.
-    projected_contacts = contacts_at_next_request(contacts, timed=timed, clock=clock)
+    projected_contacts = contacts_at_next_request(contacts, timed_gaps=timed_gaps, clock=clock)
     chosen = choose_sources(
-        timed, gaps=timed, source_ranges=source_ranges, contacts=projected_contacts, stores=stores, links=links, clock=clock
+        timed_gaps,
+        gaps=timed_gaps,
+        source_ranges=source_ranges,
+        contacts=projected_contacts,
+        stores=stores,
+        links=links,
+        clock=clock,
     )
-    sent = state.ranges_of(own, entry=Entry.SENT)
+    sent = state.ranges_of(own_rows, entry=Entry.SENT)
     cnsets = OwnCnsets(held=applied, applied=applied, empty=empty, sent=sent, returned=no_ranges)
     cycle = plan_send_cycle(cnsets, tree=source("tree"), replicas=replicas, agenda=agenda, stores=stores, clock=clock)
     scheduled = scheduled_deliveries(
@@ -68,44 +76,44 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
     changes = in_ranges(source("changes"), requested)
     item_changes = evidence.item_changes(source("changes"), requested_changes=changes)
     versions = items.versions(evidence.held_versions(requested, changes=item_changes, applied=applied, empty=empty))
-    gathered = materialized(union_all(
-        evidence.applications(log),
-        evidence.assignments(requested, log=log, changes=changes),
-        evidence.hidden_versions(versions, winners=items.readable(versions), log=log),
+    all_evidence = materialized(union_all(
+        evidence.applied_times(state_log),
+        evidence.assignment_times(requested, state_log=state_log, changes=changes),
+        evidence.hidden_versions(versions, winners=items.winning_versions(versions), state_log=state_log),
         evidence.in_flight_changes(in_flight),
-        evidence.requested(requests),
+        evidence.past_requests(requests),
         evidence.next_sources(chosen),
         evidence.reported_holders(reported, contacts=contacts),
-        evidence.refused(refusals),
+        evidence.refused_ranges(refusals),
         evidence.in_flight_status(in_flight, messages=source("letters")),
         evidence.scheduled_status(cycle.advertised_before, deliveries=predicted),
     ))  # fmt: skip
     causes = first_cause(
         requested,
-        applied=applied, empty=empty, waiting=cycle.pending, missing=missing, timed=timed, evidence=gathered,
+        applied=applied, empty=empty, pending=cycle.pending, gaps=gaps, timed_gaps=timed_gaps, evidence=all_evidence,
         replicas=replicas, clock=clock,
     )  # fmt: skip
-    return explain(causes, evidence=gathered, cycle=cycle.folders, conditions=conditions, grid=grid)
+    return explain(causes, evidence=all_evidence, cycle=cycle.send_times, conditions=conditions, grid=grid)
 
 
 # Requested ranges and event times
 
 
 @rule("ranges")
-def lacking(pairs: DataFrame, *, applied: DataFrame, array: DataFrame) -> DataFrame:
-    """Return the ranges that each replica in `pairs` lacks, out of all that any store holds or has recorded as a gap."""
+def missing_ranges(replicas: DataFrame, *, applied: DataFrame, array: DataFrame) -> DataFrame:
+    """Return the ranges that each replica in `replicas` lacks, out of all that any store holds or has recorded as a gap."""
     known_ranges = applied.select(*REPLICA_RANGE_KEY).unionByName(array.select(*REPLICA_RANGE_KEY))
-    everything = cnset.canonical(known_ranges, ORIGIN_KEY).join(pairs.select(*REPLICA_KEY), list(FOLDER_KEY))
+    everything = cnset.canonical(known_ranges, ORIGIN_KEY).join(replicas.select(*REPLICA_KEY), list(FOLDER_KEY))
     return cnset.subtract(everything, applied, REPLICA_ORIGIN_KEY)
 
 
 @rule("contacts", drives=("contacts",))
-def contacts_at_next_request(contacts: DataFrame, *, timed: DataFrame, clock: DataFrame) -> DataFrame:
+def contacts_at_next_request(contacts: DataFrame, *, timed_gaps: DataFrame, clock: DataFrame) -> DataFrame:
     """Mark a peer as unavailable now if its response deadline passes before the store's next request (R105).
 
     Sources are then ranked as they will be for that request.
     """
-    next_request = timed.groupBy(*STORE_KEY).agg(F.min("due").alias("then"))
+    next_request = timed_gaps.groupBy(*STORE_KEY).agg(F.min("due").alias("then"))
     joined = contacts.join(next_request, list(STORE_KEY), "left").join(clock.select("org", "now"), "org")
     silent = F.when(F.col("silent") <= F.coalesce("then", "now"), F.least("silent", "now")).otherwise(F.col("silent"))
     return joined.withColumn("silent", silent).drop("then", "now")
@@ -116,14 +124,16 @@ def next_round_at(at: Column) -> Column:
 
     This is `schedules.RoundGrid.next_round` as a column expression over a row of `grid`. A null `at` gives null.
     """
-    every = F.col("every_s") * 1_000_000
-    first = F.unix_micros("anchor")
-    nth = F.ceil((F.unix_micros(at) - first) / every)
-    after = F.floor((F.unix_micros("now") - first) / every) + 1
-    return F.when(at.isNotNull(), F.timestamp_micros((first + F.greatest(nth, after) * every).cast("bigint")))
+    interval_micros = F.col("every_s") * 1_000_000
+    anchor = F.unix_micros("anchor")
+    index_at_time = F.ceil((F.unix_micros(at) - anchor) / interval_micros)
+    index_after_now = F.floor((F.unix_micros("now") - anchor) / interval_micros) + 1
+    return F.when(
+        at.isNotNull(), F.timestamp_micros((anchor + F.greatest(index_at_time, index_after_now) * interval_micros).cast("bigint"))
+    )
 
 
-@rule("letters_due")
+@rule("scheduled_deliveries")
 def scheduled_deliveries(
     agenda: DataFrame,
     *,
@@ -140,24 +150,24 @@ def scheduled_deliveries(
 
     Source: R48, R136 (every message carries the sender's status).
     """
-    silent = conditions.where("down or cut").select(*STORE_KEY)
-    due = (
+    unreachable = conditions.where("down or cut").select(*STORE_KEY)
+    tasks = (
         agenda.where(F.col("why").isin(*ADVERTISING_TASKS)).select(*REPLICA_KEY, "why", "due")
         .join(status.live_replicas(replicas).select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
-        .join(silent, list(STORE_KEY), "left_anti")
+        .join(unreachable, list(STORE_KEY), "left_anti")
     )  # fmt: skip
-    timed = due.join(grid, "org").withColumn("at", next_round_at(F.col("due")))
-    deliveries = timed.join(sending.recipients(lists), list(REPLICA_KEY)).join(
+    with_send_time = tasks.join(grid, "org").withColumn("at", next_round_at(F.col("due")))
+    deliveries = with_send_time.join(sending.recipients(lists), list(REPLICA_KEY)).join(
         addressing.delays(stores, links), list(STORE_KEY), "left"
     )
     delay = addressing.delay_to(F.col("peer"))
-    later = F.when(delay > 0, F.timestamp_add("SECOND", delay, F.col("at")))  # a message always arrives in a later round
-    arrival = F.coalesce(later, F.timestamp_add("MICROSECOND", F.lit(1), F.col("at")))
-    kind = F.when(F.col("why") == TaskKind.SEND, addressing.change_message_type()).otherwise(MessageType.STATUS)
-    return deliveries.select(*REPLICA_KEY, "peer", "at", arrival.alias("due"), kind.alias("type"))
+    delayed = F.when(delay > 0, F.timestamp_add("SECOND", delay, F.col("at")))  # a message always arrives in a later round
+    arrival = F.coalesce(delayed, F.timestamp_add("MICROSECOND", F.lit(1), F.col("at")))
+    message_type = F.when(F.col("why") == TaskKind.SEND, addressing.change_message_type()).otherwise(MessageType.STATUS)
+    return deliveries.select(*REPLICA_KEY, "peer", "at", arrival.alias("due"), message_type.alias("type"))
 
 
-@rule("letters_due")
+@rule("scheduled_deliveries")
 def predictable_deliveries(
     deliveries: DataFrame, *, agenda: DataFrame, in_flight: DataFrame, replicas: DataFrame, grid: DataFrame
 ) -> DataFrame:
@@ -168,9 +178,11 @@ def predictable_deliveries(
     senders = status.live_replicas(replicas).select(*REPLICA_KEY)
     active_tasks = agenda.where(~F.col("why").isin(*PASSIVE_TASKS)).join(senders, list(REPLICA_KEY), "left_semi")
     events = active_tasks.select(*FOLDER_KEY, "due").unionByName(in_flight.where("lost is null").select(*FOLDER_KEY, "due"))
-    first = events.join(grid, "org").groupBy(*FOLDER_KEY).agg(F.min(next_round_at(F.col("due"))).alias("stirs"))
+    first_activity = events.join(grid, "org").groupBy(*FOLDER_KEY).agg(F.min(next_round_at(F.col("due"))).alias("stirs"))
     is_idle = F.col("stirs").isNull() | (F.col("stirs") > F.col("at"))
-    return deliveries.join(first, list(FOLDER_KEY), "left").withColumn("due", F.when(is_idle, F.col("due"))).drop("stirs")
+    return (
+        deliveries.join(first_activity, list(FOLDER_KEY), "left").withColumn("due", F.when(is_idle, F.col("due"))).drop("stirs")
+    )
 
 
 # Causes
@@ -182,9 +194,9 @@ def first_cause(
     *,
     applied: DataFrame,
     empty: DataFrame,
-    waiting: DataFrame,
-    missing: DataFrame,
-    timed: DataFrame,
+    pending: DataFrame,
+    gaps: DataFrame,
+    timed_gaps: DataFrame,
     evidence: DataFrame,
     replicas: DataFrame,
     clock: DataFrame,
@@ -197,18 +209,18 @@ def first_cause(
     keys = requested.select(*REPLICA_ORIGIN_KEY).distinct()
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING)
     exempt = delete_pending.select("org", F.col("store").alias("by"), "folder", F.lit(1).alias("freely"))
-    unsent = waiting.withColumnRenamed("store", "by").join(keys, list(ORIGIN_KEY)).join(exempt, ["org", "by", "folder"], "left")
-    anywhere = applied.drop("store").join(keys, list(ORIGIN_KEY))
-    layers = {"asked": requested, "held": applied, "settled": empty, "unsent": unsent, "anywhere": anywhere, "open": missing}
-    times = F.unix_micros("due").alias("due")
+    unsent = pending.withColumnRenamed("store", "by").join(keys, list(ORIGIN_KEY)).join(exempt, ["org", "by", "folder"], "left")
+    held_anywhere = applied.drop("store").join(keys, list(ORIGIN_KEY))
+    layers = {"asked": requested, "held": applied, "settled": empty, "unsent": unsent, "anywhere": held_anywhere, "open": gaps}
+    due_micros = F.unix_micros("due").alias("due")
     segments = cnset.coverage(
         REPLICA_ORIGIN_KEY,
         *(rows.select(*REPLICA_RANGE_KEY, F.lit(1).alias(f"n_{name}")) for name, rows in layers.items()),
         unsent.select(*REPLICA_RANGE_KEY, "freely"),
-        missing.select(
+        gaps.select(
             *REPLICA_RANGE_KEY, "claimed", "leaving", "attempt", *(F.unix_micros(time).alias(time) for time in ("heard", "asked"))
         ),
-        timed.select(*REPLICA_RANGE_KEY, times),
+        timed_gaps.select(*REPLICA_RANGE_KEY, due_micros),
         evidence.select(*REPLICA_RANGE_KEY, *_evidence_flags()),
     ).where("n_asked > 0")
     existing = segments.where(
@@ -221,12 +233,12 @@ def first_cause(
         .withColumn("cause", _cause())
     )
     in_array = F.col("cause").isin(Cause.WAITING_TO_ASK, Cause.NOBODY_HAS_IT)
-    is_asked = F.col("cause") == Cause.ASKED
+    is_requested = F.col("cause") == Cause.ASKED
     since = (
         F.when(F.col("cause") == Cause.NO_REPLICA, F.col("stood")).when(in_array, F.timestamp_micros("heard"))
-        .when(is_asked, F.timestamp_micros("asked"))
+        .when(is_requested, F.timestamp_micros("asked"))
     )  # fmt: skip
-    attempt = F.when(is_asked, F.col("attempt"))
+    attempt = F.when(is_requested, F.col("attempt"))
     return classified.select(
         *REPLICA_RANGE_KEY,
         "cause",
@@ -254,21 +266,21 @@ def _cause() -> Column:
     """Return the first cause that applies to a range."""
     has_replica = F.coalesce(F.col("standing") == ReplicaStatus.ACTIVE, F.lit(False))
     is_exempt = (F.col("is_on_its_way") > 0) | (F.col("freely") > 0) | ((F.col("n_open") > 0) & (F.col("leaving") > 0))
-    is_suspended = content_waits() & ~is_exempt
-    held, open_ = F.col("n_held") > 0, F.col("n_open") > 0
+    is_suspended = is_suspended_content() & ~is_exempt
+    is_held, in_array = F.col("n_held") > 0, F.col("n_open") > 0
     return (
-        F.when(held & (F.col("n_settled") > 0), Cause.EXPIRED)
+        F.when(is_held & (F.col("n_settled") > 0), Cause.EXPIRED)
         .when(F.col("is_superseded") > 0, Cause.SUPERSEDED)
         .when(F.col("is_deleted") > 0, Cause.DELETED)
         .when(F.col("is_loser") > 0, Cause.LOSER)
-        .when(held, Cause.HERE)
+        .when(is_held, Cause.HERE)
         .when(~has_replica, Cause.NO_REPLICA)
         .when(is_suspended, Cause.SUSPENDED)
         .when(F.col("n_unsent") > 0, Cause.NOT_SENT)
         .when(F.col("is_on_its_way") > 0, Cause.ON_ITS_WAY)
-        .when(open_ & (F.col("claimed") > 0) & (F.col("attempt") > 0), Cause.ASKED)
-        .when(open_ & (F.col("claimed") > 0), Cause.WAITING_TO_ASK)
-        .when(open_, Cause.NOBODY_HAS_IT)
+        .when(in_array & (F.col("claimed") > 0) & (F.col("attempt") > 0), Cause.ASKED)
+        .when(in_array & (F.col("claimed") > 0), Cause.WAITING_TO_ASK)
+        .when(in_array, Cause.NOBODY_HAS_IT)
         .when(F.col("is_refused_here") > 0, Cause.REFUSED_HERE)
         .otherwise(Cause.NOT_HEARD)
     )
@@ -278,31 +290,36 @@ def _cause() -> Column:
 def explain(causes: DataFrame, *, evidence: DataFrame, cycle: DataFrame, conditions: DataFrame, grid: DataFrame) -> DataFrame:
     """Add the cited evidence and the next step to each range, and merge adjacent ranges with equal explanations.
 
-    `since` is the start of the cause, or the assignment time of the number if no later event applies. `of` is the store that the
-    cause refers to, and `at` is the time of the cited row.
+    `since` is the start of the cause, or the assignment time of the number if no later event applies. `other_store` is the store
+    that the cause refers to, and `at` is the time of the cited row.
     """
-    found = _cited_evidence(causes, evidence)
+    cited = _cited_evidence(causes, evidence)
     sends = cycle.select("org", F.col("store").alias("by"), "folder", F.col("due").alias("goes_at"))
     origin_conditions = conditions.select("org", F.col("store").alias("by"), F.col("down").alias("origin_down"))
     unreachable = conditions.select(*STORE_KEY, "down", (F.col("down") | F.col("cut")).alias("out"))
     joined = (
         causes.withColumnsRenamed({"since": "stands_since", "due": "asks_at"})
         .withColumn("by", cnset.store_of("origin"))
-        .join(found, list(REPLICA_RANGE_KEY), "left")
+        .join(cited, list(REPLICA_RANGE_KEY), "left")
         .join(sends, ["org", "by", "folder"], "left")
         .join(origin_conditions, ["org", "by"], "left")
         .join(unreachable, list(STORE_KEY), "left")
         .join(grid, "org")
     )
-    by, cited_at = F.col("by"), F.when(F.col("cause") != Cause.NOT_HEARD, F.col("cited.at"))
-    of = {Cause.NOT_SENT: by, Cause.SUSPENDED: by, Cause.NOT_HEARD: by, Cause.WAITING_TO_ASK: F.col("source")}
-    failed = F.when(F.col("cause").isin(Cause.ASKED, Cause.WAITING_TO_ASK, Cause.NOBODY_HAS_IT), F.col("failed"))
+    origin_store, cited_at = F.col("by"), F.when(F.col("cause") != Cause.NOT_HEARD, F.col("cited.at"))
+    other_store = {
+        Cause.NOT_SENT: origin_store,
+        Cause.SUSPENDED: origin_store,
+        Cause.NOT_HEARD: origin_store,
+        Cause.WAITING_TO_ASK: F.col("source"),
+    }
+    failure = F.when(F.col("cause").isin(Cause.ASKED, Cause.WAITING_TO_ASK, Cause.NOBODY_HAS_IT), F.col("failed"))
     details = {
         "since": F.coalesce("stands_since", cited_at, "given"),
-        "of": _by_cause(of, F.col("cited.of")),
-        "reason": F.coalesce(F.col("cited.reason"), failed["reason"]),
+        "of": _by_cause(other_store, F.col("cited.of")),
+        "reason": F.coalesce(F.col("cited.reason"), failure["reason"]),
         "version": F.col("cited.version"),
-        "message_id": F.coalesce(F.col("cited.message_id"), failed["message_id"]),
+        "message_id": F.coalesce(F.col("cited.message_id"), failure["message_id"]),
         "at": _by_cause({Cause.NOBODY_HAS_IT: F.col("cited.at"), Cause.NOT_HEARD: F.col("cited.at")}),
         **_next_step(),
     }
@@ -319,18 +336,18 @@ def _next_step() -> dict[str, Column]:
     request_at = F.when(~F.coalesce("down", F.lit(False)), F.col("asks_at"))
     arrive_at = F.when(~F.coalesce("out", F.lit(False)), F.col("cited.due"))
     send_at = F.when(~F.coalesce("origin_down", F.lit(False)), F.col("goes_at"))
-    by, source, cited = F.col("by"), F.col("source"), F.col("cited.of")
+    origin_store, next_source, cited_store = F.col("by"), F.col("source"), F.col("cited.of")
     steps = {
-        Cause.NOT_SENT: ("send", send_at, by),
-        Cause.ON_ITS_WAY: ("arrive", arrive_at, cited),
-        Cause.ASKED: ("ask_again", request_at, source),
-        Cause.WAITING_TO_ASK: ("ask", request_at, source),
-        Cause.NOT_HEARD: ("hear", arrive_at, cited),
+        Cause.NOT_SENT: ("send", send_at, origin_store),
+        Cause.ON_ITS_WAY: ("arrive", arrive_at, cited_store),
+        Cause.ASKED: ("ask_again", request_at, next_source),
+        Cause.WAITING_TO_ASK: ("ask", request_at, next_source),
+        Cause.NOT_HEARD: ("hear", arrive_at, cited_store),
     }
     return {
         "next_at": next_round_at(_by_cause({cause: at for cause, (_, at, _) in steps.items()})),
         "next_what": _by_cause({cause: F.lit(action) for cause, (action, _, _) in steps.items()}),
-        "next_of": _by_cause({cause: of for cause, (_, _, of) in steps.items()}),
+        "next_of": _by_cause({cause: store for cause, (_, _, store) in steps.items()}),
         "next_type": F.col("cited.type"),
     }
 

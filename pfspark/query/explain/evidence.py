@@ -34,20 +34,22 @@ def _evidence(rows: DataFrame, **values: Column) -> DataFrame:
 
 
 @rule("evidence", inline=True)
-def applications(log: DataFrame) -> DataFrame:
+def applied_times(state_log: DataFrame) -> DataFrame:
     """Return when each store applied each range, with or without content."""
     cause = F.when(F.col("entry") == Entry.APPLIED, Cause.HERE).otherwise(Cause.EXPIRED)
-    return _evidence(log, cause=cause, at=F.col("at"))
+    return _evidence(state_log, cause=cause, at=F.col("at"))
 
 
 @rule("evidence", inline=True)
-def assignments(ranges: DataFrame, *, log: DataFrame, changes: DataFrame) -> DataFrame:
+def assignment_times(ranges: DataFrame, *, state_log: DataFrame, changes: DataFrame) -> DataFrame:
     """Return when the origin assigned each change number, for every store in `ranges`. The rows apply to any cause.
 
-    The time comes from the origin's state history (`log`), or from `changes` if the origin lost the number in a restore.
+    The time comes from the origin's state history (`state_log`), or from `changes` if the origin lost the number in a restore.
     """
-    span = ("cn_min", "cn_max", "at")
-    own = log.where((cnset.store_of("origin") == F.col("store")) & (F.col("entry") == Entry.APPLIED)).select(*ORIGIN_KEY, *span)
+    columns = ("cn_min", "cn_max", "at")
+    own = state_log.where((cnset.store_of("origin") == F.col("store")) & (F.col("entry") == Entry.APPLIED)).select(
+        *ORIGIN_KEY, *columns
+    )
     rolled_back = cnset.without(changes.select(*ORIGIN_KEY, "cn", "at"), own, ORIGIN_KEY).select(
         *ORIGIN_KEY, *cnset.alone(), "at"
     )
@@ -70,7 +72,7 @@ def held_versions(ranges: DataFrame, *, changes: DataFrame, applied: DataFrame, 
 
 
 @rule("evidence")
-def hidden_versions(versions: DataFrame, *, winners: DataFrame, log: DataFrame) -> DataFrame:
+def hidden_versions(versions: DataFrame, *, winners: DataFrame, state_log: DataFrame) -> DataFrame:
     """Return the held versions that clients cannot see, and since when.
 
     `version` is the version that superseded, beat or deleted each one. Among several derived versions, the visible one is
@@ -85,10 +87,10 @@ def hidden_versions(versions: DataFrame, *, winners: DataFrame, log: DataFrame) 
         .where(F.col("deleted") | (number != F.col("winner")))
         .select(*ITEM_KEY, "origin", "cn", "dominated", "deleted", "winner")
     )
-    later = versions.select(*ITEM_KEY, "made_at", number.alias("by"), F.inline("predecessors")).withColumnRenamed("cn", "high")
+    derived = versions.select(*ITEM_KEY, "made_at", number.alias("by"), F.inline("predecessors")).withColumnRenamed("cn", "high")
     order = F.struct(F.col("by") != F.col("winner"), "made_at", cnset.order_of("by.origin"), "by")
     successors = (
-        hidden.join(later, [*ITEM_KEY, "origin"])
+        hidden.join(derived, [*ITEM_KEY, "origin"])
         .where("cn <= high")
         .groupBy(*REPLICA_KEY, "origin", "cn")
         .agg(F.min_by("by", order).alias("by"))
@@ -98,16 +100,20 @@ def hidden_versions(versions: DataFrame, *, winners: DataFrame, log: DataFrame) 
     classified = hidden.join(successors, [*REPLICA_KEY, "origin", "cn"], "left").select(
         *REPLICA_KEY, number.alias("number"), replacement.alias("instead"), cause.alias("cause")
     )
-    both = classified.select(*REPLICA_KEY, "number", F.inline(F.array("number", "instead")))
-    arrived = cnset.within(both, log.where(F.col("entry") == Entry.APPLIED).select(*REPLICA_RANGE_KEY, "at"), REPLICA_ORIGIN_KEY)
-    dates = (
+    hidden_and_replacement = classified.select(*REPLICA_KEY, "number", F.inline(F.array("number", "instead")))
+    arrived = cnset.within(
+        hidden_and_replacement,
+        state_log.where(F.col("entry") == Entry.APPLIED).select(*REPLICA_RANGE_KEY, "at"),
+        REPLICA_ORIGIN_KEY,
+    )
+    hidden_since = (
         arrived.groupBy(*REPLICA_KEY, "number", "origin", "cn").agg(F.min("at").alias("at"))
         .groupBy(*REPLICA_KEY, "number").agg(F.max("at").alias("at"))
     )  # fmt: skip
-    dated = classified.join(dates, [*REPLICA_KEY, "number"], "left")
-    spans = dated.select(*REPLICA_KEY, "number.origin", *cnset.alone("number.cn"), "cause", "at", "instead")
+    dated = classified.join(hidden_since, [*REPLICA_KEY, "number"], "left")
+    ranges = dated.select(*REPLICA_KEY, "number.origin", *cnset.alone("number.cn"), "cause", "at", "instead")
     version = cnset.number_of("instead.origin", "instead.cn")
-    return _evidence(spans, cause=F.col("cause"), at=F.col("at"), version=version)
+    return _evidence(ranges, cause=F.col("cause"), at=F.col("at"), version=version)
 
 
 @rule("evidence", inline=True)
@@ -139,15 +145,17 @@ def scheduled_status(advertised: DataFrame, *, deliveries: DataFrame) -> DataFra
     """Return the ranges that scheduled messages will advertise to each recipient. Those with a known time sort first."""
     recipients = deliveries.select(*REPLICA_KEY, "peer", "due", "type")
     rows = advertised.join(recipients, list(REPLICA_KEY)).withColumnsRenamed({"store": "of", "peer": "store"})
-    unknown = F.col("due").isNull().cast("int")
-    return _evidence(rows, cause=F.lit(str(Cause.NOT_HEARD)), nth=unknown, due=F.col("due"), of=F.col("of"), type=F.col("type"))
+    is_time_unknown = F.col("due").isNull().cast("int")
+    return _evidence(
+        rows, cause=F.lit(str(Cause.NOT_HEARD)), nth=is_time_unknown, due=F.col("due"), of=F.col("of"), type=F.col("type")
+    )
 
 
 @rule("evidence", inline=True)
-def requested(requests: DataFrame) -> DataFrame:
+def past_requests(requests: DataFrame) -> DataFrame:
     """Return the sources of past backfill requests, the latest first."""
-    last = -F.unix_micros("at")
-    return _evidence(requests, cause=F.lit(str(Cause.ASKED)), nth=last, of=F.col("of"), at=F.col("at"))
+    latest_first = -F.unix_micros("at")
+    return _evidence(requests, cause=F.lit(str(Cause.ASKED)), nth=latest_first, of=F.col("of"), at=F.col("at"))
 
 
 @rule("evidence", inline=True)
@@ -162,12 +170,12 @@ def reported_holders(reported: DataFrame, *, contacts: DataFrame) -> DataFrame:
     last_contacts = contacts.select(*STORE_KEY, F.col("peer").alias("of"), "heard")
     holders = reported.where(F.col("entry") == Entry.REPORTED).withColumn("of", cnset.store_of("about"))
     rows = holders.join(last_contacts, [*STORE_KEY, "of"], "left")
-    last = -F.unix_micros("heard")
-    return _evidence(rows, cause=F.lit(str(Cause.NOBODY_HAS_IT)), nth=last, of=F.col("of"), at=F.col("heard"))
+    latest_first = -F.unix_micros("heard")
+    return _evidence(rows, cause=F.lit(str(Cause.NOBODY_HAS_IT)), nth=latest_first, of=F.col("of"), at=F.col("heard"))
 
 
 @rule("evidence", inline=True)
-def refused(refusals: DataFrame) -> DataFrame:
+def refused_ranges(refusals: DataFrame) -> DataFrame:
     """Return the ranges that refused messages carried, the earliest first."""
     values = {name: F.col(name) for name in ("of", "reason", "message_id", "at")}
     return _evidence(refusals, cause=F.lit(str(Cause.REFUSED_HERE)), nth=F.unix_micros("at"), **values)

@@ -15,7 +15,7 @@ from pfspark.query.explain import source_candidates
 from pfspark.query.explain.source_candidates import Request
 from pfspark.query.folder_names import FolderNames
 
-Span = tuple[str, int, int]
+CnRange = tuple[str, int, int]
 ORDER = {hop: index for index, hop in enumerate(Hop)}
 SOURCE_HOPS = (Hop.NUMBERED, Hop.SENT, Hop.ANSWERED)
 """The hops at a store that already has the change."""
@@ -25,27 +25,29 @@ def to_records(
     rows: Iterable[JsonRecord],
     views: Mapping[str, FolderNames],
     round_at: Mapping[tuple[str, datetime], int],
-    considered: Mapping[Request, Sequence[JsonRecord]],
-    cycles: Mapping[tuple[str, str], timedelta],
+    candidates_by_request: Mapping[Request, Sequence[JsonRecord]],
+    send_intervals: Mapping[tuple[str, str], timedelta],
 ) -> Iterator[JsonRecord]:
     """Yield a record for each row of `trace.hops`, by time. Within a round, incoming hops precede outgoing ones.
 
-    `considered` has the ranked candidate sources of each request. `cycles` has each store's send interval, by (org, store).
+    `candidates_by_request` has the ranked candidate sources of each request. `send_intervals` has each store's send interval, by
+    (org, store).
     """
-    before: dict[tuple[str, ...], list[tuple[Span, datetime]]] = defaultdict(list)
+    earlier_hops: dict[tuple[str, ...], list[tuple[CnRange, datetime]]] = defaultdict(list)
     numbered = [{**row, "round": row["round"] or round_at.get((row["org"], row["at"]))} for row in rows]
     for row in sorted(numbered, key=_sort_key):
-        org, folder_key, span = row["org"], (row["org"], row["folder"]), (row["origin"], row["cn_min"], row["cn_max"])
+        org, folder_key, cn_range = row["org"], (row["org"], row["folder"]), (row["origin"], row["cn_min"], row["cn_max"])
         replica_key = (*folder_key, row["store"])
         since = next(
-            (at for key in (replica_key, folder_key) for other, at in reversed(before[key]) if _overlaps(other, span)), None
+            (at for key in (replica_key, folder_key) for other, at in reversed(earlier_hops[key]) if _overlaps(other, cn_range)),
+            None,
         )
         if row["what"] != Hop.REPORTED:  # no later hop waits for a report
-            before[replica_key].append((span, row["at"]))
+            earlier_hops[replica_key].append((cn_range, row["at"]))
         if row["what"] == Hop.NUMBERED:
-            before[folder_key].append((span, row["at"]))
-        by = _send_trigger(row, since, cycles.get((org, row["store"])))
-        candidates = considered.get((row["round"] or 0, row["store"], row["folder"]))
+            earlier_hops[folder_key].append((cn_range, row["at"]))
+        trigger = _send_trigger(row, since, send_intervals.get((org, row["store"])))
+        candidates = candidates_by_request.get((row["round"] or 0, row["store"], row["folder"]))
         yield {
             "org": org,
             "at": json_records.format_time(row["at"]),
@@ -56,9 +58,9 @@ def to_records(
             "item": cntext.show(json_records.set_of([row])),
             "what": row["what"],
             "peer": row["peer"],
-            "says": _DESCRIPTIONS[Hop(row["what"])]({**row, "by": by}),
+            "says": _DESCRIPTIONS[Hop(row["what"])]({**row, "by": trigger}),
             "rule": _RULES[Hop(row["what"])],
-            "by": by,
+            "by": trigger,
             "message_id": row["message_id"],
             "type": row["type"],
             "until": json_records.format_optional_time(row["until"]),
@@ -81,20 +83,20 @@ def latencies(records: Iterable[JsonRecord]) -> Iterator[tuple[str, int, JsonRec
 
     `records` is the output of `to_records` for one range.
     """
-    started: str | None = None
+    numbered_at: str | None = None
     longest: dict[str, JsonRecord] = {}
     for record in records:
-        started = started or (record["at"] if record["what"] == Hop.NUMBERED else None)
+        numbered_at = numbered_at or (record["at"] if record["what"] == Hop.NUMBERED else None)
         store, is_source = (
             record["store"],
             record["what"] in SOURCE_HOPS or (record["what"] == Hop.ARRIVED and _is_request(record)),
         )
-        if started is None or is_source or record["what"] == Hop.REPORTED:
+        if numbered_at is None or is_source or record["what"] == Hop.REPORTED:
             continue
         if (record["waited"] or 0) >= (longest.get(store, record)["waited"] or 0):
             longest[store] = record
         if record["what"] == Hop.APPLIED:
-            latency = datetime.fromisoformat(record["at"]) - datetime.fromisoformat(started)
+            latency = datetime.fromisoformat(record["at"]) - datetime.fromisoformat(numbered_at)
             yield store, int(latency.total_seconds()), longest[store]
 
 
@@ -118,8 +120,8 @@ def _send_trigger(row: JsonRecord, since: datetime | None, cycle: timedelta | No
     return "cycle" if row["due"] - row["since"] < cycle else "schedule"
 
 
-def _overlaps(one: Span, other: Span) -> bool:
-    return one[0] == other[0] and one[1] <= other[2] and other[1] <= one[2]
+def _overlaps(left: CnRange, right: CnRange) -> bool:
+    return left[0] == right[0] and left[1] <= right[2] and right[1] <= left[2]
 
 
 def _is_request(row: Mapping[str, Any]) -> bool:

@@ -125,8 +125,10 @@ def at_local_stores(described: DataFrame, *, lists: DataFrame, statuses: DataFra
     holders = lists.where(F.col("listing") != Listing.GONE).selectExpr("org", "peer as store", "folder as folder_id")
     awaited = F.when(F.col("is_awaited"), F.format_string("Host %s has not pulled this lake's latest messages yet.", "host"))
     texts = {"hosts": (F.col("host"), " or "), "notes": (F.col("note"), " "), "awaited": (awaited, " ")}
-    joined = (F.array_join(F.array_sort(F.collect_set(text)), gap).alias(name) for name, (text, gap) in texts.items())
-    by_folder = holders.join(statuses, list(STORE_KEY)).groupBy("org", "folder_id").agg(*joined)
+    joined_texts = (
+        F.array_join(F.array_sort(F.collect_set(text)), separator).alias(name) for name, (text, separator) in texts.items()
+    )
+    by_folder = holders.join(statuses, list(STORE_KEY)).groupBy("org", "folder_id").agg(*joined_texts)
     rows = described.join(statuses.select(*STORE_KEY, "host"), list(STORE_KEY), "left").where("is_edit or host is null")
     is_unknown = (F.col("cause") == Cause.NOBODY_HAS_IT) & F.col("hosts").isNotNull()
     additions = (
@@ -145,10 +147,10 @@ def label_hops(records: Iterable[JsonRecord], statuses: Statuses) -> Iterator[Js
     """Add to each hop whose peer is a remote store what is known about the other end."""
     for record in records:
         status = statuses.get((record["org"], record["peer"]))
-        yield {**record, "says": f"{record['says']} ({_other_end(record, status)})"} if status else record
+        yield {**record, "says": f"{record['says']} ({_describe_remote_end(record, status)})"} if status else record
 
 
-def _other_end(record: JsonRecord, status: HostStatus) -> str:
+def _describe_remote_end(record: JsonRecord, status: HostStatus) -> str:
     if record["what"] in (Hop.SENT, Hop.ASKED, Hop.ANSWERED) and record["round"]:
         unpulled = "has not yet pulled" if status.is_read else "is not known to have pulled"
         return (

@@ -46,14 +46,14 @@ def why(
     context, statuses = _context(reader, orgs), hosts.read_statuses(reader)
     with hosts.mentioning_hosts(statuses):
         questions = context.state.evaluator.run(_questions(context.state, orgs, org, store, folder, item))
-        found = why_queries.compute_findings(context, questions)
-        described = reasons.describe(found.node)
+        findings = why_queries.compute_findings(context, questions)
+        described = reasons.describe(findings.node)
         if statuses:
-            found = _at_host(context, questions, described, hosts.relation(statuses))
-            described = found.node
-        if found.is_empty and folder is not None and item is not None:
+            findings = _at_host(context, questions, described, hosts.relation(statuses))
+            described = findings.node
+        if findings.is_empty and folder is not None and item is not None:
             raise _unknown_item(reader, questions.node, folder, item)
-    if found.is_empty:  # "nothing is missing" has no row that could carry these caveats
+    if findings.is_empty:  # "nothing is missing" has no row that could carry these caveats
         hosts.warn_if_behind(statuses)
         hosts.warn_if_reported(statuses, org, store)
     return described
@@ -144,27 +144,27 @@ def trace_item(
         name: (rows if name == "rounds" else evaluator.matching(rows, folders)).node for name, rows in tables.items()
     }
     ranges = subjects.item_ranges(questions, changes=committed_rows["changes"])
-    traced = trace.traced(ranges, *committed_rows.values())
-    inputs = {name: committed_rows[name] for name in ("messages", "state", "rounds")}
-    found = evaluator.run(trace.at_host(traced, ranges=ranges, remote=state.node("remote"), **inputs))
-    if found.is_empty:
+    traced = trace.trace_ranges(ranges, *committed_rows.values())
+    host_inputs = {name: committed_rows[name] for name in ("messages", "state", "rounds")}
+    hop_rows = evaluator.run(trace.at_host(traced, ranges=ranges, remote=state.node("remote"), **host_inputs))
+    if hop_rows.is_empty:
         with hosts.mentioning_hosts(statuses):
             raise _unknown_item(reader, questions, folder, item)
-    if found.largest > limits.MAX_ROWS:
+    if hop_rows.largest > limits.MAX_ROWS:
         raise UsageError(f"The trace of {item!r} has more than {limits.MAX_ROWS:,} events. Specify fewer change numbers.")
-    rows = evaluator.collect(found).to_pylist()
+    rows = evaluator.collect(hop_rows).to_pylist()
     timestamps = Relation.of(({"org": org, "now": at} for at in {row["at"] for row in rows}), "org string, now timestamp")
     rounds = evaluator.collect(evaluator.matching(evaluator.run(round_times(committed_rows["rounds"])), timestamps))
     round_at = {(org, row["now"]): row["round"] for row in rounds.to_pylist()}
-    requests, considered = defaultdict(list), defaultdict(list)
+    requests, candidates = defaultdict(list), defaultdict(list)
     for row in rows:
-        if row["what"] == Hop.ASKED and (number := round_at.get((org, row["at"]))):
-            requests[number].append(row)
-    for number in first_and_last(requests):
-        for source in sources(number, requests[number]):
-            considered[number, source["store"], source["folder"]].append(source)
+        if row["what"] == Hop.ASKED and (round_number := round_at.get((org, row["at"]))):
+            requests[round_number].append(row)
+    for round_number in first_and_last(requests):
+        for source in sources(round_number, requests[round_number]):
+            candidates[round_number, source["store"], source["folder"]].append(source)
     hosts.warn_if_behind(statuses)
-    return hosts.label_hops(hops.to_records(rows, reader.views, round_at, considered, _send_intervals(reader)), statuses)
+    return hosts.label_hops(hops.to_records(rows, reader.views, round_at, candidates, _send_intervals(reader)), statuses)
 
 
 def first_and_last(rounds: Iterable[int]) -> set[int]:
@@ -185,15 +185,15 @@ def _send_intervals(reader: SnapshotReader) -> dict[tuple[str, str], timedelta]:
 def candidate_sources(reader: SnapshotReader, requests: Sequence[JsonRecord]) -> list[JsonRecord]:
     """Return the sources that were considered for backfill requests of the snapshot's round, best first."""
     evaluator, requested = reader.replication.evaluator, Relation.of(requests, INTERMEDIATE_SCHEMAS["ranges"].ddl).node
-    current = Relation.of([{"round": reader.snapshot.row.round}], "round bigint")
-    steps = _of_other_rounds(_since_restored(reader, "backfill"), rounds=current.node)
-    found = source_candidates.candidates(
+    current_round = Relation.of([{"round": reader.snapshot.row.round}], "round bigint")
+    earlier_events = _of_other_rounds(_since_restored(reader, "backfill"), rounds=current_round.node)
+    candidates = source_candidates.candidates(
         requested,
         reader.replication.restricted(evaluator.run(scope.distinct_folders(requested))),
-        contacts=state_rebuild.contacts(scan(reader.snapshot, "receipts").node, steps),
+        contacts=state_rebuild.contacts(scan(reader.snapshot, "receipts").node, earlier_events),
         clock=Relation.of(reader.clock(reader.at), schema_of("clock")).node,
     )
-    return list(evaluator.collect(found).sort_by("nth").to_pylist())
+    return list(evaluator.collect(candidates).sort_by("nth").to_pylist())
 
 
 @rule(like="rows", inline=True)

@@ -9,7 +9,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, Action, Entry, TaskKind
 from pfspark.model.keys import CHANGE_KEY, FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.query.explain.causes import next_round_at
-from pfspark.query.explain.subjects import resolved
+from pfspark.query.explain.subjects import resolve_folder_refs
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import ancestors, dataframe_ops, scope, sending, state
 from pfspark.rules.agenda import of_kind
@@ -25,46 +25,51 @@ def deletion_notices(replicas: DataFrame, replication: ReplicationState, grid: D
     Deleting an ancestor, in any store's hierarchy, deletes the folder too. The hierarchy is traversed only if a deletion is
     pending, unsent or in flight.
     """
-    table = replication.node
-    deletions = folder_deletions(table("changes"), replicas=replicas)
+    node = replication.node
+    deletions = folder_deletions(node("changes"), replicas=replicas)
     local = dataframe_ops.union_all(
-        unsent(deletions, table=table("state"), replicas=table("replicas"), agenda=table("agenda")),
-        pending(resolved(deleting(table("edits")), changes=table("changes"))),
+        unsent_notices(deletions, table=node("state"), replicas=node("replicas"), agenda=node("agenda")),
+        pending_notices(resolve_folder_refs(select_deletions(node("edits")), changes=node("changes"))),
     )
     notices = dataframe_ops.union_all(
-        in_flight(deletions, messages=table("mail")),
-        announced(local, replicas=replicas, conditions=table("conditions"), grid=grid),
+        in_flight_notices(deletions, messages=node("mail")),
+        notices_at_all_stores(local, replicas=replicas, conditions=node("conditions"), grid=grid),
     )
     lineage = initial_lineage(replicas, notices=notices)
-    edges = scope.edges(table("folders"), orgs=lineage)
+    edges = scope.parent_edges(node("folders"), orgs=lineage)
     for _ in range(ancestors.doublings(ancestors.MAX_DEPTH) + 1):
-        lineage, edges = with_ancestors(lineage, edges=edges), scope.doubled(edges)
-    return earliest(replicas, lineage=lineage, notices=notices)
+        lineage, edges = with_ancestors(lineage, edges=edges), scope.double_edges(edges)
+    return earliest_notices(replicas, lineage=lineage, notices=notices)
 
 
 @rule("org string, folder string, origin string, cn bigint, object string", needs=("changes", "replicas"))
 def folder_deletions(changes: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the folder deletions in the organizations of `replicas`."""
-    return deleting(changes).where(F.col("folder") == HIERARCHY).join(replicas, "org", "left_semi").select(*CHANGE_KEY, "object")
+    return (
+        select_deletions(changes)
+        .where(F.col("folder") == HIERARCHY)
+        .join(replicas, "org", "left_semi")
+        .select(*CHANGE_KEY, "object")
+    )
 
 
 @rule(like="rows")
-def deleting(rows: DataFrame) -> DataFrame:
+def select_deletions(rows: DataFrame) -> DataFrame:
     """Return the edits or changes that delete a folder."""
     return rows.where(F.col("action") == Action.DELETE_FOLDER)
 
 
 @rule(NOTICES, inline=True)
-def pending(edits: DataFrame) -> DataFrame:
+def pending_notices(edits: DataFrame) -> DataFrame:
     """Return pending deletions at the store where they were submitted."""
     return edits.select(*REPLICA_KEY, F.col("at").alias("due"), F.lit("edits").alias("heard_by"))
 
 
 @rule(NOTICES)
-def unsent(deletions: DataFrame, *, table: DataFrame, replicas: DataFrame, agenda: DataFrame) -> DataFrame:
+def unsent_notices(deletions: DataFrame, *, table: DataFrame, replicas: DataFrame, agenda: DataFrame) -> DataFrame:
     """Return the deletions that their origin has not sent, due at its next scheduled send."""
     in_hierarchy = F.col("folder") == HIERARCHY
-    own = state.own(table.where(in_hierarchy), replicas=replicas)
+    own = state.own_rows(table.where(in_hierarchy), replicas=replicas)
     applied, sent = (state.ranges_of(own, entry=entry) for entry in (Entry.APPLIED, Entry.SENT))
     waiting = dataframe_ops.in_ranges(deletions, sending.pending(applied, sent=sent, returned=sent.limit(0), replicas=replicas))
     deleted = waiting.select("org", cnset.store_of("origin").alias("store"), F.col("object").alias("folder"))
@@ -73,16 +78,16 @@ def unsent(deletions: DataFrame, *, table: DataFrame, replicas: DataFrame, agend
 
 
 @rule(NOTICES, needs=("deletions", "messages"))
-def in_flight(deletions: DataFrame, *, messages: DataFrame) -> DataFrame:
+def in_flight_notices(deletions: DataFrame, *, messages: DataFrame) -> DataFrame:
     """Return a notice for each deletion in an in-flight message, due on arrival. Messages that will be lost are ignored."""
     arriving = messages.where(F.col("type").isin(*scope.HIERARCHY_TYPES) & F.col("lost").isNull())
     carried = arriving.select(*FOLDER_KEY, F.col("recipient").alias("store"), "due", F.inline("carries"))
-    found = cnset.within(deletions, carried, ORIGIN_KEY)
-    return found.select(*STORE_KEY, F.col("object").alias("folder"), "due", F.lit("messages").alias("heard_by"))
+    carried_deletions = cnset.within(deletions, carried, ORIGIN_KEY)
+    return carried_deletions.select(*STORE_KEY, F.col("object").alias("folder"), "due", F.lit("messages").alias("heard_by"))
 
 
 @rule(NOTICES, needs=("local", "replicas"))
-def announced(local: DataFrame, *, replicas: DataFrame, conditions: DataFrame, grid: DataFrame) -> DataFrame:
+def notices_at_all_stores(local: DataFrame, *, replicas: DataFrame, conditions: DataFrame, grid: DataFrame) -> DataFrame:
     """Return a notice at every store for each deletion that only its originating store knows so far (`local`).
 
     The notice is due in the scheduled round at that store, and just after it elsewhere. A store that is down announces nothing.
@@ -102,21 +107,23 @@ def initial_lineage(replicas: DataFrame, *, notices: DataFrame) -> DataFrame:
 @rule(needs=("lineage", "edges"), amends="lineage")
 def with_ancestors(lineage: DataFrame, *, edges: DataFrame) -> DataFrame:
     """Extend each folder's known ancestors (`lineage`) by following `edges` once."""
-    upper = edges.select("org", F.col("folder").alias("parent"), F.col("parent").alias("above"))
-    return lineage.union(lineage.join(upper, ["org", "parent"]).select(*FOLDER_KEY, "above")).distinct()
+    next_edges = edges.select("org", F.col("folder").alias("parent"), F.col("parent").alias("above"))
+    return lineage.union(lineage.join(next_edges, ["org", "parent"]).select(*FOLDER_KEY, "above")).distinct()
 
 
 @rule(NOTICES, needs=("lineage",))
-def earliest(replicas: DataFrame, *, lineage: DataFrame, notices: DataFrame) -> DataFrame:
+def earliest_notices(replicas: DataFrame, *, lineage: DataFrame, notices: DataFrame) -> DataFrame:
     """Return each replica's earliest deletion notice for its folder or any ancestor."""
-    found = replicas.join(lineage, list(FOLDER_KEY)).join(notices.withColumnRenamed("folder", "parent"), [*STORE_KEY, "parent"])
-    return found.groupBy(*REPLICA_KEY).agg(F.min(F.struct("due", "heard_by")).alias("first")).select(*REPLICA_KEY, "first.*")
+    matching = replicas.join(lineage, list(FOLDER_KEY)).join(
+        notices.withColumnRenamed("folder", "parent"), [*STORE_KEY, "parent"]
+    )
+    return matching.groupBy(*REPLICA_KEY).agg(F.min(F.struct("due", "heard_by")).alias("first")).select(*REPLICA_KEY, "first.*")
 
 
 @rule("keys")
 def acting_replicas(explained: DataFrame) -> DataFrame:
     """Return the replicas at which a next step is predicted for a known time."""
-    return explained.where("next_at is not null").select("org", _actor().alias("store"), "folder").distinct()
+    return explained.where("next_at is not null").select("org", _acting_store().alias("store"), "folder").distinct()
 
 
 @rule(like="explained", adds="hearer string, heard_by string")
@@ -125,7 +132,7 @@ def preempt(explained: DataFrame, *, notices: DataFrame) -> DataFrame:
 
     In those rows, `hearer` is that store and `heard_by` is the table that records the deletion.
     """
-    joined = explained.withColumn("hearer", _actor()).join(
+    joined = explained.withColumn("hearer", _acting_store()).join(
         notices.withColumnRenamed("store", "hearer"), [*FOLDER_KEY, "hearer"], "left"
     )
     is_preempted = F.coalesce(F.col("due") <= F.col("next_at"), F.lit(False))
@@ -133,5 +140,5 @@ def preempt(explained: DataFrame, *, notices: DataFrame) -> DataFrame:
     return joined.withColumns({name: F.when(condition, F.col(name)) for name, condition in kept.items()}).drop("due")
 
 
-def _actor() -> Column:
+def _acting_store() -> Column:
     return F.when(F.col("next_what") == "send", F.col("next_of")).otherwise(F.col("store"))

@@ -39,13 +39,13 @@ class CauseText(NamedTuple):
     Attributes:
         says: The template of the explanation.
         rule: The ID of the deciding rule.
-        found: The template of the supporting finding.
+        finding: The template of the supporting finding.
         table: The table that supports the finding.
     """
 
     says: str
     rule: str
-    found: str
+    finding: str
     table: str
 
 
@@ -145,7 +145,7 @@ def findings(explained: DataFrame, edits: DataFrame, *, conditions: DataFrame, g
         "next_of": F.col("made_by"),
     }
     joined = edits.join(down, ["org", "made_by"], "left").join(grid, "org")
-    return ranges.unionByName(joined.select(*REPLICA_KEY, "edit_id", "reason", *named(columns)), allowMissingColumns=True)
+    return ranges.unionByName(joined.select(*REPLICA_KEY, "edit_id", "reason", *aliased(columns)), allowMissingColumns=True)
 
 
 def range_text() -> Column:
@@ -155,33 +155,33 @@ def range_text() -> Column:
 
 
 @rule(
-    like="found",
+    like="findings",
     adds="path string, id string, deleted boolean, retired boolean, since_round bigint, at_round bigint, now timestamp",
 )
 def annotated(
-    found: DataFrame, *, paths: DataFrame, tree: DataFrame, stores: DataFrame, rounds: DataFrame, times: DataFrame
+    findings: DataFrame, *, paths: DataFrame, tree: DataFrame, stores: DataFrame, rounds: DataFrame, times: DataFrame
 ) -> DataFrame:
     """Add the columns that the wording depends on. `deleted` is null if the store does not know the folder."""
     key = list(REPLICA_KEY)
-    known_folders = tree.join(found, key, "left_semi").groupBy(*key).agg(F.max(F.col("property") == DELETED).alias("deleted"))
-    rows = found.join(paths.select(*key, "path", "id"), key, "left").join(known_folders, key, "left")
+    known_folders = tree.join(findings, key, "left_semi").groupBy(*key).agg(F.max(F.col("property") == DELETED).alias("deleted"))
+    rows = findings.join(paths.select(*key, "path", "id"), key, "left").join(known_folders, key, "left")
     for time in ("since", "at"):
-        numbers = rounds.select("org", F.col("now").alias(time), F.col("round").alias(f"{time}_round"))
-        rows = rows.join(numbers, ["org", time], "left")
+        round_numbers = rounds.select("org", F.col("now").alias(time), F.col("round").alias(f"{time}_round"))
+        rows = rows.join(round_numbers, ["org", time], "left")
     return rows.join(stores.select(*STORE_KEY, "retired"), list(STORE_KEY), "left").join(times, "org")
 
 
 @rule(RECORD_SCHEMAS["why"].ddl, adds=SORT_COLUMNS)
-def describe(found: DataFrame) -> DataFrame:
+def describe(findings: DataFrame) -> DataFrame:
     """Return `annotated` findings in the columns of the `why` record, followed by those that `SORT` needs."""
     is_held, is_range = F.col("cause").isin(*HELD_CAUSES), F.col("edit_id").isNull()
     retired = is_range & ~is_held & F.coalesce("retired", F.lit(True))
-    next_step = F.struct(*named({name: F.col(f"next_{name}") for name in ("at", "what", "of")}))
+    next_step = F.struct(*aliased({name: F.col(f"next_{name}") for name in ("at", "what", "of")}))
     columns = {
         "at": F.col("now"),
         "folder": F.coalesce("path", "folder"),
         "here": is_held,
-        "says": F.concat_ws(" ", wording("says"), _failure_text(), F.when(retired, sentence(_RETIRED))),
+        "says": F.concat_ws(" ", cause_text("says"), _failure_text(), F.when(retired, sentence(_RETIRED))),
         "next": F.when(F.col("next_what").isNotNull(), next_step),
         "because": _citations(),
         "is_edit": ~is_range,
@@ -190,22 +190,22 @@ def describe(found: DataFrame) -> DataFrame:
         "life": cnset.life_of("origin").cast("bigint"),
         "folder_id": F.col("folder"),
     }
-    kept = (*STORE_KEY, "id", "item", "cause", "since", "creator", "cn_min", "submitted", "edit_id")
-    return _with_phrases(found).select(*kept, *named(columns))
+    kept_columns = (*STORE_KEY, "id", "item", "cause", "since", "creator", "cn_min", "submitted", "edit_id")
+    return _with_phrases(findings).select(*kept_columns, *aliased(columns))
 
 
-def _with_phrases(found: DataFrame) -> DataFrame:
+def _with_phrases(findings: DataFrame) -> DataFrame:
     """Add the parts of sentences that the templates refer to."""
     is_own = cnset.store_of("origin") == F.col("store")
-    forgotten = sentence("created {item} in an earlier incarnation of its replica and has no record of it")
-    return found.withColumns(
+    rolled_back = sentence("created {item} in an earlier incarnation of its replica and has no record of it")
+    return findings.withColumns(
         {
             "creator": cnset.store_of("origin"),
             "source": F.coalesce("of", F.lit("another store")),
             "refusal": F.translate(F.coalesce("reason", F.lit(str(Reason.NO_REPLICA_HERE))), "_", " "),
-            "unaware": F.when(is_own, forgotten).otherwise(sentence("does not know that {item} exists")),
+            "unaware": F.when(is_own, rolled_back).otherwise(sentence("does not know that {item} exists")),
             "since_then": F.when(is_own, " since").otherwise(""),
-            "absence": _absence(),
+            "absence": _absence_text(),
             "outlook": _next_step_text(),
         }
     )
@@ -224,7 +224,7 @@ def _failure_text() -> Column:
     return F.when(_has_failed(), F.concat_ws(" ", F.when(F.col("cause") != Cause.REFUSED_HERE, refusal), advice))
 
 
-def _absence() -> Column:
+def _absence_text() -> Column:
     """Describe a store that has no active replica."""
     status, deleted = F.col("standing"), F.col("deleted")
     erasing, removed = "will erase its replica during nightly maintenance", "removed from the folder's replica list"
@@ -266,12 +266,12 @@ def _citations() -> Column:
     """Return the deciding rules, each with its finding, the supporting table and the time of the supporting row."""
     cause = F.col("cause")
     no_replica = (cause == Cause.REFUSED) & (F.col("reason") == Reason.NO_REPLICA_HERE)
-    main = _citation(F.when(no_replica, "R1").otherwise(wording("rule")), wording("found"), wording("table"), "since")
+    main = _citation(F.when(no_replica, "R1").otherwise(cause_text("rule")), cause_text("finding"), cause_text("table"), "since")
     retry = _citation("R91", sentence("{store} retries when attempt {attempt} times out"), "agenda", "since")
     holder = _citation("Q10", sentence("{of} was the last store to advertise the change"), "state", "at")
     deletion = _citation("R140", sentence("a deletion of the folder or an ancestor has yet to reach {hearer}"), F.col("heard_by"))
-    carrier = F.when(F.col("message_id").isNotNull(), "messages").otherwise("agenda")
-    status = _citation("R85", sentence("{next_of} will advertise the change in its next message to {store}"), carrier, "at")
+    status_table = F.when(F.col("message_id").isNotNull(), "messages").otherwise("agenda")
+    status = _citation("R85", sentence("{next_of} will advertise the change in its next message to {store}"), status_table, "at")
     failure = _citation("R74", sentence("{store} refused message {message_id}"), "receipts")
     citations = F.array(
         main,
@@ -286,12 +286,12 @@ def _citations() -> Column:
 
 def _citation(rule_id: str | Column, text: Column, table: str | Column, time: str | None = None) -> Column:
     # A pending edit belongs to no round, even if one ran at its time.
-    number = F.when(F.col("cause") != Cause.NOT_TAKEN_IN, F.col(f"{time}_round")) if time else F.lit(None).cast("bigint")
+    round_number = F.when(F.col("cause") != Cause.NOT_TAKEN_IN, F.col(f"{time}_round")) if time else F.lit(None).cast("bigint")
     at = F.col(time) if time else F.lit(None).cast("timestamp")
-    return F.struct(*named({"rule": F.lit(rule_id), "says": text, "table": F.lit(table), "round": number, "at": at}))
+    return F.struct(*aliased({"rule": F.lit(rule_id), "says": text, "table": F.lit(table), "round": round_number, "at": at}))
 
 
-def wording(field: str, by_cause: Mapping[str, CauseText] = CAUSE_TEXTS) -> Column:
+def cause_text(field: str, by_cause: Mapping[str, CauseText] = CAUSE_TEXTS) -> Column:
     """Return a field of the `CauseText` for the row's cause."""
     return F.coalesce(*(F.when(F.col("cause") == cause, sentence(getattr(texts, field))) for cause, texts in by_cause.items()))
 
@@ -302,7 +302,7 @@ def sentence(template: str) -> Column:
     return F.format_string(_FIELD.sub("%s", template), *fields) if fields else F.lit(template)
 
 
-def named(columns: Mapping[str, Column]) -> list[Column]:
+def aliased(columns: Mapping[str, Column]) -> list[Column]:
     """Alias each column with its key."""
     return [column.alias(name) for name, column in columns.items()]
 
@@ -321,24 +321,24 @@ def record(row: JsonRecord) -> JsonRecord:
         "cause": row["cause"],
         "since": json_records.format_optional_time(row["since"]),
         "says": row["says"],
-        "next": row["next"] and _dated(row["next"]),
-        "because": [*map(_dated, row["because"])],
+        "next": row["next"] and _with_formatted_time(row["next"]),
+        "because": [*map(_with_formatted_time, row["because"])],
     }
 
 
-def _dated(fields: JsonRecord) -> JsonRecord:
+def _with_formatted_time(fields: JsonRecord) -> JsonRecord:
     return {**fields, "at": json_records.format_optional_time(fields["at"])}
 
 
 def counted(found: Iterable[JsonRecord]) -> Iterator[JsonRecord]:
     """Summarize `why` records as one record per organization and cause, the oldest cause first."""
     oldest: dict[tuple[str, str], JsonRecord] = {}
-    numbers = Counter[tuple[str, str]]()
+    change_counts = Counter[tuple[str, str]]()
     replicas = defaultdict(set)
     for why_record in found:
         key = why_record["org"], why_record["cause"]
-        oldest[key] = min(oldest.get(key, why_record), why_record, key=_age)
-        numbers[key] += _count(why_record)
+        oldest[key] = min(oldest.get(key, why_record), why_record, key=_oldest_first)
+        change_counts[key] += _count(why_record)
         replicas[key].add((why_record["store"], why_record["folder"], why_record.get("id")))
     causes = (
         {
@@ -346,7 +346,7 @@ def counted(found: Iterable[JsonRecord]) -> Iterator[JsonRecord]:
             "at": why_record["at"],
             "kind": "cause",
             "cause": cause,
-            "numbers": numbers[org, cause],
+            "numbers": change_counts[org, cause],
             "replicas": len(replicas[org, cause]),
             **{
                 name: why_record[name]
@@ -359,7 +359,7 @@ def counted(found: Iterable[JsonRecord]) -> Iterator[JsonRecord]:
     return iter(sorted(causes, key=lambda why_record: (why_record["org"], why_record["since"] or "", ORDER[why_record["cause"]])))
 
 
-def _age(why_record: JsonRecord) -> tuple[str, ...]:
+def _oldest_first(why_record: JsonRecord) -> tuple[str, ...]:
     return why_record["since"] or "", why_record["store"], why_record["folder"], why_record["item"]
 
 

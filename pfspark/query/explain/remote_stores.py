@@ -14,13 +14,13 @@ from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIG
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.query import store_state
 from pfspark.query.explain import causes, reasons, subjects
-from pfspark.query.explain.reasons import CauseText, iso_time, named, sentence
+from pfspark.query.explain.reasons import CauseText, aliased, iso_time, sentence
 from pfspark.query.explain.why_queries import Context
 from pfspark.replication.state import times
 from pfspark.rules import scope, sending
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.rules.suspension import content_waits
+from pfspark.rules.suspension import is_suspended_content
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
@@ -58,35 +58,35 @@ def explain(context: Context, questions: Relation, *, statuses: Relation, paths:
     result of `paths_at_all_stores`.
     """
     evaluator = context.state.evaluator
-    asked = evaluator.run(_at_stores(questions.node, stores=statuses.node))
-    folders = evaluator.run(scope.distinct_folders(asked.node))
+    remote_questions = evaluator.run(_at_stores(questions.node, stores=statuses.node))
+    folders = evaluator.run(scope.distinct_folders(remote_questions.node))
     state = context.state.restricted(folders)
     history = {name: evaluator.matching(context.history(name), folders).node for name in ("state", "messages", "receipts")}
     applied, replicas, array = store_state.held(state), state.node("replicas"), state.node("array")
     recorded = state_rules.peer_reports(state.node("state"), replicas=replicas)
-    reports = _by_subject(state_rules.current_only(recorded, incarnations=state.node("lives")))
-    log = _by_subject(history["state"])
+    reports = _by_described_store(state_rules.current_only(recorded, incarnations=state.node("lives")))
+    report_log = _by_described_store(history["state"])
     holdings = union_all(applied, state_rules.ranges_of(reports, entry=Entry.REPORTED))
     requested = union_all(
-        subjects.item_ranges(subjects.with_item(asked.node), changes=state.node("changes")),
-        causes.lacking(subjects.without_item(asked.node), applied=holdings, array=array),
+        subjects.item_ranges(subjects.with_item(remote_questions.node), changes=state.node("changes")),
+        causes.missing_ranges(subjects.without_item(remote_questions.node), applied=holdings, array=array),
     )
     no_ranges = Relation.of((), INTERMEDIATE_SCHEMAS["ranges"].ddl).node
-    found = classify(
+    classified = classify(
         requested,
-        known=union_all(holdings, array, _numbers(state.node("changes"))),
+        known=union_all(holdings, array, _as_ranges(state.node("changes"))),
         reports=reports,
         unsent=sending.pending(applied, sent=store_state.held(state, Entry.SENT), returned=no_ranges, replicas=replicas),
         deliveries=_deliveries(history["messages"]),
-        log=log,
+        report_log=report_log,
         lists=store_state.replica_lists(state),
         statuses=statuses.node,
         clock=Relation.of(context.clock, schema_of("clock")).node,
     )
     described = describe(
-        found,
+        classified,
         statuses=statuses.node,
-        heard=_last_reports(log, history["receipts"]),
+        last_reports=_last_reports(report_log, history["receipts"]),
         sends=_next_sends(state.node("agenda"), grid=context.grid.node),
         paths=paths,
         times=times(context.at).node,
@@ -100,14 +100,14 @@ def _at_stores(questions: DataFrame, *, stores: DataFrame) -> DataFrame:
 
 
 @rule(like="rows", inline=True)
-def _by_subject(rows: DataFrame) -> DataFrame:
+def _by_described_store(rows: DataFrame) -> DataFrame:
     """Key the rows of `state` that are reports by the store that they describe, instead of the one that recorded them."""
-    subject = cnset.store_of("about")
-    return rows.where(subject != F.col("store")).withColumn("store", subject)
+    described_store = cnset.store_of("about")
+    return rows.where(described_store != F.col("store")).withColumn("store", described_store)
 
 
 @rule("ranges", inline=True)
-def _numbers(changes: DataFrame) -> DataFrame:
+def _as_ranges(changes: DataFrame) -> DataFrame:
     return changes.select(*ORIGIN_KEY, cnset.store_of("origin").alias("store"), *cnset.alone())
 
 
@@ -141,16 +141,17 @@ def classify(
     reports: DataFrame,
     unsent: DataFrame,
     deliveries: DataFrame,
-    log: DataFrame,
+    report_log: DataFrame,
     lists: DataFrame,
     statuses: DataFrame,
     clock: DataFrame,
 ) -> DataFrame:
     """Split the requested ranges by their first applicable cause. Numbers that are not `known` in this lake are dropped.
 
-    A range cites the last of the `deliveries` that carried it, or the first report in the state history (`log`) that listed it.
+    A range cites the last of the `deliveries` that carried it, or the first report in the state history (`report_log`) that
+    listed it.
     """
-    events = deliveries.unionByName(log.select(*REPLICA_RANGE_KEY, "round", "at", "entry"), allowMissingColumns=True)
+    events = deliveries.unionByName(report_log.select(*REPLICA_RANGE_KEY, "round", "at", "entry"), allowMissingColumns=True)
     keys = requested.select(*REPLICA_ORIGIN_KEY).distinct()
     layers = {
         "asked": requested,
@@ -180,7 +181,7 @@ def classify(
         .when(F.col("n_reported") > 0, HostCause.REPORTED)
         .when(F.col("message.round") > F.col("acknowledged"), HostCause.NOT_PULLED)
         .when(F.col("message").isNotNull(), HostCause.PULLED)
-        .when(is_unsent & content_waits(), Cause.SUSPENDED)
+        .when(is_unsent & is_suspended_content(), Cause.SUSPENDED)
         .when(is_unsent, Cause.NOT_SENT)
         .otherwise(HostCause.NOT_REPORTED)
     )
@@ -198,29 +199,29 @@ def classify(
 
 @rule(RECORD_SCHEMAS["why"].ddl, adds=reasons.SORT_COLUMNS)
 def describe(
-    found: DataFrame, *, statuses: DataFrame, heard: DataFrame, sends: DataFrame, paths: DataFrame, times: DataFrame
+    classified: DataFrame, *, statuses: DataFrame, last_reports: DataFrame, sends: DataFrame, paths: DataFrame, times: DataFrame
 ) -> DataFrame:
     """Word the output of `classify`. Every explanation names the store's host, and the lake that has its actual state."""
     rows = (
-        found.withColumns({"creator": cnset.store_of("origin"), "item": reasons.range_text()})
+        classified.withColumns({"creator": cnset.store_of("origin"), "item": reasons.range_text()})
         .join(statuses, list(STORE_KEY))
-        .join(heard, list(REPLICA_KEY), "left")
+        .join(last_reports, list(REPLICA_KEY), "left")
         .join(sends, [*FOLDER_KEY, "creator"], "left")
         .join(paths, list(REPLICA_KEY), "left")
         .join(times, "org")
     )
-    cause, pointer = F.col("cause"), sentence("For its actual state, run `pfspark why` on the lake at {lake}.")
+    cause, referral = F.col("cause"), sentence("For its actual state, run `pfspark why` on the lake at {lake}.")
     is_unsent = cause == Cause.NOT_SENT
     # Every field must be nullable, because Arrow rejects a null struct with non-nullable fields.
     next_step = {"at": F.col("next_at"), "what": F.when(is_unsent, "send"), "of": F.when(is_unsent, F.col("creator"))}
-    citation = {"rule": _wording("rule"), "says": _wording("found"), "table": _wording("table")}
+    citation = {"rule": _cause_text("rule"), "says": _cause_text("finding"), "table": _cause_text("table")}
     columns = {
         "at": F.col("now"),
         "folder": F.coalesce("path", "folder"),
         "here": cause == HostCause.REPORTED,
-        "says": F.concat_ws(" ", sentence("{store} runs at host {host}."), _wording("says"), "note", pointer),
-        "next": F.when(is_unsent, F.struct(*named(next_step))),
-        "because": F.array(F.struct(*named(citation), "round", F.col("since").alias("at"))),
+        "says": F.concat_ws(" ", sentence("{store} runs at host {host}."), _cause_text("says"), "note", referral),
+        "next": F.when(is_unsent, F.struct(*aliased(next_step))),
+        "because": F.array(F.struct(*aliased(citation), "round", F.col("since").alias("at"))),
         "is_edit": F.lit(False),
         "range_folder": F.col("folder"),
         "rank": F.array_position(F.lit([*map(str, CAUSE_TEXTS)]), cause),
@@ -229,7 +230,7 @@ def describe(
         "edit_id": F.lit(None).cast("string"),
         "folder_id": F.col("folder"),
     }
-    return rows.withColumns(_phrases()).select(*STORE_KEY, "id", "item", "cause", "since", "creator", "cn_min", *named(columns))
+    return rows.withColumns(_phrases()).select(*STORE_KEY, "id", "item", "cause", "since", "creator", "cn_min", *aliased(columns))
 
 
 def _phrases() -> dict[str, Column]:
@@ -248,5 +249,5 @@ def _phrases() -> dict[str, Column]:
     }
 
 
-def _wording(field: str) -> Column:
-    return reasons.wording(field, CAUSE_TEXTS)
+def _cause_text(field: str) -> Column:
+    return reasons.cause_text(field, CAUSE_TEXTS)

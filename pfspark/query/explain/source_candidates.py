@@ -23,14 +23,14 @@ Request = tuple[int, str, str]
 
 
 def candidates(requested: DataFrame, state: ReplicationState, *, contacts: DataFrame, clock: DataFrame) -> DataFrame:
-    """Return the backfill sources that each replica considered, with the requested ranges that each offers (`gives`).
+    """Return the backfill sources that each replica considered, with the requested ranges that each has (`offers`).
 
     See `source_ranking.score`. `state` is the state after the round of the request, and `contacts` are the peer contacts before
     that round's requests were sent.
     """
-    gives = source_ranking.available(in_folders(store_state.reported_ranges(state), requested))
+    offers = source_ranking.offered_ranges(in_folders(store_state.reported_ranges(state), requested))
     tables = {name: state.node(name) for name in ("array", "stores", "links")}
-    return considered(requested, gives=gives, contacts=contacts, clock=clock, **tables)
+    return ranked_candidates(requested, offers=offers, contacts=contacts, clock=clock, **tables)
 
 
 @rule(
@@ -38,10 +38,10 @@ def candidates(requested: DataFrame, state: ReplicationState, *, contacts: DataF
     adds="peer string, nth bigint, amount bigint, keys array<string>, values array<bigint>, "
     "gives array<struct<origin:string,cn_min:bigint,cn_max:bigint>>",
 )
-def considered(
+def ranked_candidates(
     requested: DataFrame,
     *,
-    gives: DataFrame,
+    offers: DataFrame,
     array: DataFrame,
     stores: DataFrame,
     links: DataFrame,
@@ -50,21 +50,21 @@ def considered(
 ) -> DataFrame:
     """Rank the sources of the replicas in `requested`, and add the requested ranges that each source has."""
     ranked = source_ranking.score(
-        in_folders(array, requested), gives=gives, stores=stores, links=links, contacts=contacts, clock=clock
+        in_folders(array, requested), offers=offers, stores=stores, links=links, contacts=contacts, clock=clock
     )
-    offered = cnset.canonical(cnset.meet(gives, requested, REPLICA_ORIGIN_KEY), (*REPLICA_ORIGIN_KEY, "peer"))
-    span = F.struct("origin", "cn_min", "cn_max")
-    by_peer = offered.groupBy(*REPLICA_KEY, "peer").agg(F.array_sort(F.collect_list(span)).alias("gives"))
+    offered = cnset.canonical(cnset.meet(offers, requested, REPLICA_ORIGIN_KEY), (*REPLICA_ORIGIN_KEY, "peer"))
+    cn_range = F.struct("origin", "cn_min", "cn_max")
+    by_peer = offered.groupBy(*REPLICA_KEY, "peer").agg(F.array_sort(F.collect_list(cn_range)).alias("gives"))
     return ranked.join(by_peer, [*REPLICA_KEY, "peer"], "left")
 
 
-def record(row: JsonRecord, span: JsonRecord) -> JsonRecord:
-    """Convert a candidate to JSON, with the part of `span` that it offers."""
-    clipped = ({**one, "cn_min": max(one["cn_min"], span["cn_min"]), "cn_max": min(one["cn_max"], span["cn_max"])}
-           for one in row["gives"] or () if one["origin"] == span["origin"])  # fmt: skip
+def record(row: JsonRecord, cn_range: JsonRecord) -> JsonRecord:
+    """Convert a candidate to JSON, with the part of `cn_range` that it offers."""
+    clipped = ({**offer, "cn_min": max(offer["cn_min"], cn_range["cn_min"]), "cn_max": min(offer["cn_max"], cn_range["cn_max"])}
+           for offer in row["gives"] or () if offer["origin"] == cn_range["origin"])  # fmt: skip
     return {
         "store": row["peer"],
-        "gives": cntext.show(json_records.set_of([one for one in clipped if one["cn_min"] <= one["cn_max"]])),
+        "gives": cntext.show(json_records.set_of([offer for offer in clipped if offer["cn_min"] <= offer["cn_max"]])),
         "amount": row["amount"],
         "keys": [
             {"key": key, "value": None if value == SORTS_LAST else value}
@@ -73,13 +73,13 @@ def record(row: JsonRecord, span: JsonRecord) -> JsonRecord:
     }
 
 
-def deciding_key(source: str, considered: Sequence[JsonRecord]) -> str | None:
+def deciding_key(source: str, candidates: Sequence[JsonRecord]) -> str | None:
     """Return the sort key that ranks `source` above the next candidate that offers part of the range.
 
-    `considered` is the `candidates` list of a hop record. The result is None if the name decided, or there is no other candidate.
+    `candidates` comes from a hop record. The result is None if the name decided, or there is no other candidate.
     """
-    eligible = [each for each in considered if each["gives"]]
-    index = next((nth for nth, each in enumerate(eligible) if each["store"] == source), len(eligible))
+    eligible = [each for each in candidates if each["gives"]]
+    index = next((position for position, each in enumerate(eligible) if each["store"] == source), len(eligible))
     pairs = zip(eligible[index]["keys"], eligible[index + 1]["keys"], strict=True) if index + 1 < len(eligible) else ()
     return next((own["key"] for own, other in pairs if own != other), None)
 

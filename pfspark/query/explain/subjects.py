@@ -77,8 +77,8 @@ def every_store(questions: DataFrame, *, expected: DataFrame, stores: DataFrame)
     If the question names an item, or the folder has no replicas, all stores are used.
     """
     wanted = questions.drop("store")
-    broad = wanted.where("item is not null").unionByName(wanted.join(expected, list(FOLDER_KEY), "left_anti"))
-    return wanted.join(expected, list(FOLDER_KEY)).unionByName(broad.join(_members(stores), "org")).distinct()
+    at_all_stores = wanted.where("item is not null").unionByName(wanted.join(expected, list(FOLDER_KEY), "left_anti"))
+    return wanted.join(expected, list(FOLDER_KEY)).unionByName(at_all_stores.join(_members(stores), "org")).distinct()
 
 
 @rule(QUESTIONS, probed=True)
@@ -123,15 +123,15 @@ def similar_names(questions: DataFrame, *, changes: DataFrame) -> DataFrame:
     return names.distinct().orderBy(distance, "name").limit(SUGGESTIONS).select("name")
 
 
-@rule(like="rows", needs=("rows", "names"), amends="rows", inline=True)
-def with_folder_ids(rows: DataFrame, *, names: DataFrame) -> DataFrame:
+@rule(like="rows", needs=("rows", "object_ids"), amends="rows", inline=True)
+def with_folder_ids(rows: DataFrame, *, object_ids: DataFrame) -> DataFrame:
     """Replace each folder that is given as `@edit` with its ID, if it has one by now."""
-    return resolve_ids("folder", names, rows)
+    return resolve_ids("folder", object_ids, rows)
 
 
-def resolved(edits: DataFrame, *, changes: DataFrame) -> DataFrame:
+def resolve_folder_refs(edits: DataFrame, *, changes: DataFrame) -> DataFrame:
     """Replace `@edit` references in `folder` with folder IDs. `edits` needs the columns org, folder, item and properties."""
-    return with_folder_ids(edits, names=intake.referenced_ids(changes, edits=edits))
+    return with_folder_ids(edits, object_ids=intake.referenced_ids(changes, edits=edits))
 
 
 @rule(like="edits", adds="reason string, refused timestamp", needs=("edits", "refusals"))

@@ -35,32 +35,32 @@ RESPONSE_TYPES = (MessageType.HIERARCHY_RESPONSE, MessageType.CONTENT_RESPONSE)
 
 
 @rule(_HOPS, drives=("ranges",))
-def traced(ranges: DataFrame, *tables: DataFrame) -> DataFrame:
+def trace_ranges(ranges: DataFrame, *tables: DataFrame) -> DataFrame:
     """Run `hops` as a rule. `tables` are in the order of `SOURCE_TABLES`."""
     return hops(ranges, dict(zip(SOURCE_TABLES, tables, strict=True)))
 
 
-@rule(needs=("ranges", "remote"), amends="found")
+@rule(needs=("ranges", "remote"), amends="all_hops")
 def at_host(
-    found: DataFrame, *, ranges: DataFrame, messages: DataFrame, state: DataFrame, rounds: DataFrame, remote: DataFrame
+    all_hops: DataFrame, *, ranges: DataFrame, messages: DataFrame, state: DataFrame, rounds: DataFrame, remote: DataFrame
 ) -> DataFrame:
-    """Adapt the hops of `traced` to a lake that does not run the `remote` stores. Every remaining hop happened in this lake.
+    """Adapt the hops of `trace_ranges` to a lake that does not run the `remote` stores: keep only the local hops.
 
     Pulled changes and messages are dated with the pull, so they do not show when a number was assigned or a message was sent.
     The same holds for a local store's own changes that come back after a rejoin. Instead, a `reported` hop shows when a local
     store learned that a remote one has the change. A message to a remote store has no known arrival time.
     """
     numbers, peers = cnset.canonical(ranges, ORIGIN_KEY), remote.select("org", F.col("store").alias("peer"), "host")
-    local = transfer.local_only(found, remote=remote)
+    local = transfer.local_only(all_hops, remote=remote)
     pulled = _message_ranges(numbers, messages.join(remote, list(STORE_KEY), "left_semi"), "at")
     assigned = cnset.subtract(local.where(F.col("what") == Hop.NUMBERED), pulled, [*ORIGIN_KEY, "at"])
     recorded = _without_restores(state, rounds.where("kind = 'restored'").select(F.col("round").alias("restored")))
     reports = recorded.where(F.col("entry") == Entry.REPORTED).withColumn("peer", cnset.store_of("about"))
     reported = _intersect(numbers, reports.join(peers, ["org", "peer"]), "at", "store", "peer")
-    is_known = F.col("host").isNull() | F.col("attempt").isNotNull()  # with an attempt, `until` is the time of the retry
-    others = local.where(F.col("what") != Hop.NUMBERED).join(peers, ["org", "peer"], "left")
+    has_known_until = F.col("host").isNull() | F.col("attempt").isNotNull()  # with an attempt, `until` is the time of the retry
+    other_hops = local.where(F.col("what") != Hop.NUMBERED).join(peers, ["org", "peer"], "left")
     return (
-        _hop(others.withColumn("until", F.when(is_known, F.col("until"))), F.col("what"))
+        _hop(other_hops.withColumn("until", F.when(has_known_until, F.col("until"))), F.col("what"))
         .unionByName(_hop(assigned, Hop.NUMBERED, store=cnset.store_of("origin")))
         .unionByName(_hop(cnset.canonical(reported, [*ORIGIN_KEY, "at", "store", "peer"]), Hop.REPORTED))
     )
@@ -81,37 +81,37 @@ def hops(ranges: DataFrame, tables: Mapping[str, DataFrame]) -> DataFrame:
     restored = tables["rounds"].where("kind = 'restored'")
     restores = restored.select(F.col("round").alias("restored"), F.inline("restored"), "turns")
     messages, receipts = tables["messages"], tables["receipts"]
-    steps, state = (_without_restores(tables[name], restores) for name in ("backfill", "state"))
+    backfill_events, state = (_without_restores(tables[name], restores) for name in ("backfill", "state"))
     own_state = own_entries(state)
     parts = (
-        numbered(numbers, tables["changes"]),
-        sent(numbers, messages, steps, tables["agenda"]),
-        received(numbers, messages, receipts),
-        detected(numbers, steps, messages, receipts),
-        applied_or_settled(numbers, own_state),
-        superseded(numbers, tables["changes"], own_state),
-        rolled_back(numbers, tables["state"], restores),
+        assignment_hops(numbers, tables["changes"]),
+        send_hops(numbers, messages, backfill_events, tables["agenda"]),
+        receipt_hops(numbers, messages, receipts),
+        detection_hops(numbers, backfill_events, messages, receipts),
+        apply_hops(numbers, own_state),
+        supersede_hops(numbers, tables["changes"], own_state),
+        rollback_hops(numbers, tables["state"], restores),
     )
-    return reduce(lambda some, more: some.unionByName(more), parts)
+    return reduce(lambda left, right: left.unionByName(right), parts)
 
 
-def numbered(numbers: DataFrame, changes: DataFrame) -> DataFrame:
+def assignment_hops(numbers: DataFrame, changes: DataFrame) -> DataFrame:
     """Return the hops that assign the numbers, merged if they are in the same round (R31, R42)."""
     rows = cnset.within(changes, numbers, ORIGIN_KEY).select(*ORIGIN_KEY, *cnset.alone(), "at")
     return _hop(cnset.join_up(rows, ORIGIN_KEY, ["at"]), Hop.NUMBERED, store=cnset.store_of("origin"))
 
 
-def sent(numbers: DataFrame, messages: DataFrame, steps: DataFrame, agenda: DataFrame) -> DataFrame:
+def send_hops(numbers: DataFrame, messages: DataFrame, backfill_events: DataFrame, agenda: DataFrame) -> DataFrame:
     """Return a hop per recipient for each message that carries or requests the numbers (R43, R46, R94, R129).
 
     A request also has its attempt. An unsolicited message has the time when it began to wait and the cycle that it waited for.
     """
     deliveries = messages.withColumn("to", F.explode("recipients")).where(~F.array_contains("flags", Flag.COPY))
-    to = (F.col("to.store").alias("peer"), F.col("to.due").alias("until"))
-    rows = _message_ranges(numbers, deliveries, "at", "store", "type", "round", *to)
+    recipient_columns = (F.col("to.store").alias("peer"), F.col("to.due").alias("until"))
+    rows = _message_ranges(numbers, deliveries, "at", "store", "type", "round", *recipient_columns)
     hop_kind = F.when(F.col("type").isin(*RESPONSE_TYPES), Hop.ANSWERED).otherwise(Hop.SENT)
     is_request = F.col("type") == MessageType.BACKFILL_REQUEST
-    attempts = requests_with_source(steps).select(
+    attempts = requests_with_source(backfill_events).select(
         *REPLICA_ORIGIN_KEY, "at", F.col("of").alias("peer"), "attempt", F.col("due").alias("again"),
         F.col("cn_min").alias("low"), F.col("cn_max").alias("high"),
     )  # fmt: skip
@@ -125,11 +125,11 @@ def sent(numbers: DataFrame, messages: DataFrame, steps: DataFrame, agenda: Data
     tasks = agenda.where(F.col("why") == TaskKind.SEND).select(*key, "since", "due", F.col("round").alias("noted"))
     earlier_tasks = updates.select(*key, "round").distinct().join(tasks, key).where("noted < round")
     waited = earlier_tasks.groupBy(*key, "round").agg(F.max_by(F.struct("since", "due"), "noted").alias("entry"))
-    timed = updates.join(waited.select(*key, "round", "entry.*").where("due is not null"), [*key, "round"], "left")
-    return _hop(timed, hop_kind).unionByName(_hop(request_hops, Hop.ASKED))
+    with_waits = updates.join(waited.select(*key, "round", "entry.*").where("due is not null"), [*key, "round"], "left")
+    return _hop(with_waits, hop_kind).unionByName(_hop(request_hops, Hop.ASKED))
 
 
-def received(numbers: DataFrame, messages: DataFrame, receipts: DataFrame) -> DataFrame:
+def receipt_hops(numbers: DataFrame, messages: DataFrame, receipts: DataFrame) -> DataFrame:
     """Return each recipient's outcome for the messages that carry or request the numbers (R59, R73, R74)."""
     carried = _message_ranges(numbers, messages, "type", F.col("store").alias("peer"))
     outcomes = receipts.where("message_id is not null").select(*MESSAGE_KEY, "at", "store", "outcome", "reason")
@@ -139,9 +139,9 @@ def received(numbers: DataFrame, messages: DataFrame, receipts: DataFrame) -> Da
     return _hop(carried.join(outcomes, list(MESSAGE_KEY)), hop_kind)
 
 
-def detected(numbers: DataFrame, steps: DataFrame, messages: DataFrame, receipts: DataFrame) -> DataFrame:
+def detection_hops(numbers: DataFrame, backfill_events: DataFrame, messages: DataFrame, receipts: DataFrame) -> DataFrame:
     """Return when each store detected the gap (R76), with the round's first message that advertised any of its numbers."""
-    noticed = _intersect(numbers, steps.where(F.col("step") == BackfillStep.HEARD), "at", "store")
+    detections = _intersect(numbers, backfill_events.where(F.col("step") == BackfillStep.HEARD), "at", "store")
     reported = messages.select(*MESSAGE_KEY, "type", F.col("store").alias("peer"), F.inline("status"))
     reported = reported.where(F.col("entry") == Entry.REPORTED).withColumnsRenamed({"cn_min": "low", "cn_max": "high"})
     accepted = receipts.where(F.col("outcome").isin(Outcome.APPLIED, Outcome.NOTHING_NEW)).where(
@@ -149,39 +149,39 @@ def detected(numbers: DataFrame, steps: DataFrame, messages: DataFrame, receipts
     )
     key = [*RANGE, "at", "store"]
     # Join the receipts first: there are few messages, each with many ranges.
-    same_round = noticed.join(accepted.select(*MESSAGE_KEY, "store", "folder", "at"), [*REPLICA_KEY, "at"])
+    same_round = detections.join(accepted.select(*MESSAGE_KEY, "store", "folder", "at"), [*REPLICA_KEY, "at"])
     advertising = same_round.join(reported, [*MESSAGE_KEY, "origin"]).where("low <= cn_max and cn_min <= high")
     first = advertising.groupBy(*key).agg(F.min(F.struct("message_id", "peer", "type")).alias("first")).select(*key, "first.*")
-    return _hop(noticed.join(first, key, "left"), Hop.HEARD)
+    return _hop(detections.join(first, key, "left"), Hop.HEARD)
 
 
-def applied_or_settled(numbers: DataFrame, own_state: DataFrame) -> DataFrame:
+def apply_hops(numbers: DataFrame, own_state: DataFrame) -> DataFrame:
     """Return when each store applied the numbers (R75) or recorded them without content (F56).
 
     A replica's own changes are left out, unless they are from another incarnation.
     """
-    others = own_state.where((F.col("about") != F.col("origin")) | (F.col("entry") == Entry.EMPTY))
-    rows = _intersect(numbers, others, "at", "store", "entry")
-    settled, applied = (rows.where(F.col("entry") == entry) for entry in (Entry.EMPTY, Entry.APPLIED))
-    with_content = cnset.subtract(applied, settled, [*ORIGIN_KEY, "store", "at"])
-    return _hop(settled, Hop.SETTLED).unionByName(_hop(with_content, Hop.APPLIED))
+    from_peers_or_empty = own_state.where((F.col("about") != F.col("origin")) | (F.col("entry") == Entry.EMPTY))
+    rows = _intersect(numbers, from_peers_or_empty, "at", "store", "entry")
+    empty, applied = (rows.where(F.col("entry") == entry) for entry in (Entry.EMPTY, Entry.APPLIED))
+    with_content = cnset.subtract(applied, empty, [*ORIGIN_KEY, "store", "at"])
+    return _hop(empty, Hop.SETTLED).unionByName(_hop(with_content, Hop.APPLIED))
 
 
-def superseded(numbers: DataFrame, changes: DataFrame, own_state: DataFrame) -> DataFrame:
+def supersede_hops(numbers: DataFrame, changes: DataFrame, own_state: DataFrame) -> DataFrame:
     """Return when each store first held a version derived from the numbers (F27). `reason` is that version's number."""
-    item = list(OBJECT_KEY)
-    before = cnset.within(changes, numbers, ORIGIN_KEY).select(*item, "origin", "cn")
-    later = changes.select(*item, F.col("origin").alias("by"), F.col("cn").alias("by_cn"), F.inline("predecessors"))
-    successors = later.withColumnRenamed("cn", "high").join(before, [*item, "origin"]).where("cn <= high")
+    item_key = list(OBJECT_KEY)
+    traced_versions = cnset.within(changes, numbers, ORIGIN_KEY).select(*item_key, "origin", "cn")
+    later = changes.select(*item_key, F.col("origin").alias("by"), F.col("cn").alias("by_cn"), F.inline("predecessors"))
+    successors = later.withColumnRenamed("cn", "high").join(traced_versions, [*item_key, "origin"]).where("cn <= high")
     held = own_state.where(F.col("entry") == Entry.APPLIED).withColumnRenamed("origin", "by")
     at_stores = successors.join(held.select(*FOLDER_KEY, "by", "store", "at", "cn_min", "cn_max"), [*FOLDER_KEY, "by"])
     version = cnset.number_of("by", "by_cn").alias("reason")
     first = F.min(F.struct("at", version)).alias("first")
-    found = at_stores.where("by_cn between cn_min and cn_max").groupBy(*ORIGIN_KEY, "cn", "store").agg(first)
-    return _hop(found.select(*ORIGIN_KEY, *cnset.alone(), "store", "first.*"), Hop.SUPERSEDED)
+    first_held = at_stores.where("by_cn between cn_min and cn_max").groupBy(*ORIGIN_KEY, "cn", "store").agg(first)
+    return _hop(first_held.select(*ORIGIN_KEY, *cnset.alone(), "store", "first.*"), Hop.SUPERSEDED)
 
 
-def rolled_back(numbers: DataFrame, state: DataFrame, restores: DataFrame) -> DataFrame:
+def rollback_hops(numbers: DataFrame, state: DataFrame, restores: DataFrame) -> DataFrame:
     """Return when a restore reset a store to a point before it had the numbers (F8)."""
     by_restore = Window.partitionBy(*STORE_KEY).orderBy("restored")
     resets = restores.select(*STORE_KEY, "to", "restored", F.inline("turns").alias("of", "now")).where("of = org").drop("of")

@@ -76,16 +76,16 @@ def compute_findings(context: Context, questions: Relation, *, all_refusals: boo
     folders = evaluator.run(scope.distinct_folders(questions.node))
     items = evaluator.run(subjects.with_item(questions.node))
     ranges = evaluator.run(subjects.item_ranges(items.node, changes=state.restricted(folders).node("changes")))
-    refusable = items if all_refusals else evaluator.run(outside_folders(items.node, ranges.node))
-    found = reasons.findings(
+    unnumbered_items = items if all_refusals else evaluator.run(outside_folders(items.node, ranges.node))
+    findings = reasons.findings(
         explain(context, questions, ranges, folders).node,
-        _unnumbered(context, questions, refusable),
+        _unnumbered_edits(context, questions, unnumbered_items),
         conditions=state.node("conditions"),
         grid=context.grid.node,
     )
     return evaluator.run(
         reasons.annotated(
-            found,
+            findings,
             paths=paths_at_all_stores(state),
             tree=state.node("tree"),
             stores=state.node("stores"),
@@ -101,37 +101,39 @@ def explain(context: Context, questions: Relation, ranges: Relation, folders: Re
     See `pending_deletions.preempt` for the columns. Only the state and history of `folders` are read. Numbers that were never
     assigned have no row.
     """
-    evaluator, narrow, grid = context.state.evaluator, context.state.restricted(folders), context.grid
+    evaluator, restricted, grid = context.state.evaluator, context.state.restricted(folders), context.grid
 
     def history(name: str) -> DataFrame:
         return evaluator.matching(context.history(name), folders).node
 
     graph = causes.graph(
         {
-            **{name: narrow.node(name) for name in STATE_INPUTS},
-            "lists": materialized(store_state.replica_lists(narrow)),
-            "asked": ranges.node,
-            "pairs": subjects.without_item(questions.node),
-            "none": Relation.of((), INTERMEDIATE_SCHEMAS["ranges"].ddl).node,
+            **{name: restricted.node(name) for name in STATE_INPUTS},
+            "lists": materialized(store_state.replica_lists(restricted)),
+            "item_ranges": ranges.node,
+            "queried_replicas": subjects.without_item(questions.node),
+            "no_ranges": Relation.of((), INTERMEDIATE_SCHEMAS["ranges"].ddl).node,
             "grid": grid.node,
             "clock": Relation.of(context.clock, schema_of("clock")).node,
-            "log": application_log(history("state")),
-            "requests": requests_of(history("backfill")),
-            "refusals": refusals_of(history("receipts"), history("messages")),
+            "state_log": application_log(history("state")),
+            "requests": backfill_requests(history("backfill")),
+            "refusals": refused_ranges(history("receipts"), history("messages")),
         }.__getitem__
     )
     notices = pending_deletions.deletion_notices(pending_deletions.acting_replicas(graph), context.state, grid.node)
     return evaluator.run(pending_deletions.preempt(graph, notices=notices))
 
 
-def _unnumbered(context: Context, questions: Relation, refusable: Relation) -> DataFrame:
-    """Return the pending edits that match `questions`, and the refused edits that match the subset `refusable`."""
+def _unnumbered_edits(context: Context, questions: Relation, refusal_questions: Relation) -> DataFrame:
+    """Return the pending edits that match `questions`, and the refused edits that match the subset `refusal_questions`."""
     changes = context.state.node("changes")
     parts = [subjects.matching_edits(store_state.pending_edits(context.state), questions=questions.node)]
-    if not refusable.is_empty:
+    if not refusal_questions.is_empty:
         refusals = edit_refusals(context.history("receipts").node)
-        refused = subjects.refused_edits(context.history("edits").node, refusals=refusals, questions=refusable.node)
-        parts.append(subjects.matching_edits(subjects.resolved(refused, changes=changes), questions=refusable.node))
+        refused = subjects.refused_edits(context.history("edits").node, refusals=refusals, questions=refusal_questions.node)
+        parts.append(
+            subjects.matching_edits(subjects.resolve_folder_refs(refused, changes=changes), questions=refusal_questions.node)
+        )
     return subjects.distinct_edits(union_all(*parts))
 
 
@@ -147,13 +149,13 @@ def application_log(state: DataFrame) -> DataFrame:
 
 
 @rule("ranges", adds="of string, at timestamp")
-def requests_of(steps: DataFrame) -> DataFrame:
+def backfill_requests(backfill_events: DataFrame) -> DataFrame:
     """Return the backfill requests with their sources."""
-    return requests_with_source(steps).select(*REPLICA_RANGE_KEY, "of", "at")
+    return requests_with_source(backfill_events).select(*REPLICA_RANGE_KEY, "of", "at")
 
 
 @rule("ranges", adds="of string, reason string, message_id string, at timestamp", needs=("receipts", "messages"))
-def refusals_of(receipts: DataFrame, messages: DataFrame) -> DataFrame:
+def refused_ranges(receipts: DataFrame, messages: DataFrame) -> DataFrame:
     """Return the ranges that refused messages carried."""
     refused = receipts.where(F.col("outcome") == Outcome.REFUSED).select(*REPLICA_KEY, "message_id", "reason", "at")
     return refused.join(messages.select(*MESSAGE_KEY, F.col("store").alias("of"), F.inline("carries")), list(MESSAGE_KEY))

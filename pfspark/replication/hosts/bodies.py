@@ -48,7 +48,7 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
     located, is_bulk = content.select(LOCATIONS), hashes.largest > PUSHED_KEYS
     located = located if is_bulk else evaluator.matching(located, hashes)
-    surveyed = evaluator.run(transfer.survey(hashes.node, content=located.node))
+    surveyed = evaluator.run(transfer.survey_bodies(hashes.node, content=located.node))
     total = evaluator.run(transfer.wanted_total(surveyed.node))
     if total.is_empty:
         return hashes
@@ -56,7 +56,7 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     candidates = _filtered(content, partial(_added_between, first=span["first"], last=span["last"]))
     if dry_run or not is_bulk:
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
-    surplus = evaluator.run(transfer.surplus(surveyed.node, total=total.node))
+    surplus = evaluator.run(transfer.surplus_hashes(surveyed.node, total=total.node))
     copied = _stream(evaluator, _select(evaluator, candidates, hashes, surplus), target)
     if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
         return evaluator.run(transfer.not_offered(surveyed.node))
@@ -81,7 +81,7 @@ def _stream(evaluator: Evaluator, bodies: DataFrame, target: Snapshot) -> Relati
 
 
 def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
-    return transfer.verified(bodies, clock=Relation.of([{"now": now}], "now timestamp").node)
+    return transfer.verified_bodies(bodies, clock=Relation.of([{"now": now}], "now timestamp").node)
 
 
 def _select(evaluator: Evaluator, candidates: Relation, hashes: Relation, surplus: Relation) -> DataFrame:

@@ -175,7 +175,7 @@ def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: M
 
 def _deliver(state: ReplicationState, pulled: Pulled) -> None:
     no_receipts = Relation.empty(schema_of("receipts")).node
-    in_flight = state.evaluator.run(transitions.of_in_flight(pulled.messages.node, no_receipts))
+    in_flight = state.evaluator.run(transitions.in_flight_update(pulled.messages.node, no_receipts))
     state.update({"changes": pulled.changes, "mail": in_flight})
     state.append("letters", pulled.messages)
 
@@ -190,7 +190,7 @@ def _confirmed(state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[
         if peer.snapshot is not None and peer.error is None and peer.org in erasing:
             theirs = load_state(peer.snapshot, state.materializer).restricted(folders)
             try:
-                own = state_rules.own(theirs.node("state"), replicas=status.live_replicas(theirs.node("replicas")))
+                own = state_rules.own_rows(theirs.node("state"), replicas=status.live_replicas(theirs.node("replicas")))
                 confirmed = confirmed.union(evaluator.run(state_rules.ranges_of(own, entry=Entry.APPLIED)))
             except READ_ERRORS as error:
                 logger.warning(

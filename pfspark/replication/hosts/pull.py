@@ -78,10 +78,10 @@ class Puller:
         assert peer.snapshot is not None
         hosted = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
         unread = _rounds_after(peer.snapshot, "messages", peer.after).node
-        messages = self._evaluator.run(transfer.addressed(unread, local=self._local, hosted=hosted))
-        own = state_rules.own(self._state.node("state"), replicas=self._state.node("replicas"))
+        messages = self._evaluator.run(transfer.addressed_to_local(unread, local=self._local, hosted=hosted))
+        own = state_rules.own_rows(self._state.node("state"), replicas=self._state.node("replicas"))
         applied = state_rules.ranges_of(own, entry=Entry.APPLIED)
-        ranges = receiving.new_ranges(transfer.carried(messages.node), applied=applied)
+        ranges = receiving.new_ranges(transfer.carried_ranges(messages.node), applied=applied)
         wanted = self._evaluator.run(ranges)
         hierarchy = self._evaluator.run(of_hierarchy(wanted.node))
         announced = self._evaluator.run(self._changes_in(scan(peer.snapshot, "changes"), hierarchy))
@@ -106,12 +106,12 @@ class Puller:
         rows = evaluator.run_all({"known": known, "new": transfer.new_changes(offered, known=known, clocks=self._clocks)})
         changes = rows["new"].union(rows["known"]).node
         failed = self._copy_bodies(offer, evaluator.run(transfer.body_hashes(changes)), sources)
-        unplaced = transfer.outside(offer.wanted.node, needed=needed.node)
+        unplaced = transfer.outside_replicas(offer.wanted.node, needed=needed.node)
         checked = transfer.split_refused(
-            transfer.refuse_without_replica(offer.messages.node, unplaced=unplaced),
+            transfer.refuse_without_replica(offer.messages.node, without_replica=unplaced),
             refused=self._refused(needed.node, changes, failed),
         )
-        messages = evaluator.run(transfer.arrived(checked, stale=self._stale_replies(offer), clocks=self._clocks))
+        messages = evaluator.run(transfer.mark_arrived(checked, stale=self._stale_replies(offer), clocks=self._clocks))
         return Pulled(messages.select(MESSAGES), rows["new"])
 
     def _changes_in(self, changes: Relation, ranges: Relation) -> DataFrame:
@@ -155,12 +155,12 @@ class Puller:
 
     def _refused(self, needed: DataFrame, changes: DataFrame, failed: DataFrame) -> DataFrame:
         """Return the needed ranges whose change row or body is unavailable, each with the reason."""
-        absent = transfer.without_changes(transfer.incomplete(needed, changes=changes), changes=changes)
-        versions = transfer.bodyless(changes, failed=failed)
+        absent = transfer.without_changes(transfer.incomplete_ranges(needed, changes=changes), changes=changes)
+        versions = transfer.changes_without_body(changes, failed=failed)
         bodyless = transfer.at_recipients(versions, needed=needed)
         held = state_rules.contents_of(self._state.node("state"), replicas=self._state.node("replicas"))
         revisions = union_all(*(sending.revisions(each, items=versions) for each in (changes, self._state.node("changes"))))
-        contents = transfer.usable(union_all(held, needed), unusable=union_all(bodyless, absent))
+        contents = transfer.usable_ranges(union_all(held, needed), unusable=union_all(bodyless, absent))
         superseded = sending.superseded(revisions, ranges=bodyless, changes=versions, contents=contents)
         return union_all(absent, transfer.unless_superseded(bodyless, superseded=superseded))
 

@@ -83,9 +83,9 @@ def examine(head: Head, org: str, peers: Sequence[Peer], *, has_lost_rounds: boo
     evaluator, hosts = head.state.evaluator, head.hosts[org]
     local, changes = recovery.store_keys({org: hosts.stores_of(hosts.local)}).node, scan(head.snapshot, "changes").node
     ahead = [scan(peer.snapshot, "changes").node for peer in peers if peer.snapshot and peer.is_ahead]
-    theirs = evaluator.run(rollback.originated(union_all(Relation.empty(schema_of("changes")).node, *ahead), stores=local))
-    own, edits = rollback.originated(changes, stores=local), scan(head.snapshot, "edits").node
-    collided = evaluator.run(rollback.since_collision(own, theirs=theirs.node, edits=edits))
+    theirs = evaluator.run(rollback.numbered_by(union_all(Relation.empty(schema_of("changes")).node, *ahead), stores=local))
+    own, edits = rollback.numbered_by(changes, stores=local), scan(head.snapshot, "edits").node
+    collided = evaluator.run(rollback.changes_since_collision(own, peer_changes=theirs.node, edits=edits))
     by_peers = [each.node for peer in peers for each in _withdrawals(head, peer, changes)]
     withdrawn = evaluator.run(rollback.with_dependents(union_all(collided.node, *by_peers), changes=changes))
     if not has_lost_rounds and withdrawn.is_empty:
@@ -121,7 +121,7 @@ def _life_floor(head: Head, org: str, peers: Sequence[Peer], *, is_complete: boo
         for name in LABEL_COLUMNS
         for each in LABEL_COLUMNS[name]
     ]
-    highest = rollback.highest_life(union_all(*labels), remote=head.state.node("remote"))
+    highest = rollback.highest_incarnation(union_all(*labels), remote=head.state.node("remote"))
     known = head.state.evaluator.collect(highest)["life"].drop_null()
     floors = [1, head.snapshot.row.cursors.get(cursors.key(cursors.LIFE_FLOOR, org), 0), *known.to_pylist()]
     if not is_complete and len(others) < len(head.hosts[org].peers):
@@ -135,7 +135,7 @@ def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now
     evaluator, clocks, own = state.evaluator, times({org: now}).node, state.restricted(organizations([org]))
     with_replicas = {row["store"] for row in evaluator.collect(recovery.stores_with_replicas(own.node("replicas"))).to_pylist()}
     stores = [each for each in hosts.stores_of(hosts.local) if each in with_replicas or each not in hosts.retired]
-    receipts = evaluator.run(rollback.already_numbered(own.node("edits"), theirs=findings.theirs.node, clocks=clocks))
+    receipts = evaluator.run(rollback.already_numbered(own.node("edits"), peer_changes=findings.theirs.node, clocks=clocks))
     entries = _with_resume_points(last.cursors, peers, last.round + 1) | {cursors.key(cursors.LIFE_FLOOR, org): findings.floor}
     backup, rewritten = state.copy(), {}
     restored = tuple(RestoredStore(org, store, last.round) for store in stores)
@@ -145,16 +145,18 @@ def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now
         _resubmit(head, org, findings, now)
         rewritten = {"changes": (findings.withdrawn.largest, _remove_changes(head, findings.withdrawn))}
         backup = _state_without(head, org, findings.withdrawn, restored)
-        cancelled = evaluator.run(rollback.cancelled(own.node("mail"), clocks=clocks))
+        cancelled = evaluator.run(rollback.cancel_deliveries(own.node("mail"), clocks=clocks))
         no_messages = Relation.empty(schema_of("messages")).node
-        state.update({"mail": evaluator.run(transitions.of_in_flight(no_messages, cancelled.node))})
+        state.update({"mail": evaluator.run(transitions.in_flight_update(no_messages, cancelled.node))})
         state.replace(
             "letters", evaluator.run(transitions.statuses_in_flight(state.node("letters"), in_flight=state.node("mail")))
         )
         receipts, entries = receipts.union(cancelled), entries | {cursors.key(cursors.WITHDRAWN, org): last.round + 1}
     floors = Relation.of([{"org": org, "life": findings.floor}], SCHEMAS["floors"]).node
     members = recovery.store_keys({org: stores}).node
-    state.update({"replicas": evaluator.run(rollback.raised(own.node("replicas"), members, floors=floors, clocks=clocks))})
+    state.update(
+        {"replicas": evaluator.run(rollback.raise_incarnations(own.node("replicas"), members, floors=floors, clocks=clocks))}
+    )
     for store in stores:
         recovery.restore_store(state, org, store, backup, now)
     recovery.follow_merge_policy(state, {org: head.policies[org].policy.hierarchy_merge})
@@ -210,7 +212,7 @@ def _state_without(head: Head, org: str, withdrawn: Relation, restored: tuple[Re
     table = rollback.state_without(state.node("state"), withdrawn=withdrawn.node, replicas=state.node("replicas"))
     trees = tree_rebuild.rebuild(state.node("changes"), table=table, replicas=state.node("replicas"), by_object=by_object)
     moves = hierarchy.replica_transitions(state.node("replicas"), lists=trees.lists, folders=trees.folders)
-    replicas = rollback.surviving(state.node("replicas"), folders=trees.folders, moves=moves)
+    replicas = rollback.surviving_replicas(state.node("replicas"), folders=trees.folders, transitions=moves)
     remaining = {
         name: in_folders(rows, replicas)
         for name, rows in (("state", table), *((each, state.node(each)) for each in ("array", "agenda")))

@@ -74,9 +74,9 @@ class MergedHierarchy:
 @phase
 def receive_hierarchy(inputs: RoundInputs, delivery: Delivery, clock: DataFrame) -> MergedHierarchy:
     """Merge the delivered hierarchy changes. This comes first, because content is validated against the result."""
-    own = state.own(inputs.state, replicas=inputs.replicas)
-    applied = state.ranges_of(own, entry=Entry.APPLIED)
-    carried = receiving.unpack(receiving.of_hierarchy(delivery.delivered))
+    own_rows = state.own_rows(inputs.state, replicas=inputs.replicas)
+    applied = state.ranges_of(own_rows, entry=Entry.APPLIED)
+    carried = receiving.unpack_ranges(receiving.hierarchy_messages(delivery.delivered))
     new_ranges = materialized(receiving.new_ranges(carried, applied=applied))
     versions = materialized(items.held_versions(in_ranges(inputs.changes, new_ranges), applied=new_ranges))
     trees, changed = merge_hierarchy(inputs.trees, versions, clock)
@@ -85,7 +85,7 @@ def receive_hierarchy(inputs: RoundInputs, delivery: Delivery, clock: DataFrame)
         clock=clock,
     )
     replicas = replace_rows("replicas", inputs.replicas, transitions)
-    empty = state.ranges_of(own, entry=Entry.EMPTY)
+    empty = state.ranges_of(own_rows, entry=Entry.EMPTY)
     return MergedHierarchy(trees=trees, changed=changed, applied=applied, empty=empty, transitions=transitions, replicas=replicas)
 
 
@@ -113,7 +113,7 @@ def validate_messages(inputs: RoundInputs, delivery: Delivery, merged: MergedHie
     validated = receiving.validate(delivery.delivered, replicas=merged.replicas, folders=merged.trees.folders)
     accepted = receiving.accepted(validated)
     incarnations = state.peer_incarnations(accepted, statuses=inputs.letters, incarnations=inputs.lives)
-    carried = receiving.unpack(receiving.of_types(accepted, types=CHANGE_MESSAGE_TYPES))
+    carried = receiving.unpack_ranges(receiving.of_types(accepted, types=CHANGE_MESSAGE_TYPES))
     held = union_all(merged.applied, state.carried_ranges(carried))
     current = state.from_current_replicas(accepted, incarnations=incarnations)
     return Inbox(validated=validated, accepted=accepted, current=current, incarnations=incarnations, carried=carried, held=held)

@@ -10,7 +10,7 @@ from pfspark.model.constants import TaskKind
 from pfspark.model.round_data import RoundInputs
 from pfspark.replication.phases.delivery import Tasks
 from pfspark.replication.phases.ingestion import Edits, changes_in
-from pfspark.replication.phases.state_update import Knowledge
+from pfspark.replication.phases.state_update import DirtyState
 from pfspark.rules import agenda, aging, hierarchy, items, state
 from pfspark.rules.dataframe_ops import in_folders, materialized
 from pfspark.spark.dag import phase
@@ -20,7 +20,7 @@ from pfspark.spark.dag import phase
 class Expiry:
     """The result of nightly expiry."""
 
-    limited: DataFrame
+    age_limited: DataFrame
     """The replicas that have an age limit."""
     expired: DataFrame
     """The ranges whose content expires in this round."""
@@ -28,18 +28,20 @@ class Expiry:
 
 @phase
 def expire_items(
-    inputs: RoundInputs, tasks: Tasks, knowledge: Knowledge, edits: Edits, dirty: DataFrame, clock: DataFrame
+    inputs: RoundInputs, tasks: Tasks, dirty_state: DirtyState, edits: Edits, dirty: DataFrame, clock: DataFrame
 ) -> Expiry:
     """Expire the items that are older than their age limit when nightly maintenance runs."""
     replicas = in_folders(edits.replicas, dirty)
-    limits = hierarchy.properties(knowledge.tree, names=(aging.AGE_LIMIT,))
+    limits = hierarchy.properties(dirty_state.tree, names=(aging.AGE_LIMIT,))
     limited = aging.age_limits(replicas, limits=limits, policies=aging.policies(clock))
-    scheduled, due_now = (agenda.of_kind(entries, kind=TaskKind.EXPIRE) for entries in (tasks.agenda, tasks.due))
+    scheduled, due_now = (agenda.of_kind(rows, kind=TaskKind.EXPIRE) for rows in (tasks.agenda, tasks.due))
     newly_limited = aging.newly_limited(
-        limited, scheduled=scheduled, before=in_folders(inputs.replicas, dirty), orgs=aging.in_maintenance(clock)
+        limited, scheduled=scheduled, previous_replicas=in_folders(inputs.replicas, dirty), orgs=aging.in_maintenance(clock)
     )
     maintained = aging.due_for_expiry(limited, due=due_now, new=newly_limited, clock=clock)
-    held = materialized(state.contents(in_folders(knowledge.applied, maintained), empty=knowledge.empty))
+    held = materialized(state.contents(in_folders(dirty_state.applied, maintained), empty=dirty_state.empty))
     changes = changes_in(inputs, edits, held)
     versions = items.versions(items.held_versions(changes, applied=held))
-    return Expiry(limited=limited, expired=aging.expire(versions, winners=items.readable(versions), replicas=maintained))
+    return Expiry(
+        age_limited=limited, expired=aging.expire(versions, winners=items.winning_versions(versions), replicas=maintained)
+    )

@@ -9,7 +9,7 @@ from pyspark.sql import DataFrame
 from pfspark.model.round_data import RoundInputs
 from pfspark.replication.phases.delivery import Delivery
 from pfspark.replication.phases.ingestion import Edits
-from pfspark.replication.phases.state_update import Knowledge
+from pfspark.replication.phases.state_update import DirtyState
 from pfspark.rules import backfill, source_ranking
 from pfspark.rules.dataframe_ops import in_folders
 from pfspark.spark.dag import phase
@@ -19,7 +19,7 @@ from pfspark.spark.dag import phase
 class Gaps:
     """The missing ranges and the requests for them."""
 
-    timed: DataFrame
+    timed_gaps: DataFrame
     """The gaps that a peer can supply, each with the time at which its request is due."""
     requests: DataFrame
     """The ranges that are requested in this round, each with its source."""
@@ -30,17 +30,19 @@ class Gaps:
 
 
 @phase
-def request_backfill(inputs: RoundInputs, delivery: Delivery, knowledge: Knowledge, edits: Edits, clock: DataFrame) -> Gaps:
+def request_backfill(inputs: RoundInputs, delivery: Delivery, dirty_state: DirtyState, edits: Edits, clock: DataFrame) -> Gaps:
     """Enter new gaps in the backfill array, and request each due gap from its best source."""
-    detected, timed = detect_gaps(knowledge.coverage, replicas=edits.replicas, clock=clock)
+    detected, timed_gaps = detect_gaps(dirty_state.coverage, replicas=edits.replicas, clock=clock)
     chosen = choose_sources(
-        backfill.due_now(timed),
-        gaps=timed, source_ranges=knowledge.source_ranges, contacts=delivery.contacts, stores=inputs.stores,
+        backfill.due_now(timed_gaps),
+        gaps=timed_gaps, source_ranges=dirty_state.source_ranges, contacts=delivery.contacts, stores=inputs.stores,
         links=inputs.links, clock=clock,
     )  # fmt: skip
-    requests = backfill.with_retry_time(backfill.unless_suspended(chosen, lists=knowledge.lists, clock=clock), clock=clock)
+    requests = backfill.with_retry_time(backfill.unless_suspended(chosen, lists=dirty_state.lists, clock=clock), clock=clock)
     events = backfill.events(detected, requested=requests, clock=clock)
-    return Gaps(timed=timed, requests=requests, array=backfill.record_requests(detected, requested=requests), events=events)
+    return Gaps(
+        timed_gaps=timed_gaps, requests=requests, array=backfill.record_requests(detected, requested=requests), events=events
+    )
 
 
 def detect_gaps(coverage: DataFrame, *, replicas: DataFrame, clock: DataFrame) -> tuple[DataFrame, DataFrame]:
@@ -60,8 +62,8 @@ def choose_sources(
     clock: DataFrame,
 ) -> DataFrame:
     """Assign each `wanted` gap to its best source. The ranking considers all `gaps` of the replica, whether wanted or not."""
-    offers = source_ranking.available(in_folders(source_ranges, wanted))
+    offers = source_ranking.offered_ranges(in_folders(source_ranges, wanted))
     ranked = source_ranking.rank(
-        in_folders(gaps, wanted), gives=offers, contacts=contacts, stores=stores, links=links, clock=clock
+        in_folders(gaps, wanted), offers=offers, contacts=contacts, stores=stores, links=links, clock=clock
     )
-    return source_ranking.choose(wanted, ranked=ranked, gives=offers)
+    return source_ranking.choose(wanted, ranked=ranked, offers=offers)

@@ -25,7 +25,7 @@ class HierarchyEdits:
     """All edits of the round, including item edits, with their references resolved."""
     verdicts: DataFrame
     """The folder edits, each with its change number or the reason for its refusal."""
-    entries: DataFrame
+    membership: DataFrame
     """Whether the editing store is on the folder's replica list after each accepted edit."""
     deleted: DataFrame
     """The folders that the edits delete, directly or with an ancestor, each with the position of the deleting edit."""
@@ -40,20 +40,21 @@ class HierarchyEdits:
 @phase
 def ingest_folder_edits(inputs: RoundInputs, merged: MergedHierarchy, lifecycle: Lifecycle, clock: DataFrame) -> HierarchyEdits:
     """Validate, number and apply the folder edits of users and the automatic edits of delete-pending replicas."""
-    names = intake.referenced_ids(inputs.changes, edits=intake.with_references(inputs.edits))
+    object_ids = intake.referenced_ids(inputs.changes, edits=intake.with_references(inputs.edits))
     received = intake.receive(
         inputs.edits,
         duplicates=intake.duplicate_ids(inputs.edits), ingested=inputs.taken, stores=inputs.stores, replicas=inputs.replicas,
         conditions=inputs.conditions, clock=clock, remote=inputs.remote,
     )  # fmt: skip
-    resolved = intake.resolve(received, ids=names)
-    edits = union_all(intake.of_folders(resolved), *_automatic_edits(merged, lifecycle, clock))
-    verdicts, deleted = _validate_folders(edits, names, merged, lifecycle)
+    resolved = intake.resolve(received, ids=object_ids)
+    edits = union_all(intake.select_folder_edits(resolved), *_automatic_edits(merged, lifecycle, clock))
+    verdicts, deleted = _validate_folders(edits, object_ids, merged, lifecycle)
     changes = folder_edits.as_changes(verdicts)
     trees, changed = merge_hierarchy(merged.trees, changes, clock)
-    entries = folder_edits.membership(verdicts)
+    membership = folder_edits.membership(verdicts)
     return HierarchyEdits(
-        resolved=resolved, verdicts=verdicts, entries=entries, deleted=deleted, changes=changes, trees=trees, changed=changed
+        resolved=resolved, verdicts=verdicts, membership=membership, deleted=deleted, changes=changes, trees=trees,
+        changed=changed,
     )  # fmt: skip
 
 
@@ -80,22 +81,24 @@ def apply_replica_lists(
     clock: DataFrame,
 ) -> ReplicaUpdates:
     """Update each replica's status from its replica list, then erase the removed replicas whose maintenance is due."""
-    moves = hierarchy.replica_transitions(
+    from_lists = hierarchy.replica_transitions(
         lifecycle.replicas,
         lists=hierarchy_edits.changed.lists,
         folders=hierarchy_edits.changed.folders,
-        membership=hierarchy_edits.entries,
+        membership=hierarchy_edits.membership,
         floors=inputs.floors,
     )
-    last = with_round_time(moves, clock=clock)
-    updated = replace_rows("replicas", lifecycle.replicas, last)
-    tonight = agenda.of_kind(tasks.due, kind=TaskKind.ERASE)
-    erasable = removal.erase(updated, due=tonight, applied=inbox.held, empty=merged.empty, confirmed=inputs.confirmed)
+    list_transitions = with_round_time(from_lists, clock=clock)
+    updated = replace_rows("replicas", lifecycle.replicas, list_transitions)
+    erase_tasks = agenda.of_kind(tasks.due, kind=TaskKind.ERASE)
+    erasable = removal.erase(updated, due=erase_tasks, applied=inbox.held, empty=merged.empty, confirmed=inputs.confirmed)
     erased = with_round_time(erasable, clock=clock)
     replicas = replace_rows("replicas", updated, erased)
-    released = removal.departing(lifecycle.before_release, lifecycle.leaving, replicas=replicas)
-    transitions = replace_rows("replicas", merged.transitions, lifecycle.restarted, lifecycle.leaving, last, erased)
-    return ReplicaUpdates(replicas=replicas, with_departing=replace_rows("replicas", replicas, released), transitions=transitions)
+    departing = removal.departing_replicas(lifecycle.before_release, lifecycle.released, replicas=replicas)
+    transitions = replace_rows("replicas", merged.transitions, lifecycle.restarted, lifecycle.released, list_transitions, erased)
+    return ReplicaUpdates(
+        replicas=replicas, with_departing=replace_rows("replicas", replicas, departing), transitions=transitions
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -136,7 +139,7 @@ def ingest_item_edits(
     replica_updates: ReplicaUpdates,
 ) -> Edits:
     """Validate and number the item edits. Each is checked against the folder edits that precede it at its store."""
-    edits = intake.of_items(hierarchy_edits.resolved)
+    edits = intake.select_item_edits(hierarchy_edits.resolved)
     item_verdicts, item_changes = _validate_items(edits, inputs, merged, inbox, lifecycle, hierarchy_edits, replica_updates)
     changes = append(hierarchy_edits.changes, item_changes)
     updated = replace_rows("tree", merged.changed.tree, hierarchy_edits.changed.tree)
@@ -144,7 +147,7 @@ def ingest_item_edits(
         received=hierarchy_edits.resolved,
         folder_verdicts=hierarchy_edits.verdicts,
         item_verdicts=item_verdicts,
-        issued=intake.issued(changes),
+        issued=intake.issued_ranges(changes),
         changes=intake.as_changes(changes),
         trees=hierarchy_edits.trees,
         changed=hierarchy_edits.changed,
@@ -159,25 +162,25 @@ def _automatic_edits(merged: MergedHierarchy, lifecycle: Lifecycle, clock: DataF
     """Return the edits with which removed replicas set their own replica list entry to delete pending or gone."""
     tree = merged.trees.tree
     return (
-        removal.announce_leaving(lifecycle.unlisted, tree=tree, clock=clock),
-        removal.announce_gone(lifecycle.leaving, removed_again=lifecycle.relisted, tree=tree, clock=clock),
+        removal.announce_delete_pending(lifecycle.unlisted, tree=tree, clock=clock),
+        removal.announce_gone(lifecycle.released, removed_again=lifecycle.removed_again, tree=tree, clock=clock),
     )
 
 
 def _validate_folders(
-    edits: DataFrame, names: DataFrame, merged: MergedHierarchy, lifecycle: Lifecycle
+    edits: DataFrame, object_ids: DataFrame, merged: MergedHierarchy, lifecycle: Lifecycle
 ) -> tuple[DataFrame, DataFrame]:
     """Return the folder edits, numbered or refused, and the folders that they delete, including descendants."""
     tree, folders, lists = merged.trees.tree, merged.trees.folders, merged.trees.lists
-    resolved = folder_edits.resolve(edits, ids=names)
-    deleting, reaching = placement.deletions(resolved), placement.deep_stores(placement.placements(resolved), folders=folders)
-    branches = placement.branches(resolved, deletions=deleting, folders=folders, deep_stores=reaching)
-    followed = placement.apply_edits(resolved, deletions=deleting, folders=folders, deep_stores=reaching, branches=branches)
-    deleted, too_deep = placement.deleted_folders(followed, branches=branches), placement.too_deep(followed)
+    resolved = folder_edits.resolve(edits, ids=object_ids)
+    deletions, deep_stores = placement.deletions(resolved), placement.deep_stores(placement.placements(resolved), folders=folders)
+    branches = placement.branches(resolved, deletions=deletions, folders=folders, deep_stores=deep_stores)
+    effects = placement.apply_edits(resolved, deletions=deletions, folders=folders, deep_stores=deep_stores, branches=branches)
+    deleted, too_deep = placement.deleted_folders(effects, branches=branches), placement.too_deep(effects)
     validated = folder_edits.validate(resolved, folders=folders, lists=lists, tree=tree, deleted=deleted, too_deep=too_deep)
-    last = intake.last_numbers(lifecycle.replicas, applied=merged.applied)
-    written = folder_edits.with_properties(folder_edits.number(validated, numbers=last), tree=tree)
-    return folder_edits.outcomes(written, intake.refused(validated)), deleted
+    last_numbers = intake.last_numbers(lifecycle.replicas, applied=merged.applied)
+    completed = folder_edits.with_properties(folder_edits.number(validated, last_numbers=last_numbers), tree=tree)
+    return folder_edits.outcomes(completed, intake.refused(validated)), deleted
 
 
 def _validate_items(
@@ -190,20 +193,28 @@ def _validate_items(
     replica_updates: ReplicaUpdates,
 ) -> tuple[DataFrame, DataFrame]:
     """Return the item edits, numbered or refused, and the changes that the accepted ones produce."""
-    as_of = item_edits.folder_effects(
-        edits, folder_edits=hierarchy_edits.verdicts, membership=hierarchy_edits.entries, deleted=hierarchy_edits.deleted
+    effects = item_edits.folder_effects(
+        edits, folder_edits=hierarchy_edits.verdicts, membership=hierarchy_edits.membership, deleted=hierarchy_edits.deleted
     )
-    place = partial(item_edits.validate_folder, as_of=as_of, standing=lifecycle.replicas, folders=merged.trees.folders)
-    changing = item_edits.revisions(edits)
-    lineage = items.held_lineage(item_edits.item_history(inputs.changes, changing), applied=inbox.held, empty=merged.empty)
-    posted = place(item_edits.posts(edits))
-    validated = union_all(posted, item_edits.validate(place(changing), posts=posted, lineage=lineage))
-    last = intake.last_numbers(replica_updates.replicas, applied=merged.applied)
-    numbered = item_edits.number(validated, replicas=replica_updates.replicas, numbers=last)
+    validate_folder = partial(
+        item_edits.validate_folder, effects=effects, replicas=lifecycle.replicas, folders=merged.trees.folders
+    )
+    submitted_revisions = item_edits.revisions(edits)
+    lineage = items.held_lineage(
+        item_edits.item_history(inputs.changes, submitted_revisions), applied=inbox.held, empty=merged.empty
+    )
+    validated_posts = validate_folder(item_edits.posts(edits))
+    validated = union_all(
+        validated_posts, item_edits.validate(validate_folder(submitted_revisions), posts=validated_posts, lineage=lineage)
+    )
+    last_numbers = intake.last_numbers(replica_updates.replicas, applied=merged.applied)
+    numbered = item_edits.number(validated, replicas=replica_updates.replicas, last_numbers=last_numbers)
     accepted = item_edits.accepted(numbered)
-    posts, changes = item_edits.posts(accepted), item_edits.revisions(accepted)
-    written = union_all(item_edits.complete_posts(posts, revisions=changes), item_edits.complete_revisions(changes, posts=posts))
-    return numbered, item_edits.as_changes(written)
+    posts, revisions = item_edits.posts(accepted), item_edits.revisions(accepted)
+    completed = union_all(
+        item_edits.complete_posts(posts, revisions=revisions), item_edits.complete_revisions(revisions, posts=posts)
+    )
+    return numbered, item_edits.as_changes(completed)
 
 
 def changes_in(inputs: RoundInputs, edits: Edits, ranges: DataFrame) -> DataFrame:

@@ -10,7 +10,7 @@ from pfspark.model.round_data import RoundInputs
 from pfspark.replication.phases.gap_detection import Gaps
 from pfspark.replication.phases.ingestion import Edits, changes_in
 from pfspark.replication.phases.send_cycle import Cycle, Replies
-from pfspark.replication.phases.state_update import Knowledge
+from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.status_exchange import StatusRequests, UnsolicitedStatus
 from pfspark.rules import addressing, packing, sending, state, status, transport
 from pfspark.rules.dataframe_ops import in_folders, keys_of, materialized, union_all
@@ -29,25 +29,25 @@ class PackedChanges:
 
 @phase
 def pack_changes(
-    inputs: RoundInputs, knowledge: Knowledge, edits: Edits, cycle: Cycle, replies: Replies, clock: DataFrame
+    inputs: RoundInputs, dirty_state: DirtyState, edits: Edits, cycle: Cycle, replies: Replies, clock: DataFrame
 ) -> PackedChanges:
     """Pack the changes that are due in this cycle and those that peers requested."""
-    outgoing = materialized(union_all(replies.content, in_folders(cycle.sending, sending.recipients(knowledge.lists))))
+    outgoing = materialized(union_all(replies.content, in_folders(cycle.sending, sending.recipients(dirty_state.lists))))
     changes = changes_in(inputs, edits, outgoing)
     revisions = union_all(
         sending.revisions(inputs.changes, items=changes),
         sending.revisions(sending.with_predecessors(edits.changes), items=changes),
     )
-    contents = state.contents(in_folders(knowledge.applied, outgoing), empty=knowledge.empty)
+    contents = state.contents(in_folders(dirty_state.applied, outgoing), empty=dirty_state.empty)
     superseded = sending.superseded(revisions, ranges=outgoing, changes=changes, contents=contents)
-    updates = sending.updates(outgoing, changes=changes, superseded=superseded, empty=knowledge.empty)
+    updates = sending.updates(outgoing, changes=changes, superseded=superseded, empty=dirty_state.empty)
     return PackedChanges(ranges=outgoing, messages=packing.pack(updates, stores=inputs.stores, limits=cycle.limits, clock=clock))
 
 
 @phase
 def send_messages(
     inputs: RoundInputs,
-    knowledge: Knowledge,
+    dirty_state: DirtyState,
     gaps: Gaps,
     edits: Edits,
     cycle: Cycle,
@@ -59,11 +59,11 @@ def send_messages(
 ) -> DataFrame:
     """Address all messages of the round, attach the sender's status to each, and apply simulated faults."""
     drafts = addressing.all_drafts(
-        addressing.changes(packed.messages, recipients=sending.recipients(knowledge.lists)),
+        addressing.changes(packed.messages, recipients=sending.recipients(dirty_state.lists)),
         addressing.backfill_responses(packed.messages),
         addressing.backfill_requests(gaps.requests),
         addressing.status_replies(replies.status, replies.unserved),
-        addressing.unsolicited_status(unsolicited.sending, recipients=status.holders(knowledge.lists)),
+        addressing.unsolicited_status(unsolicited.sending, recipients=status.holders(dirty_state.lists)),
         addressing.status_requests(status_requests.inquiries),
     )
     sender_keys = keys_of(
@@ -71,7 +71,7 @@ def send_messages(
     )
     senders = addressing.senders(sender_keys, replicas=edits.replicas)
     sender_status = state.build_status(
-        senders, advertised=cycle.advertised, empty=cycle.advertised_empty, reports=knowledge.source_ranges, clock=clock
+        senders, advertised=cycle.advertised, empty=cycle.advertised_empty, reports=dirty_state.source_ranges, clock=clock
     )
     messages = addressing.address(
         drafts,

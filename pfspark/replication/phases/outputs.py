@@ -12,7 +12,7 @@ from pfspark.replication.phases.gap_detection import Gaps
 from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.replica_lifecycle import Lifecycle
 from pfspark.replication.phases.send_cycle import Cycle
-from pfspark.replication.phases.state_update import Knowledge
+from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.status_exchange import StatusRequests, UnsolicitedStatus
 from pfspark.rules import agenda, backfill, intake, receiving, round_invariants, state, status
 from pfspark.rules.dataframe_ops import in_folders, materialized, outside_folders, sent_later, union_all
@@ -22,7 +22,7 @@ from pfspark.spark.dag import phase
 @phase
 def schedule_tasks(
     inputs: RoundInputs,
-    knowledge: Knowledge,
+    dirty_state: DirtyState,
     gaps: Gaps,
     edits: Edits,
     cycle: Cycle,
@@ -35,18 +35,18 @@ def schedule_tasks(
     """Return the new, changed and cancelled tasks of the replicas that this round updates (`dirty`)."""
     replicas = in_folders(edits.replicas, dirty)
     to_erase = agenda.to_erase(replicas)
-    entries = union_all(
-        agenda.as_tasks(sent_later(cycle.folders), TaskKind.SEND),
-        agenda.as_tasks(backfill.next_due(gaps.timed, requested=gaps.requests), TaskKind.BACKFILL),
+    tasks = union_all(
+        agenda.as_tasks(sent_later(cycle.send_times), TaskKind.SEND),
+        agenda.as_tasks(backfill.next_due(gaps.timed_gaps, requested=gaps.requests), TaskKind.BACKFILL),
         agenda.as_tasks(status_requests.inquiries, TaskKind.INQUIRE),
-        agenda.as_tasks(status.restart_timer(knowledge.changed, clock=clock), TaskKind.STATUS),
+        agenda.as_tasks(status.restart_timer(dirty_state.changed, clock=clock), TaskKind.STATUS),
         agenda.as_tasks(unsolicited.repeats, TaskKind.REPEAT),
         agenda.as_tasks(agenda.next_maintenance(to_erase, clock=clock), TaskKind.ERASE),
-        agenda.as_tasks(agenda.next_maintenance(expiry.limited, clock=clock), TaskKind.EXPIRE),
+        agenda.as_tasks(agenda.next_maintenance(expiry.age_limited, clock=clock), TaskKind.EXPIRE),
     )
-    wanted = materialized(outside_folders(entries, agenda.erased(replicas)))
-    rescheduled = agenda.recomputed_keys(dirty, status_due=unsolicited.folders, replicas=edits.replicas)
-    return agenda.update(inputs.agenda, scheduled=wanted, recomputed=rescheduled, clock=clock)
+    scheduled = materialized(outside_folders(tasks, agenda.erased(replicas)))
+    recomputed = agenda.recomputed_keys(dirty, status_due=unsolicited.idle, replicas=edits.replicas)
+    return agenda.update(inputs.agenda, scheduled=scheduled, recomputed=recomputed, clock=clock)
 
 
 @phase
@@ -59,18 +59,18 @@ def build_receipts(merged: MergedHierarchy, inbox: Inbox, edits: Edits) -> DataF
 
 @phase
 def build_state_rows(
-    knowledge: Knowledge, edits: Edits, cycle: Cycle, expiry: Expiry, lifecycle: Lifecycle, clock: DataFrame
+    dirty_state: DirtyState, edits: Edits, cycle: Cycle, expiry: Expiry, lifecycle: Lifecycle, clock: DataFrame
 ) -> DataFrame:
     """Return the new rows of `state`: each store's own ranges and those that its peers reported."""
-    return state.record(
-        knowledge.gained, cycle.sending, expiry.expired, union_all(knowledge.newly_reported, lifecycle.carried_over),
-        empty=knowledge.settled, returned=knowledge.returned, replicas=edits.replicas, clock=clock,
+    return state.new_rows(
+        dirty_state.gained, cycle.sending, expiry.expired, union_all(dirty_state.newly_reported, lifecycle.inherited),
+        empty=dirty_state.newly_empty, returned=dirty_state.returned, replicas=edits.replicas, clock=clock,
     )  # fmt: skip
 
 
 @phase
-def check_invariants(inputs: RoundInputs, knowledge: Knowledge, gaps: Gaps, edits: Edits) -> DataFrame:
+def check_invariants(inputs: RoundInputs, dirty_state: DirtyState, gaps: Gaps, edits: Edits) -> DataFrame:
     """Return the invariant violations that prevent the round from committing."""
-    before = round_invariants.last_assigned(inputs.changes, issued=edits.issued)
-    misnumbered = round_invariants.misnumbered(edits.issued, last_assigned=before)
-    return union_all(misnumbered, round_invariants.applied_gaps(gaps.array, applied=knowledge.applied))
+    last_assigned = round_invariants.last_assigned(inputs.changes, issued=edits.issued)
+    misnumbered = round_invariants.misnumbered(edits.issued, last_assigned=last_assigned)
+    return union_all(misnumbered, round_invariants.applied_gaps(gaps.array, applied=dirty_state.applied))

@@ -25,15 +25,15 @@ class Lifecycle:
     """All replicas after the releases."""
     restarted: DataFrame
     """The transitions of replicas that start a new incarnation."""
-    leaving: DataFrame
+    released: DataFrame
     """The transitions from delete pending to delete now of the replicas that are released."""
-    carried_over: DataFrame
+    inherited: DataFrame
     """The state rows that new incarnations inherit from their predecessors."""
-    table: DataFrame
-    """The state table plus `carried_over`."""
+    state: DataFrame
+    """The state table plus `inherited`."""
     unlisted: DataFrame
     """The delete-pending replicas that their own replica list does not show as removed. They announce the removal."""
-    relisted: DataFrame
+    removed_again: DataFrame
     """The replicas that are gone, but that their replica list shows as delete pending. They announce again that they are gone."""
 
 
@@ -44,22 +44,22 @@ def advance_replicas(inputs: RoundInputs, merged: MergedHierarchy, inbox: Inbox,
     A replica starts a new incarnation if a peer reports one of the replica's own change numbers that the replica lacks, which
     means that it was rolled back.
     """
-    forgotten = state.detect_rollbacks(inbox.accepted, statuses=inputs.letters, applied=inbox.held, replicas=merged.replicas)
-    restarted = with_round_time(forgotten, clock=clock)
-    carried_over = state.carried_over(inputs.state, started=restarted)
+    rolled_back = state.detect_rollbacks(inbox.accepted, statuses=inputs.letters, applied=inbox.held, replicas=merged.replicas)
+    restarted = with_round_time(rolled_back, clock=clock)
+    inherited = state.inherited_rows(inputs.state, restarted=restarted)
     before_release = replace_rows("replicas", merged.replicas, restarted)
     status_messages = receiving.of_types(inbox.current, types=(MessageType.STATUS,))
     acknowledged = removal.acknowledgements(status_messages, statuses=inputs.letters, replicas=before_release, clock=clock)
     unlisted = removal.unlisted(before_release, changed=merged.changed.folders, tree=merged.trees.tree)
-    released = removal.release(acknowledged, applied=inbox.held, replicas=before_release, unlisted=unlisted)
-    leaving = with_round_time(released, clock=clock)
+    releasable = removal.release(acknowledged, applied=inbox.held, replicas=before_release, unlisted=unlisted)
+    released = with_round_time(releasable, clock=clock)
     return Lifecycle(
         before_release=before_release,
-        replicas=replace_rows("replicas", before_release, leaving),
+        replicas=replace_rows("replicas", before_release, released),
         restarted=restarted,
-        leaving=leaving,
-        carried_over=carried_over,
-        table=append(inputs.state, carried_over),
+        released=released,
+        inherited=inherited,
+        state=append(inputs.state, inherited),
         unlisted=unlisted,
-        relisted=removal.removed_again(before_release, lists=merged.changed.lists),
+        removed_again=removal.removed_again(before_release, lists=merged.changed.lists),
     )

@@ -10,7 +10,7 @@ from pfspark.model.constants import MessageType
 from pfspark.model.round_data import RoundInputs
 from pfspark.replication.phases.delivery import Inbox
 from pfspark.replication.phases.ingestion import Edits
-from pfspark.replication.phases.state_update import Knowledge, OwnCnsets
+from pfspark.replication.phases.state_update import DirtyState, OwnCnsets
 from pfspark.rules import backfill, hierarchy, receiving, sending, state, status
 from pfspark.rules.dataframe_ops import in_folders, sent_later, sent_now
 from pfspark.spark.dag import phase
@@ -22,7 +22,7 @@ class Cycle:
 
     pending: DataFrame
     """The ranges that have not been sent before this cycle."""
-    folders: DataFrame
+    send_times: DataFrame
     """The folders with unsent changes, each with its send time."""
     sending: DataFrame
     """The ranges that are sent now."""
@@ -43,16 +43,16 @@ def plan_send_cycle(
     """Select the unsent changes that are due, and exclude the others from the advertised CNSets."""
     pending = sending.pending(own.held, sent=own.sent, returned=own.returned, replicas=replicas)
     limits = sending.limits(hierarchy.properties(tree, names=sending.LIMITS))
-    folders = sending.cycle(pending, agenda=agenda, replicas=replicas, limits=limits, stores=stores, clock=clock)
-    hidden = sending.hidden(pending, deferred=sent_later(folders), replicas=replicas)
-    unsent = sending.unsent(pending, replicas=replicas)
+    send_times = sending.send_times(pending, agenda=agenda, replicas=replicas, limits=limits, stores=stores, clock=clock)
+    still_unadvertised = sending.still_unadvertised(pending, deferred=sent_later(send_times), replicas=replicas)
+    unadvertised = sending.unadvertised(pending, replicas=replicas)
     return Cycle(
         pending=pending,
-        folders=folders,
-        sending=in_folders(pending, sent_now(folders)),
-        advertised=state.advertised(own.applied, hidden=hidden),
-        advertised_empty=state.advertised(own.empty, hidden=hidden),
-        advertised_before=state.advertised(own.applied, hidden=unsent),
+        send_times=send_times,
+        sending=in_folders(pending, sent_now(send_times)),
+        advertised=state.advertised(own.applied, unadvertised=still_unadvertised),
+        advertised_empty=state.advertised(own.empty, unadvertised=still_unadvertised),
+        advertised_before=state.advertised(own.applied, unadvertised=unadvertised),
         limits=limits,
     )
 
@@ -71,19 +71,19 @@ class Replies:
 
 @phase
 def answer_requests(
-    inputs: RoundInputs, knowledge: Knowledge, inbox: Inbox, edits: Edits, cycle: Cycle, clock: DataFrame
+    inputs: RoundInputs, dirty_state: DirtyState, inbox: Inbox, edits: Edits, cycle: Cycle, clock: DataFrame
 ) -> Replies:
     """Answer backfill requests and status requests."""
     requests, status_requests = (
         status.answerable(receiving.of_types(inbox.current, types=(message_type,)), replicas=edits.with_departing)
         for message_type in (MessageType.BACKFILL_REQUEST, MessageType.STATUS_REQUEST)
     )
-    content = backfill.respond(requests, applied=knowledge.applied, empty=knowledge.empty)
+    content = backfill.respond(requests, applied=dirty_state.applied, empty=dirty_state.empty)
     status_replies = status.replies(
         status.requests_to_answer(status_requests, statuses=inputs.letters),
         advertised=cycle.advertised_before,
-        applied=knowledge.applied,
-        reports=knowledge.reported,
+        applied=dirty_state.applied,
+        reports=dirty_state.reported,
         replicas=edits.replicas,
         clock=clock,
     )

@@ -50,7 +50,7 @@ class OwnCnsets:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Knowledge(OwnCnsets):
+class DirtyState(OwnCnsets):
     """The replication state of the dirty replicas after this round's messages and edits."""
 
     lists: DataFrame
@@ -65,52 +65,52 @@ class Knowledge(OwnCnsets):
     """The ranges reported by possible backfill sources: the other listed and delete-pending replicas."""
     coverage: DataFrame
     """Each replica's change numbers, split into ranges by whether they are held, arriving, reported or a known gap."""
-    fresh: DataFrame
+    received: DataFrame
     """The received ranges that were not held before."""
-    settled: DataFrame
+    newly_empty: DataFrame
     """The missing ranges that become applied as empty, because peers report that they have no content."""
     gained: DataFrame
-    """`fresh`, `settled` and the change numbers assigned in this round. `held` includes them."""
+    """`received`, `newly_empty` and the change numbers assigned in this round. `held` includes them."""
     changed: DataFrame
     """The replicas that received or assigned change numbers."""
 
 
 @phase
-def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edits: Edits, dirty: DataFrame) -> Knowledge:
+def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edits: Edits, dirty: DataFrame) -> DirtyState:
     """Record the CNSets that peers reported, and compare them with the ranges that each replica holds or has received."""
-    table = materialized(in_folders(lifecycle.table, dirty))
-    own = materialized(state.own(table, replicas=edits.replicas))
-    before = state.ranges_of(own, entry=Entry.APPLIED)
-    reported_before = state.peer_reports(table, replicas=edits.replicas)
-    received = state.received_reports(inbox.current, statuses=inputs.letters, recorded=reported_before)
-    newly_reported = state.new_reports(received, recorded=reported_before, incarnations=inbox.incarnations)
+    state_rows = materialized(in_folders(lifecycle.state, dirty))
+    own_rows = materialized(state.own_rows(state_rows, replicas=edits.replicas))
+    applied_before = state.ranges_of(own_rows, entry=Entry.APPLIED)
+    reported_before = state.peer_reports(state_rows, replicas=edits.replicas)
+    reports = state.received_reports(inbox.current, statuses=inputs.letters, recorded=reported_before)
+    newly_reported = state.new_reports(reports, recorded=reported_before, incarnations=inbox.incarnations)
     reported = state.with_new_reports(reported_before, newly_reported)
     lists = materialized(in_folders(edits.trees.lists, dirty))
     source_ranges, coverage = compare_with_sources(
-        before, reported,
+        applied_before, reported,
         arriving=inbox.carried, array=in_folders(inputs.array, dirty), lists=lists, incarnations=inbox.incarnations,
         stores=inputs.stores,
     )  # fmt: skip
-    fresh = backfill.new_ranges(coverage)
-    settled = backfill.empty_ranges(backfill.absent(coverage), replicas=edits.with_departing)
-    gained = state.gained(fresh, settled, edits.issued)
-    held = union_all(before, gained)
-    return Knowledge(
+    received = backfill.new_ranges(coverage)
+    newly_empty = backfill.empty_ranges(backfill.absent(coverage), replicas=edits.with_departing)
+    gained = state.gained_ranges(received, newly_empty, edits.issued)
+    held = union_all(applied_before, gained)
+    return DirtyState(
         lists=lists,
         tree=in_folders(edits.trees.tree, dirty),
         newly_reported=newly_reported,
         reported=state.current_only(reported, incarnations=inbox.incarnations),
         source_ranges=source_ranges,
         coverage=coverage,
-        fresh=fresh,
-        settled=settled,
-        returned=sending.returned(union_all(fresh, settled)),
+        received=received,
+        newly_empty=newly_empty,
+        returned=sending.returned_ranges(union_all(received, newly_empty)),
         gained=gained,
         held=held,
         applied=state.canonical(held),
-        empty=union_all(state.ranges_of(own, entry=Entry.EMPTY), settled),
-        sent=state.ranges_of(own, entry=Entry.SENT),
-        changed=keys_of(fresh, edits.issued),
+        empty=union_all(state.ranges_of(own_rows, entry=Entry.EMPTY), newly_empty),
+        sent=state.ranges_of(own_rows, entry=Entry.SENT),
+        changed=keys_of(received, edits.issued),
     )
 
 

@@ -12,7 +12,7 @@ from pfspark.replication.phases.delivery import Delivery, Inbox, Tasks
 from pfspark.replication.phases.gap_detection import Gaps
 from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.send_cycle import Cycle
-from pfspark.replication.phases.state_update import Knowledge
+from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.updates import replace_rows
 from pfspark.rules import agenda, intake, sending, source_ranking, status
 from pfspark.rules.dataframe_ops import in_folders, keys_of, outside_folders, sent_now, union_all
@@ -27,7 +27,7 @@ class StatusRequests:
     """The recipients of status requests, each with the time of the next request."""
     contacts: DataFrame
     """Replacement rows of `contacts` for the peers that sent a message or were sent a request."""
-    named: DataFrame
+    responder_events: DataFrame
     """New `backfill` events for the status responders whose request time was set (`source_ranking.responder_events`)."""
 
 
@@ -37,7 +37,7 @@ def request_status(
     delivery: Delivery,
     tasks: Tasks,
     inbox: Inbox,
-    knowledge: Knowledge,
+    dirty_state: DirtyState,
     gaps: Gaps,
     edits: Edits,
     dirty: DataFrame,
@@ -48,9 +48,9 @@ def request_status(
     open_inquiries = in_folders(agenda.of_kind(tasks.agenda, kind=TaskKind.INQUIRE), dirty)
     responders = source_ranking.responders(
         status.with_responder_choice(started, replicas=edits.with_departing),
-        holders=status.holders(knowledge.lists),
-        missing=in_folders(gaps.timed, started),
-        gives=source_ranking.available(in_folders(knowledge.source_ranges, started)),
+        holders=status.holders(dirty_state.lists),
+        missing=in_folders(gaps.timed_gaps, started),
+        offers=source_ranking.offered_ranges(in_folders(dirty_state.source_ranges, started)),
         contacts=delivery.contacts,
         tree=in_folders(edits.trees.tree, started),
         stores=inputs.stores,
@@ -59,12 +59,14 @@ def request_status(
     )
     inquiries = status.inquiries(
         requests=started, responders=responders, tasks=open_inquiries, accepted=inbox.accepted, current=inbox.current,
-        replicas=edits.with_departing, lists=knowledge.lists, stores=inputs.stores, clock=clock,
+        replicas=edits.with_departing, lists=dirty_state.lists, stores=inputs.stores, clock=clock,
     )  # fmt: skip
     contact_updates = source_ranking.record_requests(delivery.contacts, requested=gaps.requests, responders=responders)
-    named = source_ranking.responder_events(responders, requested=gaps.requests)
+    responder_events = source_ranking.responder_events(responders, requested=gaps.requests)
     return StatusRequests(
-        inquiries=inquiries, contacts=replace_rows("contacts", delivery.contact_updates, contact_updates), named=named
+        inquiries=inquiries,
+        contacts=replace_rows("contacts", delivery.contact_updates, contact_updates),
+        responder_events=responder_events,
     )
 
 
@@ -72,7 +74,7 @@ def request_status(
 class UnsolicitedStatus:
     """The replicas that send status without a request."""
 
-    folders: DataFrame
+    idle: DataFrame
     """The replicas that have had no change for the status interval."""
     repeats: DataFrame
     """The replicas that repeat their status, each with the next time."""
@@ -82,22 +84,23 @@ class UnsolicitedStatus:
 
 @phase
 def report_status(
-    tasks: Tasks, knowledge: Knowledge, edits: Edits, cycle: Cycle, dirty: DataFrame, clock: DataFrame
+    tasks: Tasks, dirty_state: DirtyState, edits: Edits, cycle: Cycle, dirty: DataFrame, clock: DataFrame
 ) -> UnsolicitedStatus:
     """Send status after a folder has been idle, and repeat it while a peer is behind."""
-    unchanged = in_folders(outside_folders(dirty, knowledge.changed), status.live_replicas(edits.replicas))
+    unchanged = in_folders(outside_folders(dirty, dirty_state.changed), status.live_replicas(edits.replicas))
     behind = status.with_lagging_peers(
-        in_folders(cycle.advertised, unchanged), reports=knowledge.reported, peers=sending.recipients(knowledge.lists)
+        in_folders(cycle.advertised, unchanged), reports=dirty_state.reported, peers=sending.recipients(dirty_state.lists)
     )  # fmt: skip
     repeat_tasks, status_tasks = (
-        in_folders(agenda.of_kind(tasks.agenda, kind=why), dirty) for why in (TaskKind.REPEAT, TaskKind.STATUS)
+        in_folders(agenda.of_kind(tasks.agenda, kind=kind), dirty) for kind in (TaskKind.REPEAT, TaskKind.STATUS)
     )
     repeats = status.repeat(
-        behind, repeat_tasks, strokes=status_tasks, keys=dirty, changed=knowledge.changed, policies=status.repeating(clock)
+        behind, repeat_tasks, status_tasks=status_tasks, keys=dirty, changed=dirty_state.changed,
+        policies=status.repeating_orgs(clock)
     )  # fmt: skip
-    user_changes = intake.by_users(edits.issued)
+    user_changes = intake.with_user_edits(edits.issued)
     idle = status.unsolicited_due(
-        agenda.of_kind(tasks.due, kind=TaskKind.STATUS), changed=union_all(knowledge.fresh, user_changes)
+        agenda.of_kind(tasks.due, kind=TaskKind.STATUS), changed=union_all(dirty_state.received, user_changes)
     )
     reporting = in_folders(idle, status.live_replicas(edits.with_departing))
-    return UnsolicitedStatus(folders=idle, repeats=repeats, sending=keys_of(reporting, sent_now(repeats)))
+    return UnsolicitedStatus(idle=idle, repeats=repeats, sending=keys_of(reporting, sent_now(repeats)))

@@ -14,8 +14,8 @@ def merge_hierarchy(trees: Hierarchy, versions: DataFrame, clock: DataFrame) -> 
     """Merge hierarchy changes. Return the whole updated hierarchy and the part of it that changed."""
     merged = hierarchy.merge(trees.tree, versions, by_object=hierarchy.object_merge_orgs(clock))
     tree = replace_rows("tree", trees.tree, merged)
-    seen = hierarchy.folders(hierarchy.of_stores(tree, merged))
-    folders = hierarchy.changed(seen, before=trees.folders, updated=merged)
+    all_folders = hierarchy.folders(hierarchy.trees_of_stores(tree, merged))
+    folders = hierarchy.changed_folders(all_folders, before=trees.folders, updated=merged)
     changed = Hierarchy(merged, folders, hierarchy.lists(in_folders(tree, folders), folders=folders))
     return overlay_trees(trees, changed, tree), changed
 

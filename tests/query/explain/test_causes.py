@@ -53,7 +53,7 @@ def test_version_is_superseded_by_derived_version(spark: SparkSession) -> None:
     ]
     held = frame(spark, "", log, "org string, store string, folder string, entry string, origin string, cn_min bigint, "
                  "cn_max bigint, at timestamp")  # fmt: skip
-    found = evidence.hidden_versions(versions, winners=items.readable(versions), log=held).collect()
+    found = evidence.hidden_versions(versions, winners=items.winning_versions(versions), state_log=held).collect()
     assert {row["cn_min"]: (row["cause"], row["version"], row["at"].astimezone(UTC)) for row in found} == {
         1: (Cause.SUPERSEDED, "P2:1", minutes(45)),
         2: (Cause.SUPERSEDED, "P1:3", minutes(30)),
@@ -67,9 +67,9 @@ def test_assignment_time_survives_restore(spark: SparkSession) -> None:
     log = [{**REPLICA, "entry": "applied", "origin": "P1", "cn_min": 1, "cn_max": 2, "at": minutes(1)}]
     changes = [{"org": "o", "folder": "F", "origin": "P1", "cn": cn, "at": minutes(cn)} for cn in (2, 3)]
     key = "org string, folder string, origin string"
-    found = evidence.assignments(
+    found = evidence.assignment_times(
         frame(spark, "", requested, f"store string, {key}, cn_min bigint, cn_max bigint"),
-        log=frame(spark, "", log, f"store string, entry string, {key}, cn_min bigint, cn_max bigint, at timestamp"),
+        state_log=frame(spark, "", log, f"store string, entry string, {key}, cn_min bigint, cn_max bigint, at timestamp"),
         changes=frame(spark, "", changes, f"{key}, cn bigint, at timestamp"),
     ).collect()
     assert {(row["cn_min"], row["cn_max"]): row["at"].astimezone(UTC) for row in found} == {

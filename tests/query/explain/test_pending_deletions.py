@@ -154,7 +154,7 @@ def test_pending_deletion_is_noticed_after_its_ingestion(spark: SparkSession) ->
 
 
 def test_hierarchy_is_traversed_only_for_outstanding_deletions(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    replace_rule(monkeypatch, "scope.edges", lambda *args, **kwargs: pytest.fail("The hierarchy was read."))
+    replace_rule(monkeypatch, "scope.parent_edges", lambda *args, **kwargs: pytest.fail("The hierarchy was read."))
     assert first_notices(spark, state_tables(delivery("B", 3, 3))) == {}
 
 

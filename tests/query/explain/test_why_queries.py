@@ -39,6 +39,6 @@ def test_refused_edit_is_reported_once_in_its_resolved_folder(state: Replication
     refusals = Relation.of([{**edit, "reason": "no_replica_here"}], "org string, edit_id string, reason string, at timestamp")
     questions = subjects.relation([("main", "A", "A:1", "stray"), ("main", "A", "A:2", "stray")]).node
     refused = subjects.refused_edits(edits.node, refusals=refusals.node, questions=questions)
-    matching = subjects.matching_edits(subjects.resolved(refused, changes=state.node("changes")), questions=questions)
+    matching = subjects.matching_edits(subjects.resolve_folder_refs(refused, changes=state.node("changes")), questions=questions)
     [row] = state.evaluator.collect(subjects.distinct_edits(matching)).to_pylist()
     assert (row["store"], row["folder"], row["made_by"], row["reason"]) == ("A", "A:1", "B", "no_replica_here")
