@@ -129,13 +129,13 @@ def settle(keys: Sequence[str], keep: Column, *layers: DataFrame) -> DataFrame:
     points, _ = _sweep(keys, layers)
     window = Window.partitionBy(*keys).orderBy(_POINT)
     previous = F.lag(keep, 1, False).over(window)
-    boundaries = points.select(*keys, _POINT, keep.alias("kept"), previous.alias("before")).where("kept != before")
-    return _segments(boundaries, keys, F.col("kept"))
+    boundaries = points.select(*keys, _POINT, keep.alias("_is_kept"), previous.alias("_was_kept")).where("_is_kept != _was_kept")
+    return _segments(boundaries, keys, F.col("_is_kept"))
 
 
 def _combine(left: DataFrame, right: DataFrame, keys: Sequence[str], keep: Column) -> DataFrame:
-    """Apply `settle` to two sets, where measure `a` counts the ranges of `left` and `b` those of `right`."""
-    return settle(keys, keep, _layer(left, keys, a=1, b=0).unionAll(_layer(right, keys, a=0, b=1)))
+    """Apply `settle` to two sets, whose ranges are counted in the measures `_left` and `_right`."""
+    return settle(keys, keep, _layer(left, keys, _left=1, _right=0).unionAll(_layer(right, keys, _left=0, _right=1)))
 
 
 def _layer(ranges: DataFrame, keys: Sequence[str], **measures: int) -> DataFrame:
@@ -155,7 +155,7 @@ def canonical(ranges: DataFrame, keys: Sequence[str] = KEYS) -> DataFrame:
     Raises:
         AnalysisException: If a required column is missing.
     """
-    return settle(keys, F.col("a") > 0, _layer(ranges, keys, a=1))
+    return settle(keys, F.col("_left") > 0, _layer(ranges, keys, _left=1))
 
 
 def union(left: DataFrame, right: DataFrame, keys: Sequence[str] = KEYS) -> DataFrame:
@@ -172,7 +172,7 @@ def union(left: DataFrame, right: DataFrame, keys: Sequence[str] = KEYS) -> Data
     Raises:
         AnalysisException: If a required column is missing.
     """
-    return _combine(left, right, keys, (F.col("a") > 0) | (F.col("b") > 0))
+    return _combine(left, right, keys, (F.col("_left") > 0) | (F.col("_right") > 0))
 
 
 def subtract(left: DataFrame, right: DataFrame, keys: Sequence[str] = KEYS) -> DataFrame:
@@ -195,7 +195,7 @@ def subtract(left: DataFrame, right: DataFrame, keys: Sequence[str] = KEYS) -> D
     >>> subtract(reported, applied).orderBy("origin").collect()
     [Row(origin='PFS1', cn_min=12, cn_max=16), Row(origin='PFS2', cn_min=21, cn_max=28)]
     """
-    return _combine(left, right, keys, (F.col("a") > 0) & (F.col("b") == 0))
+    return _combine(left, right, keys, (F.col("_left") > 0) & (F.col("_right") == 0))
 
 
 def intersect(left: DataFrame, right: DataFrame, keys: Sequence[str] = KEYS) -> DataFrame:
@@ -212,7 +212,7 @@ def intersect(left: DataFrame, right: DataFrame, keys: Sequence[str] = KEYS) -> 
     Raises:
         AnalysisException: If a required column is missing.
     """
-    return _combine(left, right, keys, (F.col("a") > 0) & (F.col("b") > 0))
+    return _combine(left, right, keys, (F.col("_left") > 0) & (F.col("_right") > 0))
 
 
 def size(ranges: DataFrame, by: Sequence[str]) -> DataFrame:

@@ -24,7 +24,7 @@ store | string | store name
 folder | string | folder ID
 origin | string | label of the replica that assigned the change numbers
 cn | bigint | change number
-last | bigint | last change number assigned; 0 if none
+last_cn | bigint | last change number assigned; 0 if none
 cn_min | bigint | first change number in the range
 cn_max | bigint | last change number in the range, inclusive
 peer | string | peer store
@@ -38,35 +38,36 @@ life | bigint | incarnation of the replica; starts at 1 and increases after an e
 standing | string | {one_of(ReplicaStatus)}
 now | timestamp | current time on the organization's clock
 at | timestamp | time of the round on the organization's clock; for an edit or message, its creation time
-nth | int | position among the store's edits in this round
+position | int | position among the store's edits in this round
+rank | int | rank among the sources, from 1
 place | bigint | order among edits with the same timestamp
-decided | timestamp | for a store-generated edit, the time of the change that caused it; null for a user edit
+deleted_position | int | position of the edit that deletes the folder or an ancestor
+caused_at | timestamp | for a store-generated edit, the time of the change that caused it; null for a user edit
 action | string | {one_of(Action)}
 edit_id | string | edit ID
 item | string | item that the edit applies to
 object | string | ID of the item or, in the hierarchy, of the folder
 target | string | folder that the edit applies to; `@` plus the edit ID if it is created in this round
 parent | string | parent folder ID; empty for a top-level folder
-above | string | an ancestor of the folder in the store's hierarchy
+ancestor | string | an ancestor of the folder in the store's hierarchy
 branch | string | the folder itself or its nearest ancestor that is tracked edit by edit
 name | string | display name
 properties | map<string,string> | properties that the edit sets
-properties_all | array<{PROPERTY}> | all properties of the folder after the edit
+all_properties | array<{PROPERTY}> | all properties of the folder after the edit
 size | bigint | body size in bytes
 hash | string | SHA-256 of the body
 made_at | timestamp | time of the modification
 predecessors | array<{PREDECESSOR}> | predecessor change list: the highest preceding change number for each origin (F12)
-upon | array<{PREDECESSOR}> | predecessor change list that a new change would get
-known_as | string | current name of the item
+current_name | string | current name of the item
 deleted | boolean | whether the visible version is a deletion
 dominated | boolean | whether the store holds a version derived from this one (F27)
 version | string | change number with its origin, such as PFS2:21
 losers | array<string> | other versions that no later change supersedes
 conflict | boolean | whether there are losing versions
-on | boolean | whether the store is on the folder's replica list after the edit
+is_listed | boolean | whether the store is on the folder's replica list after the edit
 reason | string | reason for the refusal; null if accepted
 listing | string | listed, removed, gone
-deleted_with | array<struct<folder:string,since:int>> | folders deleted with an ancestor, each with the position of the deletion
+deleted_roots | array<struct<folder:string,deleted_position:int>> | deleted branch roots, each with the position of its deletion
 too_deep | array<int> | positions of the edits that would exceed the depth limit
 message_id | string | message ID
 type | string | message type or edit action
@@ -79,52 +80,55 @@ flags | array<string> | message flags (F62)
 bytes | bigint | size in bytes
 recipients | array<{RECIPIENT}> | each recipient and its delivery time
 peers | array<string> | recipient stores
-within | string | ID of the folder at the time of the edit
+folder_id | string | ID of the folder at the time of the edit
 delays | map<string,bigint> | message delay in seconds, for each store that has one
 priority | string | {", ".join(PRIORITIES)} (F48)
 outcome | string | {one_of(Outcome)}
 counts | {CHANGE_COUNTS} | for a message with changes, how many it included and how many were new to the recipient
-asker | string | requesting store; null for updates sent to all peers
+requester | string | requesting store; null for updates sent to all peers
 batch | int | index of the message in its queue, from 0
 applied | bigint | number of applied ranges that cover the segment
 arriving | bigint | number of just-received ranges that cover the segment
-claimed | bigint | number of replicas reported to have the content
-void | bigint | number of replicas that applied the changes without content
-near | bigint | number of replicas in the same site that are reported to have the content
-leaving | bigint | number of delete-pending replicas reported to have the content
-open | bigint | 1 if the range is in the backfill array
+source_count | bigint | number of replicas reported to have the content
+empty_count | bigint | number of replicas that applied the changes without content
+same_site_count | bigint | number of replicas in the same site that are reported to have the content
+delete_pending_count | bigint | number of delete-pending replicas reported to have the content
+in_array | bigint | 1 if the range is in the backfill array
 heard | timestamp | when the gap was detected; for a peer, the time of its last message
 attempt | bigint | number of backfill requests so far
 asked | timestamp | time of the last request for the range, or to the peer; null if none
 suspended | boolean | whether content replication is suspended (F69)
 due | timestamp | due time; null if nothing is scheduled
 since | timestamp | when the timer started
-goes | boolean | whether the message is sent in this round
-before | timestamp | previous due time
+send_now | boolean | whether the message is sent in this round
+previous_due | timestamp | previous due time
 why | string | task type
 step | string | {one_of(BackfillStep)}
 of | string | store that the request was sent to
-rule | string | responder selection: all, three or three_and_oldest
-must | boolean | whether the peer must respond
-leaver | boolean | whether the replica is delete pending
-stamped | boolean | whether the peer moves to the end of the source queue (R122)
-said | timestamp | when the acknowledgement was sent
-proof | string | group of acknowledgements that are evaluated together
-began | timestamp | when the replica became delete pending
+responder_rule | string | responder selection: all, three or three_and_oldest
+must_respond | boolean | whether the peer must respond
+is_same_site | boolean | whether the peer is in the store's site
+is_delete_pending | boolean | whether the replica is delete pending
+counts_as_request | boolean | whether the status request sets the peer's request time, which ranks it last as a source (R122)
+sent_at | timestamp | when the acknowledgement was sent
+ack_group | string | group of acknowledgements that are evaluated together
+pending_since | timestamp | when the replica became delete pending
 schedule | string | times when content may be sent
 size_limit | bigint | message size limit in bytes
 limit_s | bigint | seconds after which items expire
 status_again_s | array<bigint> | first and longest interval between status repeats, in seconds
 age_limit_s | bigint | seconds after which items expire if the folder sets no limit
 rows | bigint | number of rows
-numbers | bigint | number of change numbers in those rows
-by_somebody | boolean | whether any of the changes came from a user edit rather than from the store itself
+change_count | bigint | number of changes
+distinct_count | bigint | number of distinct change numbers among the changes
+has_user_edit | boolean | whether any of the changes came from a user edit rather than from the store itself
 check | string | violated invariant
 sample | string | one violating row, as JSON
 cause | string | why the changes are present or missing (`constants.Cause`)
+other_store | string | store that the cause refers to, such as the sender of a message
 next_at | timestamp | round time of the next expected event; null if none is expected
-next_what | string | type of the next event
-next_of | string | store that causes the next event, or that receives the request
+next_action | string | type of the next event
+next_store | string | store that causes the next event, or that receives the request
 next_type | string | message type of the next event
 """)
 }
@@ -141,13 +145,13 @@ _KEYS = "org store folder"
 _RANGES = f"{_KEYS} origin cn_min cn_max"
 _STATE = f"{_KEYS} entry about origin cn_min cn_max relayed"
 _MESSAGE = "org recipient store folder message_id lost type sender carries asks responders flags at now"
-_EDIT = "org store folder item edit_id at place action name properties size hash now nth decided"
+_EDIT = "org store folder item edit_id at place action name properties size hash now position caused_at"
 _RESOLVED_EDIT = f"{_EDIT} parent target"
-_NUMBERED_FOLDER = f"{_EDIT} parent object reason on label cn"
+_NUMBERED_FOLDER = f"{_EDIT} parent object reason is_listed label cn"
 _VERSION = "org folder origin cn object action name properties predecessors size hash made_at edit_id at"
 _VERSION_PROPERTIES = f"properties | array<{PROPERTY}> | all properties, each with the stamp of the change that set it (R27, R28)"
-_SINCE = "since | int | position of the deletion among the store's edits"
-_GAP = f"{_RANGES} open heard attempt asked claimed near leaving"
+_PEER_COUNTS = "source_count empty_count same_site_count delete_pending_count"
+_GAP = f"{_RANGES} in_array heard attempt asked source_count same_site_count delete_pending_count"
 _TASK = f"{_KEYS} why peer attempt since due"
 _RECEIPT = "org store message_id edit_id type sender folder outcome reason place at counts"
 
@@ -157,7 +161,7 @@ INTERMEDIATE_SCHEMAS = by_name(
         _schema("keys", "a folder at a store", _KEYS),
         _schema("keys_due", "a folder at a store, with a due time", f"{_KEYS} due"),
         _schema("status_timers", "a folder's next unsolicited status message, with its due time", f"{_KEYS} since due"),
-        _schema("membership", "whether a store is on a folder's list after an edit", f"{_KEYS} nth on"),
+        _schema("membership", "whether a store is on a folder's list after an edit", f"{_KEYS} position is_listed"),
         _schema("stores", "a store", "org store"),
         _schema("orgs", "an organization", "org"),
         _schema("probe", "a filter that matches a row", "position", "position | int | position of the filter in its probe"),
@@ -174,7 +178,7 @@ INTERMEDIATE_SCHEMAS = by_name(
         _schema(
             "acknowledgements",
             "a status response that may release a delete-pending replica",
-            f"{_KEYS} sender status said proof began",
+            f"{_KEYS} sender status sent_at ack_group pending_since",
         ),
         # edits
         _schema("object_ids", "the item or folder ID that an edit resolved to", "org edit_id object"),
@@ -183,35 +187,40 @@ INTERMEDIATE_SCHEMAS = by_name(
         _schema(
             "automatic_edits",
             "an edit that a removed replica generates for its own replica list entry",
-            "org store edit_id at place action folder properties now nth decided",
+            "org store edit_id at place action folder properties now position caused_at",
         ),
         _schema("resolved_folders", "a hierarchy edit with its target folder", _RESOLVED_EDIT),
         _schema(
-            "ancestors", "a folder and its ancestor 2^k levels up, after k applications of `double_distance`", f"{_KEYS} above"
+            "ancestors", "a folder and its ancestor 2^k levels up, after k applications of `double_distance`", f"{_KEYS} ancestor"
         ),
         _schema("branches", "a folder and the tracked folder with which it is moved or deleted", f"{_KEYS} branch"),
-        _schema("tree_effects", "the effect of a store's edits on its hierarchy", "org store deleted_with too_deep"),
-        _schema("deleted_folders", "a folder that is deleted with an ancestor", f"{_KEYS} since", _SINCE),
-        _schema("too_deep", "an edit that would exceed the folder depth limit", "org store nth"),
-        _schema("validated_folders", "a hierarchy edit with its validation result", f"{_RESOLVED_EDIT} reason on"),
+        _schema("tree_effects", "the effect of a store's edits on its hierarchy", "org store deleted_roots too_deep"),
+        _schema("deleted_folders", "a folder that is deleted with an ancestor", f"{_KEYS} deleted_position"),
+        _schema("too_deep", "an edit that would exceed the folder depth limit", "org store position"),
+        _schema("validated_folders", "a hierarchy edit with its validation result", f"{_RESOLVED_EDIT} reason is_listed"),
         _schema("numbered_folders", "an accepted hierarchy edit with its change number", _NUMBERED_FOLDER),
         _schema(
             "completed_folders",
             "an accepted hierarchy edit with all fields of its change",
-            f"{_NUMBERED_FOLDER} made_at properties_all".replace(" properties ", " "),
+            f"{_NUMBERED_FOLDER} made_at all_properties".replace(" properties ", " "),
         ),
-        _schema("folder_edits", "a hierarchy edit, accepted or refused", f"{_NUMBERED_FOLDER} made_at properties_all target"),
-        _schema("last_numbers", "the last change number that a replica has assigned", f"{_KEYS} label last"),
-        _schema("lineage", "the predecessors that a new change of an item would get", f"{_KEYS} object upon deleted known_as"),
+        _schema("folder_edits", "a hierarchy edit, accepted or refused", f"{_NUMBERED_FOLDER} made_at all_properties target"),
+        _schema("last_numbers", "the last change number that a replica has assigned", f"{_KEYS} label last_cn"),
+        _schema(
+            "lineage",
+            "the predecessors that a new change of an item would get",
+            f"{_KEYS} object predecessors deleted current_name",
+        ),
         _schema(
             "folder_effects",
             "the state of an item edit's folder after the preceding hierarchy edits",
-            "org edit_id within since on",
-            _SINCE,
+            "org edit_id folder_id deleted_position is_listed",
         ),
-        _schema("validated_items", "an item edit with its validation result", f"{_EDIT} reason upon known_as"),
+        _schema("validated_items", "an item edit with its validation result", f"{_EDIT} reason predecessors current_name"),
         _schema(
-            "numbered_items", "an item edit, accepted with its change number or refused", f"{_EDIT} reason upon known_as label cn"
+            "numbered_items",
+            "an item edit, accepted with its change number or refused",
+            f"{_EDIT} reason predecessors current_name label cn",
         ),
         _schema(
             "completed_items",
@@ -220,8 +229,12 @@ INTERMEDIATE_SCHEMAS = by_name(
         ),
         _schema("new_changes", "a change created in this round, with its store", f"{_VERSION} store", _VERSION_PROPERTIES),
         _schema("superseded", "a change for which the sender holds a later version", f"{_KEYS} origin cn"),
-        _schema("issued", "the change numbers that a replica assigned in this round", f"{_RANGES} rows numbers by_somebody"),
-        _schema("last_assigned", "the highest change number of an origin among the changes", "org folder origin last"),
+        _schema(
+            "issued",
+            "the change numbers that a replica assigned in this round",
+            f"{_RANGES} change_count distinct_count has_user_edit",
+        ),
+        _schema("last_assigned", "the highest change number of an origin among the changes", "org folder origin last_cn"),
         _schema("changes", "a change", _VERSION, _VERSION_PROPERTIES),
         # replication state
         _schema("state_rows", "a row of the replication state table", _STATE),
@@ -234,27 +247,23 @@ INTERMEDIATE_SCHEMAS = by_name(
         _schema(
             "source_ranges",
             "a range that a possible backfill source is reported to have",
-            f"{_KEYS} origin peer about near leaving entry cn_min cn_max",
-            """
-near | boolean | whether the source is in the store's site
-leaving | boolean | whether the source is delete pending
-""",
+            f"{_KEYS} origin peer about is_same_site is_delete_pending entry cn_min cn_max",
         ),
         _schema(
             "report_layer",
             "a reported range with the measures that `coverage` sums",
-            f"{_RANGES} claimed void near leaving",
+            f"{_RANGES} {_PEER_COUNTS}",
             """
-claimed | int | 1 if the peer reports the content; -1 if it applied the range without content
-void | int | 1 if the peer applied the range without content
-near | int | 1 if the peer reports the content and is in the same site
-leaving | int | 1 if the peer reports the content and is delete pending
+source_count | int | 1 if the peer reports the content; -1 if it applied the range without content
+empty_count | int | 1 if the peer applied the range without content
+same_site_count | int | 1 if the peer reports the content and is in the same site
+delete_pending_count | int | 1 if the peer reports the content and is delete pending
 """,
         ),
         _schema(
             "coverage",
             "a segment of a folder's change numbers, with the sums of the ranges that cover it",
-            f"{_RANGES} applied arriving claimed void near leaving open heard attempt asked",
+            f"{_RANGES} applied arriving {_PEER_COUNTS} in_array heard attempt asked",
             """
 heard | bigint | when the gap was detected, in microseconds since 1970; 0 if not in the backfill array
 attempt | bigint | number of backfill requests so far; also 0 if not in the backfill array
@@ -265,40 +274,41 @@ asked | bigint | time of the last request, in microseconds since 1970; 0 if none
         _schema("gaps", "a gap in the backfill array", _GAP),
         _schema("timed_gaps", "a gap that peers report having, with its request time", f"{_GAP} now suspended due"),
         _schema("offers", "a range that a peer can supply, canonical per peer", f"{_KEYS} origin peer cn_min cn_max"),
+        _schema("ranked_sources", "a backfill source and its rank", f"{_KEYS} peer rank"),
         _schema(
-            "ranked_sources", "a backfill source and its rank", f"{_KEYS} peer nth", "nth | int | rank among the sources, from 1"
-        ),
-        _schema(
-            "assigned_gaps", "a gap and its selected source", f"{_KEYS} peer origin cn_min cn_max near leaving attempt asked now"
+            "assigned_gaps",
+            "a gap and its selected source",
+            f"{_KEYS} peer origin cn_min cn_max same_site_count delete_pending_count attempt asked now",
         ),
         _schema(
             "backfill_requests",
             "a gap that is requested in this round",
-            f"{_KEYS} peer origin cn_min cn_max near leaving attempt asked now due",
+            f"{_KEYS} peer origin cn_min cn_max same_site_count delete_pending_count attempt asked now due",
         ),
         _schema("backfill", "an event in the backfill array", f"{_RANGES} step of attempt since due at"),
-        _schema("backfill_responses", "a range to send to the store that requested it", f"{_KEYS} asker origin cn_min cn_max"),
+        _schema(
+            "backfill_responses", "a range to send to the store that requested it", f"{_KEYS} requester origin cn_min cn_max"
+        ),
         _schema("unserved", "a requester for which the store has none of the requested changes", f"{_KEYS} peer"),
         # sending, packing
-        _schema("send_times", "a folder with unsent changes, and its send time", f"{_KEYS} since due goes"),
+        _schema("send_times", "a folder with unsent changes, and its send time", f"{_KEYS} since due send_now"),
         _schema("limits", "the message settings of a folder", f"{_KEYS} schedule size_limit priority"),
-        _schema("updates", "a change to send, with its size", f"{_KEYS} asker origin cn bytes"),
-        _schema("packed", "the content of a message", f"{_KEYS} asker batch carries bytes"),
+        _schema("updates", "a change to send, with its size", f"{_KEYS} requester origin cn bytes"),
+        _schema("packed", "the content of a message", f"{_KEYS} requester batch carries bytes"),
         _schema("recipients", "a recipient of a store's local changes", f"{_KEYS} peer"),
         _schema("holders", "another store with a replica of a folder", f"{_KEYS} peer listing"),
         # status
-        _schema("status_requests", "a status request to answer", f"{_KEYS} peer status leaver"),
+        _schema("status_requests", "a status request to answer", f"{_KEYS} peer status is_delete_pending"),
         _schema("status_replies", "a requester that is answered with a status message", f"{_KEYS} peer flags"),
-        _schema("new_status_requests", "a replica that starts a status request in this round", f"{_KEYS} rule"),
-        _schema("responders", "a store that must respond to a status request", f"{_KEYS} peer stamped now"),
+        _schema("new_status_requests", "a replica that starts a status request in this round", f"{_KEYS} responder_rule"),
+        _schema("responders", "a store that must respond to a status request", f"{_KEYS} peer counts_as_request now"),
         _schema(
             "inquiries",
             "a recipient of a status request, with the retry time",
-            f"{_KEYS} peer asks must attempt since due leaver",
-            "asks | boolean | whether a request is sent to the peer in this round",
+            f"{_KEYS} peer send_now must_respond attempt since due is_delete_pending",
         ),
         _schema("repeating", "an organization whose policy repeats status", "org now status_again_s"),
-        _schema("repeats", "a repeated status message, with its due time", f"{_KEYS} goes attempt since due before"),
+        _schema("repeats", "a repeated status message, with its due time", f"{_KEYS} send_now attempt since due previous_due"),
         # messages
         _schema(
             "drafts",
@@ -354,14 +364,15 @@ asked | bigint | time of the last request, in microseconds since 1970; 0 if none
         _schema(
             "evidence",
             "evidence about a range; without a cause, it applies to every cause",
-            f"{_RANGES} cause nth due of type message_id at reason version",
-            "nth | bigint | rank among the evidence for one cause; the lowest is used",
+            f"{_RANGES} cause rank due other_store type message_id at reason version",
+            "rank | bigint | rank among the evidence for one cause; the lowest is used",
         ),
         _schema("causes", "a range of changes with the same cause", f"{_RANGES} cause since standing attempt due"),
         _schema(
             "explained",
             "a range of changes with the same explanation",
-            f"{_RANGES} cause since of attempt standing reason version message_id at next_at next_what next_of next_type",
+            f"{_RANGES} cause since other_store attempt standing reason version message_id at "
+            "next_at next_action next_store next_type",
         ),
     ]
 )

@@ -32,7 +32,7 @@ MESSAGE_KEY = ("org", "message_id")
 """A message, independent of its recipients."""
 TASK_KEY = (*REPLICA_KEY, "why", "peer")
 """A scheduled task in the `agenda` table."""
-QUEUE_KEY = (*REPLICA_KEY, "asker")
-"""Updates that are packed together: one queue for all peers (null `asker`) and one for each requester."""
+QUEUE_KEY = (*REPLICA_KEY, "requester")
+"""Updates that are packed together: one queue for all peers (null `requester`) and one for each requester."""
 CNSET_KEY = (*REPLICA_KEY, "entry", "about", "origin", "relayed")
 """One CNSet in the replication state table."""

@@ -363,7 +363,7 @@ def referrals(selection: Selection) -> Query:
 def _referrals(labels: DataFrame, *, lists: DataFrame, replicas: DataFrame, stores: DataFrame, links: DataFrame) -> DataFrame:
     readers = in_folders(labels, lists).withColumn("id", F.col("folder"))
     targets = referral.refer(readers, lists=lists, replicas=replicas, stores=stores, links=links)
-    ranked = F.array_sort(F.collect_list(F.when(F.col("nth").isNotNull(), F.struct("nth", "peer", "cost"))))
+    ranked = F.array_sort(F.collect_list(F.when(F.col("rank").isNotNull(), F.struct("rank", "peer", "cost"))))
     by_reader = readers.join(targets, list(REPLICA_KEY), "left").groupBy(*labels.columns)
     return by_reader.agg(ranked["peer"].alias("stores"), ranked["cost"].alias("costs"), F.count_if("cheapest").alias("cheapest"))
 

@@ -54,7 +54,10 @@ The columns of each result are defined in `pfspark.model.intermediate_schemas`. 
 | `origin`, `label` | The replica incarnation that assigned a change number, such as `PFS1~2` |
 | `cn_min`, `cn_max` | An inclusive range of change numbers. Ranges are canonical if none overlap or are adjacent. |
 | `applied`, `empty` | The ranges that a replica holds, and those among them that have no content |
-| `nth` | A position: of an edit among its store's edits in the round, or of a source in a ranking |
+| `position` | The position of an edit among its store's edits in the round |
+| `caused_at` | For an edit that a store generates itself, the time of the change that caused it; null for a user edit |
+| `silent` | When a peer that was sent a request counts as unavailable |
+| `why` | The kind of a scheduled task |
 | `dead` | Whether a folder or one of its ancestors is deleted |
 
 A live folder is one that is not `dead`. A live replica is active or delete pending. A delete-pending replica is released once its

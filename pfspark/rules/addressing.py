@@ -40,7 +40,7 @@ def with_recipients(rows: DataFrame, *, recipients: DataFrame) -> DataFrame:
 @rule("drafts", inline=True)
 def changes(packed: DataFrame, *, recipients: DataFrame) -> DataFrame:
     """Draft the messages that send local changes to all other replicas: 0x2 or 0x4 (R58, R65, R66)."""
-    to_all_peers = with_recipients(packed.where("asker is null"), recipients=recipients)
+    to_all_peers = with_recipients(packed.where("requester is null"), recipients=recipients)
     return as_drafts(to_all_peers, type=change_message_type())
 
 
@@ -52,7 +52,7 @@ def change_message_type() -> Column:
 @rule("drafts", inline=True)
 def backfill_responses(packed: DataFrame) -> DataFrame:
     """Draft the backfill responses, each to its requester only: 0x80000002 or 0x80000004 (R68)."""
-    requested = packed.where("asker is not null").withColumn("peers", F.array("asker"))
+    requested = packed.where("requester is not null").withColumn("peers", F.array("requester"))
     message_type = F.when(F.col("folder") == HIERARCHY, MessageType.HIERARCHY_RESPONSE).otherwise(MessageType.CONTENT_RESPONSE)
     return as_drafts(requested, type=message_type)
 
@@ -61,9 +61,9 @@ def backfill_responses(packed: DataFrame) -> DataFrame:
 def backfill_requests(requested: DataFrame) -> DataFrame:
     """Draft one backfill request per folder and source: 0x8 (R67)."""
     ranges = cnset.join_up(requested, (*REPLICA_KEY, "origin", "peer"), ()).select(
-        *REPLICA_KEY, "peer", F.struct("origin", "cn_min", "cn_max").alias("piece")
+        *REPLICA_KEY, "peer", F.struct("origin", "cn_min", "cn_max").alias("cn_range")
     )
-    by_source = ranges.groupBy(*REPLICA_KEY, "peer").agg(F.array_sort(F.collect_list("piece")).alias("asks"))
+    by_source = ranges.groupBy(*REPLICA_KEY, "peer").agg(F.array_sort(F.collect_list("cn_range")).alias("asks"))
     return as_drafts(by_source.withColumn("peers", F.array("peer")), type=MessageType.BACKFILL_REQUEST)
 
 
@@ -83,19 +83,21 @@ def unsolicited_status(folders: DataFrame, *, recipients: DataFrame) -> DataFram
 
 @rule("drafts", inline=True)
 def status_requests(inquiries: DataFrame) -> DataFrame:
-    """Draft one status request per folder, to all peers whose inquiry has `asks` set: 0x20.
+    """Draft one status request per folder, to all peers whose inquiry has `send_now` set: 0x20.
 
     `responders` lists the peers that must answer (R120, R130). The request of a delete-pending replica is flagged (F62).
     """
     requests = (
-        inquiries.where("asks")
-        .groupBy(*REPLICA_KEY, "leaver")
+        inquiries.where("send_now")
+        .groupBy(*REPLICA_KEY, "is_delete_pending")
         .agg(
             F.array_sort(F.collect_set("peer")).alias("peers"),
-            F.array_sort(F.collect_set(F.when(F.col("must"), F.col("peer")))).alias("responders"),
+            F.array_sort(F.collect_set(F.when(F.col("must_respond"), F.col("peer")))).alias("responders"),
         )
     )
-    flags = F.when(F.col("leaver"), F.array(F.lit(str(Flag.DELETE_PENDING)))).otherwise(F.array().cast("array<string>"))
+    flags = F.when(F.col("is_delete_pending"), F.array(F.lit(str(Flag.DELETE_PENDING)))).otherwise(
+        F.array().cast("array<string>")
+    )
     return as_drafts(requests.withColumn("flags", flags), type=MessageType.STATUS_REQUEST)
 
 

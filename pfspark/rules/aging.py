@@ -27,12 +27,12 @@ def age_limits(replicas: DataFrame, *, limits: DataFrame, policies: DataFrame) -
     The folder's limit, from the tree properties in `limits`, takes precedence over the policy's (F57). A folder limit of `none`
     disables expiry; any other value that is not a valid duration is ignored.
     """
-    folder_limits = limits.select(*REPLICA_KEY, F.col("value").alias("said"))
+    folder_limits = limits.select(*REPLICA_KEY, F.col("value").alias("folder_limit"))
     live = replicas.where(F.col("standing").isin(*LIVE) & (F.col("folder") != HIERARCHY))
     joined = live.select(*REPLICA_KEY).join(folder_limits, list(REPLICA_KEY), "left").join(policies, "org", "left")
-    seconds = F.col("said").try_cast("bigint")
+    seconds = F.col("folder_limit").try_cast("bigint")
     limit = F.when(seconds.between(1, MAX_DURATION_S), seconds).when(
-        F.coalesce(F.col("said") != "none", F.lit(True)), F.col("age_limit_s")
+        F.coalesce(F.col("folder_limit") != "none", F.lit(True)), F.col("age_limit_s")
     )
     return joined.select(*REPLICA_KEY, limit.alias("limit_s")).where("limit_s is not null")
 

@@ -30,13 +30,13 @@ def doublings(levels: int) -> int:
 
 
 def parents(folders: DataFrame) -> DataFrame:
-    """Return each folder that has a parent, with the parent in `above`."""
-    return folders.where(F.col("parent") != ROOT).select(*REPLICA_KEY, F.col("parent").alias("above"))
+    """Return each folder that has a parent, with the parent in `ancestor`."""
+    return folders.where(F.col("parent") != ROOT).select(*REPLICA_KEY, F.col("parent").alias("ancestor"))
 
 
 @rule("ancestors")
 def double_distance(ancestors: DataFrame) -> DataFrame:
-    """Replace `above` with the ancestor at twice the distance. Folders without such an ancestor are dropped."""
-    next_links = ancestors.select(*STORE_KEY, F.col("folder").alias("above"), F.col("above").alias("farther"))
-    joined = ancestors.join(next_links, [*STORE_KEY, "above"])
-    return joined.select(*REPLICA_KEY, F.col("farther").alias("above")).distinct()
+    """Replace `ancestor` with the ancestor at twice the distance. Folders without such an ancestor are dropped."""
+    next_links = ancestors.select(*STORE_KEY, F.col("folder").alias("ancestor"), F.col("ancestor").alias("next_ancestor"))
+    joined = ancestors.join(next_links, [*STORE_KEY, "ancestor"])
+    return joined.select(*REPLICA_KEY, F.col("next_ancestor").alias("ancestor")).distinct()

@@ -22,7 +22,7 @@ def coverage(held: DataFrame, carried: DataFrame, reported: DataFrame, array: Da
     """Split each replica's change numbers into disjoint ranges, and record which inputs cover each range.
 
     The inputs are the ranges that are `held` (counted in `applied`), `carried` by this round's messages (`arriving`), `reported`
-    by peers (see `state.report_layer`) and in the backfill array (`open`). See `cnset.coverage`.
+    by peers (see `state.report_layer`) and in the backfill array (`in_array`). See `cnset.coverage`.
     """
     applied = held.select(*REPLICA_RANGE_KEY, F.lit(1).alias("applied"))
     arriving = carried.select(*REPLICA_RANGE_KEY, F.lit(1).alias("arriving"))
@@ -42,7 +42,7 @@ def array_layer(array: DataFrame) -> DataFrame:
     """
     return array.select(
         *REPLICA_RANGE_KEY,
-        F.lit(1).alias("open"),
+        F.lit(1).alias("in_array"),
         F.unix_micros("heard").alias("heard"),
         F.col("attempt"),
         F.coalesce(F.unix_micros("asked"), F.lit(0)).alias("asked"),
@@ -71,7 +71,7 @@ def empty_ranges(coverage: DataFrame, *, replicas: DataFrame) -> DataFrame:
 
     Replicas in status delete now are excluded, because they no longer track gaps (D8).
     """
-    empty = coverage.where("applied = 0 and arriving = 0 and void > 0 and claimed <= 0")
+    empty = coverage.where("applied = 0 and arriving = 0 and empty_count > 0 and source_count <= 0")
     return empty.join(_live_keys(replicas), list(REPLICA_KEY), "left_semi").select(*REPLICA_RANGE_KEY)
 
 
@@ -86,49 +86,50 @@ def missing(coverage: DataFrame) -> DataFrame:
 
     A range that a peer reports as empty is missing only while another peer has content for it.
     """
-    is_empty = (F.col("void") > 0) & (F.col("claimed") <= 0)
-    return coverage.where("applied = 0 and arriving = 0 and (open > 0 or claimed > 0)").where(~is_empty)
+    is_empty = (F.col("empty_count") > 0) & (F.col("source_count") <= 0)
+    return coverage.where("applied = 0 and arriving = 0 and (in_array > 0 or source_count > 0)").where(~is_empty)
 
 
 @rule("gaps")
 def record_gaps(missing: DataFrame, *, replicas: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the current backfill array: the ranges that each replica knows of but does not hold.
 
-    `claimed` counts the peers that have content for a range, `near` those of them in the same site, and `leaving` those that are
-    delete pending. A gap that is already in the array keeps its `heard` time; a new gap gets the current time. A gap that no peer
-    reports any longer stays in the array, as a lost gap, until one does. Replicas in status delete now or erased have no gaps
-    (D8).
+    `source_count` counts the peers that have content for a range, `same_site_count` those of them in the same site, and
+    `delete_pending_count` those that are delete pending. A gap that is already in the array keeps its `heard` time; a new gap
+    gets the current time. A gap that no peer reports any longer stays in the array, as a lost gap, until one does. Replicas in
+    status delete now or erased have no gaps (D8).
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
-    >>> missing = frame("coverage", {**key, "origin": "PFS2", "cn_min": 4, "cn_max": 5, "open": 0, "claimed": 1, "attempt": 0})
+    >>> numbers = {**key, "origin": "PFS2", "cn_min": 4, "cn_max": 5}
+    >>> missing = frame("coverage", {**numbers, "in_array": 0, "source_count": 1, "attempt": 0})
     >>> active = frame("replicas", {**key, "standing": "active"})
     >>> clock = frame("clock", {"org": "o", "now": "2026-01-05T12:00Z"})
     >>> gaps = record_gaps(missing, replicas=active, clock=clock)
-    >>> gaps.select("origin", "cn_min", "cn_max", "heard", "attempt", "claimed").show()
-    +------+------+------+-------------------+-------+-------+
-    |origin|cn_min|cn_max|              heard|attempt|claimed|
-    +------+------+------+-------------------+-------+-------+
-    |  PFS2|     4|     5|2026-01-05 12:00:00|      0|      1|
-    +------+------+------+-------------------+-------+-------+
+    >>> gaps.select("origin", "cn_min", "cn_max", "heard", "attempt", "source_count").show()
+    +------+------+------+-------------------+-------+------------+
+    |origin|cn_min|cn_max|              heard|attempt|source_count|
+    +------+------+------+-------------------+-------+------------+
+    |  PFS2|     4|     5|2026-01-05 12:00:00|      0|           1|
+    +------+------+------+-------------------+-------+------------+
 
     Source: R76, R85, R88-R90, R144 (Exchange 2007, "Backfill Requests and Backfill Messages"); Q10.
     """
     gaps = missing.join(_live_keys(replicas), list(REPLICA_KEY), "left_semi")
     now = F.unix_micros("now")
     dated = gaps.join(clock.select("org", "now"), "org").withColumn(
-        "heard", F.when(F.col("open") > 0, F.col("heard")).otherwise(now)
+        "heard", F.when(F.col("in_array") > 0, F.col("heard")).otherwise(now)
     )
-    attributes = ("open", *TIMING_COLUMNS, "claimed", "near", "leaving")
+    attributes = ("in_array", *TIMING_COLUMNS, "source_count", "same_site_count", "delete_pending_count")
     return _with_timestamps(cnset.join_up(dated, REPLICA_ORIGIN_KEY, attributes))
 
 
 def wait_seconds(attempt: Column) -> Column:
     """Return the seconds to wait after request number `attempt`, or after detecting the gap if it is 0 (R91, R92, D6).
 
-    Reads the columns `near`, `leaving` and those in `TIMEOUTS`.
+    Reads the columns `same_site_count`, `delete_pending_count` and those in `TIMEOUTS`.
     """
-    regular = timeout(attempt, is_same_site=F.col("near") > 0)
-    held_by_delete_pending = (attempt == 0) & (F.col("leaving") > 0)
+    regular = timeout(attempt, is_same_site=F.col("same_site_count") > 0)
+    held_by_delete_pending = (attempt == 0) & (F.col("delete_pending_count") > 0)
     return F.when(held_by_delete_pending, F.least(regular, F.col("delete_pending_timeout_s"))).otherwise(regular)
 
 
@@ -139,21 +140,21 @@ def with_due_time(gaps: DataFrame, *, clock: DataFrame) -> DataFrame:
     The local timeout applies if a replica in the same site reports the range; this is reevaluated in every round. A retry counts
     from the previous request (V28, V29). A gap that no peer reports has no source and is never due.
 
-    >>> gap = {"org": "o", "cn_min": 4, "cn_max": 5, "claimed": 1, "leaving": 0, "attempt": 0, "heard": "2026-01-05T12:00Z"}
+    >>> gap = {"org": "o", "source_count": 1, "delete_pending_count": 0, "attempt": 0, "heard": "2026-01-05T12:00Z"}
     >>> timeouts = {"backfill_local_s": [21600, 43200, 86400], "backfill_remote_s": [43200, 86400, 172800]}
-    >>> gaps = frame("gaps", {**gap, "near": 1}, {**gap, "near": 0})
-    >>> with_due_time(gaps, clock=frame("clock", {"org": "o", **timeouts})).select("near", "attempt", "due").show()
-    +----+-------+-------------------+
-    |near|attempt|                due|
-    +----+-------+-------------------+
-    |   1|      0|2026-01-05 18:00:00|
-    |   0|      0|2026-01-06 00:00:00|
-    +----+-------+-------------------+
+    >>> gaps = frame("gaps", {**gap, "same_site_count": 1}, {**gap, "same_site_count": 0})
+    >>> with_due_time(gaps, clock=frame("clock", {"org": "o", **timeouts})).select("same_site_count", "attempt", "due").show()
+    +---------------+-------+-------------------+
+    |same_site_count|attempt|                due|
+    +---------------+-------+-------------------+
+    |              1|      0|2026-01-05 18:00:00|
+    |              0|      0|2026-01-06 00:00:00|
+    +---------------+-------+-------------------+
 
     Source: R91-R93.
     """
     since = F.coalesce("asked", "heard")
-    with_policy = gaps.where("claimed > 0").join(clock.select("org", "now", "suspended", *TIMEOUTS), "org")
+    with_policy = gaps.where("source_count > 0").join(clock.select("org", "now", "suspended", *TIMEOUTS), "org")
     return with_policy.withColumn("due", F.timestamp_add("SECOND", wait_seconds(F.col("attempt")), since)).drop(*TIMEOUTS)
 
 
@@ -165,28 +166,30 @@ def due_now(gaps: DataFrame) -> DataFrame:
 
 def is_suspended() -> Column:
     """Return whether suspension blocks the request for a gap (F69). Delete-pending peers can still be asked (D7)."""
-    return is_suspended_content() & (F.col("leaving") == 0)
+    return is_suspended_content() & (F.col("delete_pending_count") == 0)
 
 
 @rule("assigned_gaps", inline=True)
 def unless_suspended(requested: DataFrame, *, lists: DataFrame, clock: DataFrame) -> DataFrame:
     """Drop the content requests of suspended organizations, except those to delete-pending replicas (D7)."""
-    delete_pending = lists.where(F.col("listing") == Listing.REMOVED).select(*REPLICA_KEY, "peer", F.lit(True).alias("leaves"))
+    delete_pending = lists.where(F.col("listing") == Listing.REMOVED).select(
+        *REPLICA_KEY, "peer", F.lit(True).alias("is_delete_pending")
+    )
     joined = requested.join(delete_pending, [*REPLICA_KEY, "peer"], "left").join(clock.select("org", "suspended"), "org")
-    is_blocked = is_suspended_content() & F.col("leaves").isNull()
-    return joined.where(~is_blocked).drop("leaves", "suspended")
+    is_blocked = is_suspended_content() & F.col("is_delete_pending").isNull()
+    return joined.where(~is_blocked).drop("is_delete_pending", "suspended")
 
 
 @rule("array", drives=("array", "requested"))
 def record_requests(array: DataFrame, *, requested: DataFrame) -> DataFrame:
     """Return the backfill array with the attempt count and request time of each `requested` range updated."""
     affected = array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
-    request_layer = requested.select(*REPLICA_RANGE_KEY, F.lit(1).alias("asking"), F.unix_micros("now").alias("now"))
+    request_layer = requested.select(*REPLICA_RANGE_KEY, F.lit(1).alias("is_requested"), F.unix_micros("now").alias("now"))
     updated = cnset.coverage(REPLICA_ORIGIN_KEY, array_layer(affected), request_layer).select(
         *REPLICA_RANGE_KEY,
         "heard",
-        (F.col("attempt") + F.col("asking")).alias("attempt"),
-        F.when(F.col("asking") > 0, F.col("now")).otherwise(F.col("asked")).alias("asked"),
+        (F.col("attempt") + F.col("is_requested")).alias("attempt"),
+        F.when(F.col("is_requested") > 0, F.col("now")).otherwise(F.col("asked")).alias("asked"),
     )
     unaffected = array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
     return unaffected.select(*REPLICA_RANGE_KEY, *TIMING_COLUMNS).unionByName(_with_timestamps(updated))
@@ -194,7 +197,7 @@ def record_requests(array: DataFrame, *, requested: DataFrame) -> DataFrame:
 
 @rule("backfill_responses")
 def respond(requests: DataFrame, *, applied: DataFrame, empty: DataFrame) -> DataFrame:
-    """Return the requested ranges that the store can supply with content, merged per requester (`asker`) and origin.
+    """Return the requested ranges that the store can supply with content, merged per `requester` and origin.
 
     Empty ranges are left out; the status in every message reports them (Q13). Ranges that the store has not advertised yet are
     included, because the requester learned of them before the store was restored.
@@ -203,20 +206,20 @@ def respond(requests: DataFrame, *, applied: DataFrame, empty: DataFrame) -> Dat
     >>> requests = frame("delivered", {**request, "asks": [{"origin": "PFS2", "cn_min": 3, "cn_max": 9}]})
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> held, empty = (frame("ranges", {**key, "origin": "PFS2", "cn_min": low, "cn_max": 7}) for low in (1, 6))
-    >>> respond(requests, applied=held, empty=empty).select("store", "asker", "origin", "cn_min", "cn_max").show()
-    +-----+-----+------+------+------+
-    |store|asker|origin|cn_min|cn_max|
-    +-----+-----+------+------+------+
-    | PFS1| PFS3|  PFS2|     3|     5|
-    +-----+-----+------+------+------+
+    >>> respond(requests, applied=held, empty=empty).select("store", "requester", "origin", "cn_min", "cn_max").show()
+    +-----+---------+------+------+------+
+    |store|requester|origin|cn_min|cn_max|
+    +-----+---------+------+------+------+
+    | PFS1|     PFS3|  PFS2|     3|     5|
+    +-----+---------+------+------+------+
 
     Source: R67, R68, R96, R129: any store that is asked returns all requested changes that it has.
     """
     requested = requests.select(
-        "org", F.col("recipient").alias("store"), "folder", F.col("store").alias("asker"), F.inline("asks")
+        "org", F.col("recipient").alias("store"), "folder", F.col("store").alias("requester"), F.inline("asks")
     )
-    requesters = requested.select(*REPLICA_ORIGIN_KEY, "asker").distinct()
-    keys = (*REPLICA_KEY, "asker", "origin")
+    requesters = requested.select(*REPLICA_ORIGIN_KEY, "requester").distinct()
+    keys = (*REPLICA_KEY, "requester", "origin")
     held = cnset.subtract(
         applied.join(requesters, list(REPLICA_ORIGIN_KEY)), empty.join(requesters, list(REPLICA_ORIGIN_KEY)), keys
     )
@@ -226,7 +229,7 @@ def respond(requests: DataFrame, *, applied: DataFrame, empty: DataFrame) -> Dat
 @rule("backfill", drives=("gaps", "requested"))
 def events(gaps: DataFrame, *, requested: DataFrame, clock: DataFrame) -> DataFrame:
     """Return rows of `backfill`: a `heard` event per new gap, and an `asked` event with its retry time per request."""
-    detected = gaps.where("open = 0").join(clock.select("org", "now"), "org")
+    detected = gaps.where("in_array = 0").join(clock.select("org", "now"), "org")
     never = F.lit(None).cast("timestamp")
     on_detection = {"of": F.lit(None).cast("string"), "attempt": F.lit(0).cast("bigint"), "since": never, "due": never}
     on_request = {"of": F.col("peer"), "attempt": F.col("attempt") + 1, "since": F.col("asked"), "due": F.col("due")}
@@ -244,7 +247,7 @@ def unserved(requests: DataFrame, *, responses: DataFrame, status_replies: DataF
     """Return the backfill requesters (`peer`) that would otherwise get no reply. They are sent a status message."""
     key = [*REPLICA_KEY, "peer"]
     requesters = requests.select("org", F.col("recipient").alias("store"), "folder", F.col("store").alias("peer")).distinct()
-    served = responses.select(*REPLICA_KEY, F.col("asker").alias("peer")).unionByName(status_replies.select(*key))
+    served = responses.select(*REPLICA_KEY, F.col("requester").alias("peer")).unionByName(status_replies.select(*key))
     return requesters.join(served, key, "left_anti")
 
 

@@ -72,11 +72,11 @@ def with_round_time(transitions: DataFrame, *, clock: DataFrame) -> DataFrame:
 
 @rule(like="rows", probed=True)
 def sent_now(rows: DataFrame) -> DataFrame:
-    """Return the rows that are sent in this round: those whose `goes` is true."""
-    return rows.where("goes")
+    """Return the rows that are sent in this round: those whose `send_now` is true."""
+    return rows.where("send_now")
 
 
 @rule(like="rows", probed=True)
 def sent_later(rows: DataFrame) -> DataFrame:
-    """Return the rows that wait for a later round: those whose `goes` is false."""
-    return rows.where("not goes")
+    """Return the rows that wait for a later round: those whose `send_now` is false."""
+    return rows.where("not send_now")

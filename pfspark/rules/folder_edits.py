@@ -1,7 +1,7 @@
 """Validating and numbering folder edits, and converting them to hierarchy changes (R11-R19, R40, R42).
 
-The edits of a store are applied in `nth` order. Automatic edits, which a store makes itself and which have `decided` set, are
-validated and numbered like user edits.
+The edits of a store are applied in `position` order. Automatic edits, which a store makes itself and which have `caused_at` set,
+are validated and numbered like user edits.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pfspark.model.table import PREDECESSOR
 from pfspark.rules import edit_refs
 from pfspark.spark.dag import rule
 
-VERDICTS = "array<struct<nth:int,reason:string,on:boolean>>"
+VERDICTS = "array<struct<position:int,reason:string,is_listed:boolean>>"
 BEFORE_ROUND = -(2**31)
 """The position of a folder's existing properties: before all edits of the round, including automatic ones."""
 
@@ -35,7 +35,7 @@ def resolve(edits: DataFrame, *, ids: DataFrame) -> DataFrame:
 def validate(
     edits: DataFrame, *, folders: DataFrame, lists: DataFrame, tree: DataFrame, deleted: DataFrame, too_deep: DataFrame
 ) -> DataFrame:
-    """Add `reason`, which is null for a valid edit, and `on`: whether the store is on the replica list afterwards.
+    """Add `reason`, which is null for a valid edit, and `is_listed`: whether the store is on the replica list afterwards.
 
     Each edit is validated against the replica list as the earlier edits left it. An edit is refused if it
 
@@ -54,13 +54,15 @@ def validate(
     no_peers = F.array().cast("array<string>")
     by_folder = with_state.groupBy(*STORE_KEY, "target").agg(
         F.array_sort(F.collect_list(_edit_struct())).alias("edits"),
-        F.max(_folder_error()).alias("missing"),
+        F.max(_folder_error()).alias("folder_error"),
         F.coalesce(F.max("listed"), no_peers).alias("listed"),
-        F.coalesce(F.max("kept"), no_peers).alias("kept"),
+        F.coalesce(F.max("fallback"), no_peers).alias("fallback"),
     )
-    initial = F.struct("listed", F.col("missing").cast("string").alias("missing"), F.array().cast(VERDICTS).alias("verdicts"))
+    initial = F.struct(
+        "listed", F.col("folder_error").cast("string").alias("folder_error"), F.array().cast(VERDICTS).alias("verdicts")
+    )
     verdicts = by_folder.select(*STORE_KEY, F.inline(F.aggregate("edits", initial, _validate_next)["verdicts"]))
-    return edits.join(verdicts, [*STORE_KEY, "nth"])
+    return edits.join(verdicts, [*STORE_KEY, "position"])
 
 
 def _with_folder_state(
@@ -68,15 +70,15 @@ def _with_folder_state(
 ) -> DataFrame:
     """Add to each edit the state of its target folder at the editing store.
 
-    The columns are `dead` (deleted before this round's edits), `since` (the position of the edit that deletes the folder),
-    `listed` (the listed peers) and `fallback` (the peers that count as listed if `listed` is empty).
+    The columns are `dead` (deleted before this round's edits), `deleted_position` (the position of the edit that deletes the
+    folder), `listed` (the listed peers) and `fallback` (the peers that count as listed if `listed` is empty).
     """
     folder_key = [*STORE_KEY, "target"]
     states = folders.select(*STORE_KEY, F.col("folder").alias("target"), "dead")
     deletions = deleted.withColumnRenamed("folder", "target")
     is_listed = F.col("property").startswith(REPLICA_PREFIX) & (F.col("value") == Listing.LISTED)
     listed = _peer_arrays(tree.where(is_listed), edit_refs.peer_of(F.col("property")), "listed")
-    fallback = _peer_arrays(lists.where(F.col("listing") == Listing.LISTED), F.col("peer"), "kept")
+    fallback = _peer_arrays(lists.where(F.col("listing") == Listing.LISTED), F.col("peer"), "fallback")
     joined = edits.join(states, folder_key, "left").join(deletions, folder_key, "left")
     return joined.join(listed, folder_key, "left").join(fallback, folder_key, "left")
 
@@ -87,81 +89,87 @@ def _folder_error() -> Column:
 
 
 def _edit_struct() -> Column:
-    """Return the fields of an edit that validation needs, as a struct that sorts by `nth`."""
+    """Return the fields of an edit that validation needs, as a struct that sorts by `position`."""
     entries = F.map_filter("properties", lambda name, _: name.startswith(REPLICA_PREFIX))
 
     def peers(listing: Listing) -> Column:
         return F.transform(F.map_keys(F.map_filter(entries, lambda _, value: value == listing)), edit_refs.peer_of)
 
     return F.struct(
-        "nth",
+        "position",
         "action",
-        F.when(F.col("since") < F.col("nth"), Reason.FOLDER_DELETED).otherwise(F.col("nowhere")).alias("nowhere"),
-        F.col("decided").isNotNull().alias("by_itself"),
+        F.when(F.col("deleted_position") < F.col("position"), Reason.FOLDER_DELETED)
+        .otherwise(F.col("parent_error"))
+        .alias("parent_error"),
+        F.col("caused_at").isNotNull().alias("is_automatic"),
         peers(Listing.LISTED).alias("adds"),
-        peers(Listing.REMOVED).alias("drops"),
+        peers(Listing.REMOVED).alias("removes"),
     )
 
 
 def _validate_next(acc: Column, edit: Column) -> Column:
     """Fold one edit into the accumulator: the replica list, why the folder is missing, and the verdicts so far."""
     listed_before = _effective_list(acc["listed"])
-    listed_after = F.array_except(F.array_union(acc["listed"], edit["adds"]), edit["drops"])
-    removes = F.size(edit["drops"]) > 0
+    listed_after = F.array_except(F.array_union(acc["listed"], edit["adds"]), edit["removes"])
+    removes = F.size(edit["removes"]) > 0
     creates = edit["action"] == Action.CREATE_FOLDER
-    relisted = F.exists(acc["verdicts"], lambda verdict: verdict["on"])
+    relisted = F.exists(acc["verdicts"], lambda verdict: verdict["is_listed"])
     reason = (
-        F.when(~creates & acc["missing"].isNotNull(), acc["missing"])
-        .when(edit["nowhere"].isNotNull(), edit["nowhere"])
-        .when(removes & (F.size(F.array_intersect(listed_before, edit["drops"])) == 0), Reason.NOT_LISTED)
+        F.when(~creates & acc["folder_error"].isNotNull(), acc["folder_error"])
+        .when(edit["parent_error"].isNotNull(), edit["parent_error"])
+        .when(removes & (F.size(F.array_intersect(listed_before, edit["removes"])) == 0), Reason.NOT_LISTED)
         .when(removes & (F.size(listed_after) == 0), Reason.LAST_REPLICA)
-        .when(edit["by_itself"] & (F.array_contains(listed_before, F.col("store")) | relisted), Reason.NOT_LEAVING)
+        .when(edit["is_automatic"] & (F.array_contains(listed_before, F.col("store")) | relisted), Reason.NOT_LEAVING)
     )
     accepted = reason.isNull()
     listed = F.when(accepted, listed_after).otherwise(acc["listed"])
     verdict = F.struct(
-        edit["nth"].cast("int").alias("nth"),
+        edit["position"].cast("int").alias("position"),
         reason.cast("string").alias("reason"),
-        F.array_contains(_effective_list(listed), F.col("store")).alias("on"),
+        F.array_contains(_effective_list(listed), F.col("store")).alias("is_listed"),
     )
     return F.struct(
         listed.alias("listed"),
-        F.when(~(accepted & creates), acc["missing"]).cast("string").alias("missing"),
+        F.when(~(accepted & creates), acc["folder_error"]).cast("string").alias("folder_error"),
         F.concat(acc["verdicts"], F.array(verdict)).alias("verdicts"),
     )
 
 
 def _effective_list(listed: Column) -> Column:
-    """Return the replica list that is in effect: `listed`, or the fallback in `kept` if `listed` is empty."""
-    return F.when(F.size(listed) > 0, listed).otherwise(F.col("kept"))
+    """Return the replica list that is in effect: `listed`, or `fallback` if `listed` is empty."""
+    return F.when(F.size(listed) > 0, listed).otherwise(F.col("fallback"))
 
 
 def _validate_parents(edits: DataFrame, *, folders: DataFrame, deleted: DataFrame, too_deep: DataFrame) -> DataFrame:
-    """Add `nowhere`: the refusal reason if, at the edit's position, its `parent` is unknown, deleted or too deep.
+    """Add `parent_error`: the refusal reason if, at the edit's position, its `parent` is unknown, deleted or too deep.
 
     A folder that was created earlier in the round is a valid parent, unless its own parent was invalid.
     """
     parent_key = [*STORE_KEY, "parent"]
     parents = folders.select(*STORE_KEY, F.col("folder").alias("parent"), F.col("dead").alias("parent_dead"))
-    deletions = deleted.select(*STORE_KEY, F.col("folder").alias("parent"), F.col("since").alias("parent_since"))
+    deletions = deleted.select(
+        *STORE_KEY, F.col("folder").alias("parent"), F.col("deleted_position").alias("parent_deleted_position")
+    )
     creations = edits.where(F.col("action") == Action.CREATE_FOLDER)
-    created = creations.select(*STORE_KEY, F.col("target").alias("parent"), F.col("nth").alias("made"))
-    parent_exists = (F.col("parent") == ROOT) | F.col("parent_dead").isNotNull() | (F.col("made") < F.col("nth"))
-    reason = F.when(F.col("parent_dead") | (F.col("parent_since") < F.col("nth")), Reason.FOLDER_DELETED).when(
+    created = creations.select(*STORE_KEY, F.col("target").alias("parent"), F.col("position").alias("created_position"))
+    parent_exists = (F.col("parent") == ROOT) | F.col("parent_dead").isNotNull() | (F.col("created_position") < F.col("position"))
+    reason = F.when(F.col("parent_dead") | (F.col("parent_deleted_position") < F.col("position")), Reason.FOLDER_DELETED).when(
         ~F.coalesce(parent_exists, F.lit(False)), Reason.UNKNOWN_FOLDER
     )
     with_errors = (
         edits.join(parents, parent_key, "left")
         .join(deletions, parent_key, "left")
         .join(created, parent_key, "left")
-        .join(too_deep.withColumn("deep", F.lit(Reason.TOO_DEEP)), [*STORE_KEY, "nth"], "left")
-        .withColumn("nowhere", F.coalesce(reason, "deep"))
-        .drop("parent_dead", "parent_since", "made", "deep")
+        .join(too_deep.withColumn("depth_error", F.lit(Reason.TOO_DEEP)), [*STORE_KEY, "position"], "left")
+        .withColumn("parent_error", F.coalesce(reason, "depth_error"))
+        .drop("parent_dead", "parent_deleted_position", "created_position", "depth_error")
     )
 
-    orphaned = _refused_creations(with_errors).withColumn("orphaned", F.lit(Reason.UNKNOWN_FOLDER))
+    orphaned = _refused_creations(with_errors).withColumn("orphan_error", F.lit(Reason.UNKNOWN_FOLDER))
     return (
-        with_errors.join(orphaned, parent_key, "left").withColumn("nowhere", F.coalesce("nowhere", "orphaned")).drop("orphaned")
+        with_errors.join(orphaned, parent_key, "left")
+        .withColumn("parent_error", F.coalesce("parent_error", "orphan_error"))
+        .drop("orphan_error")
     )
 
 
@@ -172,14 +180,14 @@ def _refused_creations(edits: DataFrame) -> DataFrame:
     """
 
     def refuse(acc: Column, creation: Column) -> Column:
-        refused = creation["nowhere"].isNotNull() | F.array_contains(acc, creation["parent"])
+        refused = creation["parent_error"].isNotNull() | F.array_contains(acc, creation["parent"])
         return F.when(refused, F.array_append(acc, creation["target"])).otherwise(acc)
 
     candidates = (
         edits.where(F.col("action") == Action.CREATE_FOLDER)
-        .where(F.col("nowhere").isNotNull() | F.col("parent").startswith("@"))
+        .where(F.col("parent_error").isNotNull() | F.col("parent").startswith("@"))
         .groupBy(*STORE_KEY)
-        .agg(F.array_sort(F.collect_list(F.struct("nth", "target", "parent", "nowhere"))).alias("creations"))
+        .agg(F.array_sort(F.collect_list(F.struct("position", "target", "parent", "parent_error"))).alias("creations"))
     )
     not_created = F.aggregate("creations", F.array().cast("array<string>"), refuse)
     return candidates.select(*STORE_KEY, F.explode(not_created).alias("parent"))
@@ -199,12 +207,12 @@ def number(validated: DataFrame, *, last_numbers: DataFrame) -> DataFrame:
     Source: R31, R40, R41, R47, R141.
     """
     accepted = validated.where("reason is null")
-    last_in_hierarchy = last_numbers.where(F.col("folder") == HIERARCHY).select(*STORE_KEY, "label", "last")
-    order = Window.partitionBy(*STORE_KEY).orderBy("nth")
+    last_in_hierarchy = last_numbers.where(F.col("folder") == HIERARCHY).select(*STORE_KEY, "label", "last_cn")
+    order = Window.partitionBy(*STORE_KEY).orderBy("position")
     numbered = (
         accepted.join(last_in_hierarchy, list(STORE_KEY))
-        .withColumn("cn", F.col("last") + F.row_number().over(order))
-        .drop("last")
+        .withColumn("cn", F.col("last_cn") + F.row_number().over(order))
+        .drop("last_cn")
     )
     folder_id = cnset.number_of("label", "cn").alias("object")
     created = numbered.where(F.col("action") == Action.CREATE_FOLDER).select("org", "edit_id", folder_id)
@@ -215,17 +223,17 @@ def number(validated: DataFrame, *, last_numbers: DataFrame) -> DataFrame:
 
 @rule("completed_folders", inline=True)
 def with_properties(numbered: DataFrame, *, tree: DataFrame) -> DataFrame:
-    """Add the change's time (`made_at`) and all properties of its folder, with stamps (`properties_all`; R27, F31).
+    """Add the change's time (`made_at`) and all properties of its folder, with stamps (`all_properties`; R27, F31).
 
     A new stamp is later than every stamp that the store holds for the folder, so no edit is lost if the clock moves back. An
-    automatic edit is stamped just after the change that caused it (`decided`) and sets only the store's own replica list entry.
+    automatic edit is stamped just after the change that caused it (`caused_at`) and sets only the store's own replica list entry.
     """
     stored = tree.withColumnRenamed("folder", "object").join(
         numbered.select(*STORE_KEY, "object"), [*STORE_KEY, "object"], "left_semi"
     )
     newest = stored.groupBy(*STORE_KEY, "object").agg(F.max("stamp.at").alias("newest"))
-    in_order = Window.partitionBy(*STORE_KEY, "object", F.col("decided").isNull()).orderBy("nth")
-    after_cause = F.timestamp_add("MICROSECOND", F.lit(1), F.col("decided"))
+    in_order = Window.partitionBy(*STORE_KEY, "object", F.col("caused_at").isNull()).orderBy("position")
+    after_cause = F.timestamp_add("MICROSECOND", F.lit(1), F.col("caused_at"))
     first_stamp_time = F.coalesce(after_cause, F.greatest("now", F.timestamp_add("MICROSECOND", F.lit(1), F.col("newest"))))
     stamped = (
         numbered.join(newest, [*STORE_KEY, "object"], "left")
@@ -241,24 +249,23 @@ def with_properties(numbered: DataFrame, *, tree: DataFrame) -> DataFrame:
         F.coalesce(with_parent_id, F.create_map().cast("map<string,string>"))
     )
     new_values = stamped.select(
-        *STORE_KEY, "object", F.col("nth").alias("set"), "stamp", F.explode(set_properties).alias("name", "value")
+        *STORE_KEY, "object", F.col("position").alias("set_position"), "stamp", F.explode(set_properties).alias("name", "value")
     )
     old_values = stored.where(~F.col("property").startswith(WHOLE_OBJECT)).select(
-        *STORE_KEY, "object", F.lit(BEFORE_ROUND).alias("set"), "stamp", F.col("property").alias("name"), "value"
+        *STORE_KEY, "object", F.lit(BEFORE_ROUND).alias("set_position"), "stamp", F.col("property").alias("name"), "value"
     )
+    # A change carries all properties of its folder: for each, the last value that was set up to the edit's position.
     latest = (
-        stamped.select(*STORE_KEY, "object", "nth")
+        stamped.select(*STORE_KEY, "object", "position")
         .join(old_values.unionByName(new_values), [*STORE_KEY, "object"])
-        .where("set <= nth")
-        .groupBy(*STORE_KEY, "object", "nth", "name")
-        .agg(F.max_by(F.struct("value", "stamp"), "set").alias("top"))
+        .where("set_position <= position")
+        .groupBy(*STORE_KEY, "object", "position", "name")
+        .agg(F.max_by(F.struct("value", "stamp"), "set_position").alias("latest"))
     )
-    by_edit = latest.groupBy(*STORE_KEY, "object", "nth").agg(
-        F.array_sort(F.collect_list(F.struct("name", "top.value", "top.stamp"))).alias("all")
+    by_edit = latest.groupBy(*STORE_KEY, "object", "position").agg(
+        F.array_sort(F.collect_list(F.struct("name", "latest.value", "latest.stamp"))).alias("all_properties")
     )
-    return stamped.drop("properties", "stamp").join(
-        by_edit.withColumnRenamed("all", "properties_all"), [*STORE_KEY, "object", "nth"]
-    )
+    return stamped.drop("properties", "stamp").join(by_edit, [*STORE_KEY, "object", "position"])
 
 
 @rule("new_changes")
@@ -266,7 +273,7 @@ def as_changes(edits: DataFrame) -> DataFrame:
     """Convert the accepted folder edits to rows of `changes`, with the originating `store`."""
     accepted = edits.where("reason is null")
     properties_json = F.to_json(
-        F.map_from_entries(F.transform("properties_all", lambda entry: F.struct(entry["name"], entry["value"])))
+        F.map_from_entries(F.transform("all_properties", lambda entry: F.struct(entry["name"], entry["value"])))
     )
     return accepted.select(
         "org",
@@ -276,12 +283,12 @@ def as_changes(edits: DataFrame) -> DataFrame:
         "object",
         "action",
         F.lit(None).cast("string").alias("name"),
-        F.col("properties_all").alias("properties"),
+        F.col("all_properties").alias("properties"),
         F.array().cast(f"array<{PREDECESSOR}>").alias("predecessors"),
         F.octet_length(properties_json).cast("bigint").alias("size"),
         F.lit(None).cast("string").alias("hash"),
         "made_at",
-        F.when(F.col("decided").isNull(), F.col("edit_id")).alias("edit_id"),
+        F.when(F.col("caused_at").isNull(), F.col("edit_id")).alias("edit_id"),
         F.col("now").alias("at"),
         "store",
     )
@@ -295,5 +302,5 @@ def outcomes(accepted: DataFrame, refused: DataFrame) -> DataFrame:
 
 @rule("membership", inline=True)
 def membership(folder_edits: DataFrame) -> DataFrame:
-    """Return whether the store is `on` the folder's replica list after each accepted edit, by position (`nth`)."""
-    return folder_edits.where("reason is null").select(*STORE_KEY, F.col("object").alias("folder"), "nth", "on")
+    """Return whether the store is on the folder's replica list (`is_listed`) after each accepted edit, by `position`."""
+    return folder_edits.where("reason is null").select(*STORE_KEY, F.col("object").alias("folder"), "position", "is_listed")

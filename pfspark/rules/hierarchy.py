@@ -52,13 +52,13 @@ def merge(tree: DataFrame, changes: DataFrame, *, by_object: DataFrame) -> DataF
         "store",
         F.col("object").alias("folder"),
         stamp.alias("stamp"),
-        F.struct((~is_automatic).alias("by_somebody"), _stamp_order(stamp)).alias("of"),
+        F.struct((~is_automatic).alias("is_user_change"), _stamp_order(stamp)).alias("object_order"),
         "properties",
     )
-    property_rows = versions.select(*REPLICA_KEY, "of", F.inline("properties")).withColumnRenamed("name", "property")
-    marker = F.when(~F.col("of.by_somebody"), STORE_GENERATED).alias("value")
+    property_rows = versions.select(*REPLICA_KEY, "object_order", F.inline("properties")).withColumnRenamed("name", "property")
+    marker = F.when(~F.col("object_order.is_user_change"), STORE_GENERATED).alias("value")
     objects = versions.join(by_object, "org", "left_semi").select(
-        *REPLICA_KEY, "of", F.lit(WHOLE_OBJECT).alias("property"), marker, "stamp"
+        *REPLICA_KEY, "object_order", F.lit(WHOLE_OBJECT).alias("property"), marker, "stamp"
     )
     return _merge_properties(tree, property_rows.unionByName(objects), by_object=by_object)
 
@@ -87,11 +87,12 @@ def _merge_properties(tree: DataFrame, incoming: DataFrame, *, by_object: DataFr
     candidates = (
         _stored_properties(tree, incoming)
         .unionByName(incoming)
-        .join(by_object.select("org", F.lit(True).alias("wholly")), "org", "left")
+        .join(by_object.select("org", F.lit(True).alias("merges_by_object")), "org", "left")
     )
+    # Structs compare field by field, so the maximum is the value with the highest stamp.
     value = F.struct(_stamp_order(F.col("stamp")), "value", "stamp")
     highest = F.max(value).alias("highest")
-    highest_surviving = F.max(F.when(F.col("wholly") & F.col("stays"), value)).alias("overruled")
+    highest_surviving = F.max(F.when(F.col("merges_by_object") & F.col("survives"), value)).alias("overruled")
     latest = _eligible(candidates).groupBy(*REPLICA_KEY, "property").agg(highest, highest_surviving)
     overruled_row = F.struct(F.concat(F.lit(WHOLE_OBJECT), "property").alias("property"), "overruled.value", "overruled.stamp")
     overruled = F.when(F.col("overruled") < F.col("highest"), overruled_row)
@@ -103,15 +104,15 @@ def _merge_properties(tree: DataFrame, incoming: DataFrame, *, by_object: DataFr
 def _stored_properties(tree: DataFrame, incoming: DataFrame) -> DataFrame:
     """Return the stored properties of the folders in `incoming`, including overridden ones under their plain names.
 
-    `of` is the sort key of the object that has won so far.
+    `object_order` is the sort key of the object that has won so far.
     """
     is_object = F.col("property") == WHOLE_OBJECT
     is_overruled = F.col("property").startswith(WHOLE_OBJECT) & ~is_object
-    winner = F.struct(F.col("value").isNull().alias("by_somebody"), _stamp_order(F.col("stamp")))
+    winner = F.struct(F.col("value").isNull().alias("is_user_change"), _stamp_order(F.col("stamp")))
     plain_name = F.when(is_overruled, F.expr(f"substring(property, {len(WHOLE_OBJECT) + 1})")).otherwise(F.col("property"))
     return (
         tree.join(incoming.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
-        .withColumn("of", F.max(F.when(is_object, winner)).over(Window.partitionBy(*REPLICA_KEY)))
+        .withColumn("object_order", F.max(F.when(is_object, winner)).over(Window.partitionBy(*REPLICA_KEY)))
         .withColumn("property", plain_name)
     )
 
@@ -120,8 +121,10 @@ def _eligible(candidates: DataFrame) -> DataFrame:
     """Drop the properties of losing objects when merging by object. Deletions and replica announcements are kept."""
     is_announcement = F.col("property").startswith(REPLICA_PREFIX) & F.col("value").isin(Listing.LEAVING, Listing.GONE)
     survives = is_announcement | (F.col("property") == DELETED)
-    winner = F.max(F.when(~F.coalesce(survives, F.lit(False)), F.col("of"))).over(Window.partitionBy(*REPLICA_KEY))
-    return candidates.withColumns({"stays": survives, "wins": winner}).where("wholly is null or stays or of <=> wins")
+    winner = F.max(F.when(~F.coalesce(survives, F.lit(False)), F.col("object_order"))).over(Window.partitionBy(*REPLICA_KEY))
+    return candidates.withColumns({"survives": survives, "winner_order": winner}).where(
+        "merges_by_object is null or survives or object_order <=> winner_order"
+    )
 
 
 @rule("orgs", inline=True)
@@ -167,7 +170,7 @@ def directly_deleted(rows: DataFrame) -> DataFrame:
 
 @rule("ancestors", drives=("dead",))
 def parent_links(rows: DataFrame, *, dead: DataFrame) -> DataFrame:
-    """Return each folder with its parent in `above`, for the stores that see a deleted folder."""
+    """Return each folder with its parent in `ancestor`, for the stores that see a deleted folder."""
     affected = rows.join(dead.select(*STORE_KEY), list(STORE_KEY), "left_semi")
     return ancestors.parents(affected)
 
@@ -175,17 +178,19 @@ def parent_links(rows: DataFrame, *, dead: DataFrame) -> DataFrame:
 @rule(amends="dead", drives=("ancestor_links",))
 def propagate_deletion(dead: DataFrame, *, ancestor_links: DataFrame) -> DataFrame:
     """Add to `dead` each folder whose ancestor in `ancestor_links` is already in it."""
-    dead_ancestors = dead.select(*STORE_KEY, F.col("folder").alias("above"))
+    dead_ancestors = dead.select(*STORE_KEY, F.col("folder").alias("ancestor"))
     return dead.unionByName(
-        ancestor_links.join(dead_ancestors, [*STORE_KEY, "above"], "left_semi").select(*REPLICA_KEY)
+        ancestor_links.join(dead_ancestors, [*STORE_KEY, "ancestor"], "left_semi").select(*REPLICA_KEY)
     ).distinct()
 
 
 @rule(amends="rows", drives=("dead",))
 def mark_dead(rows: DataFrame, *, dead: DataFrame) -> DataFrame:
     """Set the `dead` column of `rows`: true for the folders in the DataFrame `dead`, false for all others."""
-    marked = dead.withColumn("buried", F.lit(True))
-    return rows.join(marked, list(REPLICA_KEY), "left").select(*REPLICA_KEY, "parent", F.col("buried").isNotNull().alias("dead"))
+    marked = dead.withColumn("is_marked", F.lit(True))
+    return rows.join(marked, list(REPLICA_KEY), "left").select(
+        *REPLICA_KEY, "parent", F.col("is_marked").isNotNull().alias("dead")
+    )
 
 
 @rule("folders")
@@ -231,8 +236,8 @@ def lists(tree: DataFrame, *, folders: DataFrame) -> DataFrame:
     )
     listed_count = F.sum((F.col("listing") == Listing.LISTED).cast("int")).over(by_folder)
     is_fallback = (listed_count == 0) & (F.row_number().over(last_removed_first) == 1)
-    return live.withColumn("keeps", is_fallback).select(
-        *REPLICA_KEY, "peer", F.when(F.col("keeps"), Listing.LISTED).otherwise(F.col("listing")).alias("listing")
+    return live.withColumn("is_fallback", is_fallback).select(
+        *REPLICA_KEY, "peer", F.when(F.col("is_fallback"), Listing.LISTED).otherwise(F.col("listing")).alias("listing")
     )
 
 
@@ -286,7 +291,7 @@ def replica_transitions(
     was_listed = was_relisted = F.lit(False)
     if membership is not None:
         current = current.join(_membership_summary(membership), list(REPLICA_KEY), "left")
-        was_listed, was_relisted = (F.coalesce(name, F.lit(False)) for name in ("came", "returned"))
+        was_listed, was_relisted = (F.coalesce(name, F.lit(False)) for name in ("was_listed", "was_relisted"))
     is_listed = F.coalesce(F.col("listing") == Listing.LISTED, F.lit(False))
     is_active = F.coalesce(F.col("standing") == ReplicaStatus.ACTIVE, F.lit(False))
     is_absent = F.col("standing").isNull() | (F.col("standing") == ReplicaStatus.ERASED)
@@ -302,7 +307,7 @@ def replica_transitions(
 
 
 def _membership_summary(membership: DataFrame) -> DataFrame:
-    """Return whether the store was listed after any edit (`came`), and listed again after a removal (`returned`)."""
-    is_listed = F.col("on")
-    was_relisted = F.min(F.when(~is_listed, F.col("nth"))) < F.max(F.when(is_listed, F.col("nth")))
-    return membership.groupBy(*REPLICA_KEY).agg(F.max(is_listed).alias("came"), was_relisted.alias("returned"))
+    """Return whether the store was listed after any edit (`was_listed`), and listed again after a removal (`was_relisted`)."""
+    is_listed = F.col("is_listed")
+    was_relisted = F.min(F.when(~is_listed, F.col("position"))) < F.max(F.when(is_listed, F.col("position")))
+    return membership.groupBy(*REPLICA_KEY).agg(F.max(is_listed).alias("was_listed"), was_relisted.alias("was_relisted"))

@@ -64,12 +64,12 @@ def ingested_locally(changes: DataFrame, *, own: DataFrame, receipts: DataFrame)
 def edit_mismatches(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
     """Return the changes that match no edit with their `edit_id` in action, size, hash and item name (R28)."""
     submitted = edits.select(
-        "org", "edit_id", "action", F.col("name").alias("called"), F.coalesce("size", F.lit(0)).alias("bytes"),
-        F.coalesce("hash", F.lit("")).alias("of"),
+        "org", "edit_id", "action", F.col("name").alias("edit_name"), F.coalesce("size", F.lit(0)).alias("edit_size"),
+        F.coalesce("hash", F.lit("")).alias("edit_hash"),
     )  # fmt: skip
     is_folder_change = F.col("folder") == HIERARCHY
-    is_same_item = (F.col("bytes") == F.col("size")) & (F.col("of") == F.coalesce("hash", F.lit("")))
-    is_same_item &= F.col("called").isNull() | F.col("called").eqNullSafe(F.col("name"))
+    is_same_item = (F.col("edit_size") == F.col("size")) & (F.col("edit_hash") == F.coalesce("hash", F.lit("")))
+    is_same_item &= F.col("edit_name").isNull() | F.col("edit_name").eqNullSafe(F.col("name"))
     recorded = changes.where("edit_id is not null").select(*CHANGE_KEY, "edit_id", "action", "name", "size", "hash")
     matched = recorded.join(submitted, ["org", "edit_id", "action"]).where(is_folder_change | is_same_item)
     return recorded.join(matched.select(*CHANGE_KEY), list(CHANGE_KEY), "left_anti")
@@ -100,9 +100,9 @@ def count_mismatches(rounds: DataFrame, **tables: DataFrame) -> DataFrame:
     actual = reduce(DataFrame.unionByName, written)
     expected = rounds.select("round", F.explode("counts").alias("table", "counted")).where(F.col("table").isin(*tables))
     both = expected.join(actual, ["round", "table"], "full").fillna(0, ["rows", "counted"])
-    last_withdrawals = withdrawals(rounds).groupBy("table").agg(F.max("round").alias("since"))
+    last_withdrawals = withdrawals(rounds).groupBy("table").agg(F.max("round").alias("last_withdrawal"))
     return (
         both.join(last_withdrawals, "table", "left")
-        .where("rows != counted and round > coalesce(since, 0)")
+        .where("rows != counted and round > coalesce(last_withdrawal, 0)")
         .select("round", "table", "rows", "counted")
     )

@@ -78,9 +78,10 @@ def receive(
     clock: DataFrame,
     remote: DataFrame | None = None,
 ) -> DataFrame:
-    """Return the due edits with their position (`nth`), and a `reason` for those that are refused immediately.
+    """Return the due edits with their `position`, and a `reason` for those that are refused immediately.
 
-    `nth` orders the edits of a store by time, then `place`, then ID. Edits at a store that is down wait. An edit is refused if
+    `position` orders the edits of a store by time, then `place`, then ID. Edits at a store that is down wait. An edit is refused
+    if
 
     - its store does not exist, or belongs to another host (`remote`);
     - its ID was ingested before, or belongs to an earlier edit in this round;
@@ -93,18 +94,18 @@ def receive(
     """
     due = edits.join(clock.select("org", "now"), "org").where(is_due())
     runnable = due.join(conditions.where("down").select(*STORE_KEY), list(STORE_KEY), "left_anti")
-    known_stores = stores.select(*STORE_KEY, F.lit(True).alias("known"))
+    known_stores = stores.select(*STORE_KEY, F.lit(True).alias("is_local"))
     if remote is not None:
         known_stores = known_stores.join(remote, list(STORE_KEY), "left").select(
-            *STORE_KEY, F.col("host").isNull().alias("known")
+            *STORE_KEY, F.col("host").isNull().alias("is_local")
         )
-    ingested_ids = ingested.select("org", "edit_id", F.lit(True).alias("before")).distinct()
+    ingested_ids = ingested.select("org", "edit_id", F.lit(True).alias("was_ingested")).distinct()
     order = Window.partitionBy(*STORE_KEY).orderBy("at", "place", "edit_id")
-    stale = _stale_resubmissions(runnable, replicas).withColumn("undone", F.lit(True))
-    is_duplicate = F.coalesce("before", F.lit(False)) | F.col("later") | F.col("undone").isNotNull()
+    stale = _stale_resubmissions(runnable, replicas).withColumn("is_stale", F.lit(True))
+    is_duplicate = F.coalesce("was_ingested", F.lit(False)) | F.col("is_repeat") | F.col("is_stale").isNotNull()
     reason = (
-        F.when(F.col("known").isNull(), Reason.UNKNOWN_STORE)
-        .when(~F.col("known"), Reason.WRONG_HOST)
+        F.when(F.col("is_local").isNull(), Reason.UNKNOWN_STORE)
+        .when(~F.col("is_local"), Reason.WRONG_HOST)
         .when(is_duplicate, Reason.ALREADY_TAKEN_IN)
         .when(_is_invalid(), Reason.BAD_VALUE)
     )
@@ -114,10 +115,10 @@ def receive(
         .join(ingested_ids, ["org", "edit_id"], "left")
         .join(F.broadcast(stale), [*STORE_KEY, "edit_id", "at"], "left")
         .withColumn("reason", reason)
-        .withColumn("nth", F.row_number().over(order))
+        .withColumn("position", F.row_number().over(order))
         .withColumn("properties", F.when(_is_folder_edit(), _properties()).otherwise(F.col("properties")))
-        .withColumn("decided", F.lit(None).cast("timestamp"))
-        .drop("known", "before", "later", "undone")
+        .withColumn("caused_at", F.lit(None).cast("timestamp"))
+        .drop("is_local", "was_ingested", "is_repeat", "is_stale")
     )
 
 
@@ -141,20 +142,25 @@ def _stale_resubmissions(edits: DataFrame, replicas: DataFrame) -> DataFrame:
     Such an edit is newer than the last transition of its replica. Only resubmitted edits are joined with the replicas, because
     even a large batch usually has none.
     """
-    folder = F.when(_is_folder_edit(), HIERARCHY).otherwise(F.col("folder")).alias("about")
+    folder = F.when(_is_folder_edit(), HIERARCHY).otherwise(F.col("folder")).alias("replica_folder")
     resubmitted = edits.where(F.col("edit_id").startswith(REINGESTED_PREFIX)).select(*STORE_KEY, "edit_id", "at", folder)
-    transitions = replicas.select(*STORE_KEY, F.col("folder").alias("about"), F.col("at").alias("since"))
-    return resubmitted.join(transitions, [*STORE_KEY, "about"]).where("since < at").select(*STORE_KEY, "edit_id", "at").distinct()
+    transitions = replicas.select(*STORE_KEY, F.col("folder").alias("replica_folder"), F.col("at").alias("transition_at"))
+    return (
+        resubmitted.join(transitions, [*STORE_KEY, "replica_folder"])
+        .where("transition_at < at")
+        .select(*STORE_KEY, "edit_id", "at")
+        .distinct()
+    )
 
 
 def _mark_duplicates(edits: DataFrame, duplicates: DataFrame) -> DataFrame:
-    """Add `later`: whether an earlier edit has the same ID. To save work, only the edits in `duplicates` are sorted."""
+    """Add `is_repeat`: whether an earlier edit has the same ID. To save work, only the edits in `duplicates` are sorted."""
     properties = F.array_sort(F.map_entries("properties"))
     content = ("action", "folder", "item", "name", "size", "hash", properties)  # breaks ties between differing duplicates
     by_id = Window.partitionBy("org", "edit_id").orderBy("at", "place", "store", *content)
     unique, repeats = (edits.join(F.broadcast(duplicates), ["org", "edit_id"], how) for how in ("left_anti", "left_semi"))
-    ranked = repeats.withColumn("later", F.row_number().over(by_id) > 1)
-    return unique.withColumn("later", F.lit(False)).unionByName(ranked)
+    ranked = repeats.withColumn("is_repeat", F.row_number().over(by_id) > 1)
+    return unique.withColumn("is_repeat", F.lit(False)).unionByName(ranked)
 
 
 @rule(drives=("ids",), amends="received")
@@ -253,44 +259,45 @@ def select_item_edits(received: DataFrame) -> DataFrame:
 
 @rule("last_numbers", inline=True)
 def last_numbers(replicas: DataFrame, *, applied: DataFrame) -> DataFrame:
-    """Return the `label` of each replica's current incarnation and the `last` change number it assigned, or 0."""
+    """Return the `label` of each replica's current incarnation and the last change number that it assigned (`last_cn`), or 0."""
     own = replicas.select(*REPLICA_KEY, cnset.label_of("store", "life").alias("label"))
     assigned = applied.select(*REPLICA_KEY, F.col("origin").alias("label"), "cn_max")
     return (
         own.join(assigned, [*REPLICA_KEY, "label"], "left")
         .groupBy(*REPLICA_KEY, "label")
-        .agg(F.coalesce(F.max("cn_max"), F.lit(0)).alias("last"))
+        .agg(F.coalesce(F.max("cn_max"), F.lit(0)).alias("last_cn"))
     )
 
 
 @rule(like="validated", inline=True)
 def refused(validated: DataFrame) -> DataFrame:
-    """Return the refused user edits. An automatic edit (`decided`) that is no longer valid is dropped silently."""
-    return validated.where("reason is not null and decided is null")
+    """Return the refused user edits. An automatic edit (`caused_at`) that is no longer valid is dropped silently."""
+    return validated.where("reason is not null and caused_at is null")
 
 
 @rule("issued")
 def issued_ranges(changes: DataFrame) -> DataFrame:
     """Return the range of change numbers that each replica assigned in this round. They should have no gaps.
 
-    `rows` counts the changes, and `numbers` their distinct numbers. The distinct count uses 64-bit bitmaps, which avoids
-    shuffling one row per number.
+    `change_count` counts the changes, and `distinct_count` their distinct numbers. The distinct count uses 64-bit bitmaps, which
+    avoids shuffling one row per number.
     """
     bit = F.expr(f"shiftleft(1L, cast(pmod(cn, {BITS}) as int))")
     blocks = changes.groupBy(*REPLICA_ORIGIN_KEY, F.expr(f"cn div {BITS}").alias("_block")).agg(
-        F.min("cn").alias("cn_min"), F.max("cn").alias("cn_max"), F.count(F.lit(1)).alias("rows"),
-        F.bit_or(bit).alias("_numbers"), F.max(F.col("edit_id").isNotNull()).alias("by_somebody"),
+        F.min("cn").alias("cn_min"), F.max("cn").alias("cn_max"), F.count(F.lit(1)).alias("change_count"),
+        F.bit_or(bit).alias("_bitmap"), F.max(F.col("edit_id").isNotNull()).alias("has_user_edit"),
     )  # fmt: skip
     return blocks.groupBy(*REPLICA_ORIGIN_KEY).agg(
-        F.min("cn_min").alias("cn_min"), F.max("cn_max").alias("cn_max"), F.sum("rows").alias("rows"),
-        F.sum(F.bit_count("_numbers").cast("bigint")).alias("numbers"), F.max("by_somebody").alias("by_somebody"),
+        F.min("cn_min").alias("cn_min"), F.max("cn_max").alias("cn_max"), F.sum("change_count").alias("change_count"),
+        F.sum(F.bit_count("_bitmap").cast("bigint")).alias("distinct_count"),
+        F.max("has_user_edit").alias("has_user_edit"),
     )  # fmt: skip
 
 
 @rule("ranges", inline=True)
 def with_user_edits(issued: DataFrame) -> DataFrame:
     """Return the issued ranges that include a user edit, as opposed to automatic edits only."""
-    return issued.where("by_somebody").select(*REPLICA_RANGE_KEY)
+    return issued.where("has_user_edit").select(*REPLICA_RANGE_KEY)
 
 
 @rule("changes", inline=True)
@@ -306,7 +313,7 @@ def receipts(edits: DataFrame, folder_edits: DataFrame, item_edits: DataFrame) -
     `edits` supplies those that were refused immediately; `folder_edits` and `item_edits` supply the outcome of all others.
     """
     refused_early = edits.where("reason is not null")
-    user_edits = folder_edits.where("decided is null")
+    user_edits = folder_edits.where("caused_at is null")
     outcomes = refused_early.unionByName(user_edits, allowMissingColumns=True).unionByName(item_edits, allowMissingColumns=True)
     return outcomes.select(
         "org",

@@ -40,23 +40,23 @@ def revisions(edits: DataFrame) -> DataFrame:
 def folder_effects(edits: DataFrame, *, folder_edits: DataFrame, membership: DataFrame, deleted: DataFrame) -> DataFrame:
     """Return the effect of this round's folder edits on each item edit. Unaffected edits have no row.
 
-    `within` is the resolved folder ID, `since` the position of the edit that deletes the folder or an ancestor, and `on` whether
-    the preceding folder edits left the store on the replica list.
+    `folder_id` is the resolved folder ID, `deleted_position` the position of the edit that deletes the folder or an ancestor, and
+    `is_listed` whether the preceding folder edits left the store on the replica list.
     """
     accepted = folder_edits.where("reason is null")
     created = accepted.where(F.col("action") == Action.CREATE_FOLDER).select("org", "edit_id", "object")
-    targets = edits.select(*REPLICA_KEY, "nth", "edit_id", F.col("folder").alias("called"))
-    with_deletions = targets.join(deleted.select(*REPLICA_KEY, "since"), list(REPLICA_KEY), "left")
+    targets = edits.select(*REPLICA_KEY, "position", "edit_id", F.col("folder").alias("folder_ref"))
+    with_deletions = targets.join(deleted.select(*REPLICA_KEY, "deleted_position"), list(REPLICA_KEY), "left")
     resolved = edit_refs.resolve_ids("folder", created, with_deletions)
     latest_membership = (
-        resolved.join(membership.withColumnRenamed("nth", "set"), list(REPLICA_KEY))
-        .where("set < nth")
+        resolved.join(membership.withColumnRenamed("position", "membership_position"), list(REPLICA_KEY))
+        .where("membership_position < position")
         .groupBy("org", "edit_id")
-        .agg(F.max_by("on", "set").alias("on"))
+        .agg(F.max_by("is_listed", "membership_position").alias("is_listed"))
     )
-    effects = resolved.join(latest_membership, ["org", "edit_id"], "left").withColumnRenamed("folder", "within")
-    changed = effects.where("within != called or since is not null or on is not null")
-    return changed.select("org", "edit_id", "within", "since", "on")
+    effects = resolved.join(latest_membership, ["org", "edit_id"], "left").withColumnRenamed("folder", "folder_id")
+    changed = effects.where("folder_id != folder_ref or deleted_position is not null or is_listed is not null")
+    return changed.select("org", "edit_id", "folder_id", "deleted_position", "is_listed")
 
 
 @rule("validated_items", inline=True)
@@ -64,36 +64,38 @@ def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame
     """Add a `reason` to item edits whose store has no active replica of the folder at the edit's position.
 
     `replicas` has the replicas before this round's folder edits, and `effects` the effect of the folder edits that precede each
-    item edit, including deletions of ancestors. The columns `upon` and `known_as` are added as nulls, for `validate` to fill in.
+    item edit, including deletions of ancestors. The columns `predecessors` and `current_name` are added as nulls, for `validate`
+    to fill in.
 
     Source: R22-R25; D2 (clients cannot use a delete-pending replica).
     """
     joined = (
         edits.drop("reason")
         .join(effects, ["org", "edit_id"], "left")
-        .withColumn("folder", F.coalesce("within", "folder"))
-        .drop("within")
+        .withColumn("folder", F.coalesce("folder_id", "folder"))
+        .drop("folder_id")
         .join(replicas.select(*REPLICA_KEY, "standing"), list(REPLICA_KEY), "left")
         .join(folders.select(*REPLICA_KEY, "dead"), list(REPLICA_KEY), "left")
     )
     is_active = F.col("standing") == ReplicaStatus.ACTIVE
+    # The preceding folder edits (`is_listed`) take precedence over the replica's status before them. A null accepts the edit.
     reason = (
         F.when(F.col("folder") == HIERARCHY, Reason.UNKNOWN_FOLDER)  # the hierarchy contains only folders
-        .when(F.col("since") < F.col("nth"), Reason.FOLDER_DELETED)
-        .when(F.col("on"), F.lit(None))
-        .when(F.col("on").isNotNull(), Reason.NO_REPLICA_HERE)
+        .when(F.col("deleted_position") < F.col("position"), Reason.FOLDER_DELETED)
+        .when(F.col("is_listed"), F.lit(None))
+        .when(F.col("is_listed").isNotNull(), Reason.NO_REPLICA_HERE)
         .when(F.coalesce(is_active, F.lit(False)), F.lit(None))
         .when(F.col("dead"), Reason.FOLDER_DELETED)
         .when(F.col("dead").isNull(), Reason.UNKNOWN_FOLDER)
         .otherwise(Reason.NO_REPLICA_HERE)
     )
-    no_lineage = {"upon": F.lit(None).cast(f"array<{PREDECESSOR}>"), "known_as": F.lit(None).cast("string")}
-    return joined.withColumns({"reason": reason, **no_lineage}).drop("standing", "dead", "on", "since")
+    no_lineage = {"predecessors": F.lit(None).cast(f"array<{PREDECESSOR}>"), "current_name": F.lit(None).cast("string")}
+    return joined.withColumns({"reason": reason, **no_lineage}).drop("standing", "dead", "is_listed", "deleted_position")
 
 
 @rule("validated_items", inline=True)
 def validate(revisions: DataFrame, *, posts: DataFrame, lineage: DataFrame) -> DataFrame:
-    """Add a `reason` to revisions of unknown or deleted items, and the predecessors (`upon`) to the others.
+    """Add a `reason` to revisions of unknown or deleted items, and the `predecessors` to the others.
 
     An item exists if the store sees it (`lineage`) or if it was posted earlier in this round (`posts`).
 
@@ -101,21 +103,21 @@ def validate(revisions: DataFrame, *, posts: DataFrame, lineage: DataFrame) -> D
     """
     referenced = F.broadcast(_of_new_items(revisions).select(*REPLICA_KEY, "item").distinct())
     new_items = posts.where("reason is null").select(
-        *REPLICA_KEY, F.concat(F.lit("@"), "edit_id").alias("item"), F.col("nth").alias("posted")
+        *REPLICA_KEY, F.concat(F.lit("@"), "edit_id").alias("item"), F.col("position").alias("post_position")
     )
     referenced_posts = new_items.join(referenced, [*REPLICA_KEY, "item"], "left_semi")
     visible = lineage.withColumnRenamed("object", "item")
     joined = (
-        revisions.drop("upon", "known_as")
+        revisions.drop("predecessors", "current_name")
         .join(visible, [*REPLICA_KEY, "item"], "left")
         .join(referenced_posts, [*REPLICA_KEY, "item"], "left")
     )
-    exists = F.col("deleted").isNotNull() | F.coalesce(F.col("posted") < F.col("nth"), F.lit(False))
-    earlier = Window.partitionBy(*REPLICA_KEY, "item").orderBy("nth").rowsBetween(Window.unboundedPreceding, -1)
+    exists = F.col("deleted").isNotNull() | F.coalesce(F.col("post_position") < F.col("position"), F.lit(False))
+    earlier = Window.partitionBy(*REPLICA_KEY, "item").orderBy("position").rowsBetween(Window.unboundedPreceding, -1)
     deletes = (F.col("action") == Action.DELETE) & F.col("reason").isNull() & exists
     is_deleted = F.coalesce("deleted", F.lit(False)) | F.coalesce(F.max(deletes).over(earlier), F.lit(False))
     reason = F.coalesce("reason", F.when(~exists, Reason.UNKNOWN_ITEM).when(is_deleted, Reason.ITEM_DELETED))
-    return joined.withColumn("reason", reason).drop("deleted", "posted")
+    return joined.withColumn("reason", reason).drop("deleted", "post_position")
 
 
 @rule("numbered_items")
@@ -124,8 +126,8 @@ def number(validated: DataFrame, *, replicas: DataFrame, last_numbers: DataFrame
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> cases = (("a", None), ("b", "unknown_item"), ("c", None))
-    >>> edits = ({**key, "edit_id": edit, "nth": nth, "reason": reason} for nth, (edit, reason) in enumerate(cases))
-    >>> replicas, last = frame("replicas", {**key, "life": 2}), frame("last_numbers", {**key, "last": 6})
+    >>> edits = ({**key, "edit_id": edit, "position": index, "reason": reason} for index, (edit, reason) in enumerate(cases))
+    >>> replicas, last = frame("replicas", {**key, "life": 2}), frame("last_numbers", {**key, "last_cn": 6})
     >>> result = number(frame("validated_items", *edits), replicas=replicas, last_numbers=last)
     >>> result.select("edit_id", "label", "cn").orderBy("edit_id").show()
     +-------+------+----+
@@ -141,10 +143,10 @@ def number(validated: DataFrame, *, replicas: DataFrame, last_numbers: DataFrame
     labels = replicas.select(*REPLICA_KEY, cnset.label_of("store", "life").alias("_label"))
     joined = validated.join(labels, list(REPLICA_KEY), "left").join(last_numbers.drop("label"), list(REPLICA_KEY), "left")
     is_accepted = F.col("reason").isNull()
-    running = Window.partitionBy(*REPLICA_KEY).orderBy("nth").rowsBetween(Window.unboundedPreceding, Window.currentRow)
-    cn = F.coalesce("last", F.lit(0)) + F.count(F.when(is_accepted, F.lit(1))).over(running)
+    running = Window.partitionBy(*REPLICA_KEY).orderBy("position").rowsBetween(Window.unboundedPreceding, Window.currentRow)
+    cn = F.coalesce("last_cn", F.lit(0)) + F.count(F.when(is_accepted, F.lit(1))).over(running)
     return joined.withColumns({"label": F.when(is_accepted, F.col("_label")), "cn": F.when(is_accepted, cn)}).drop(
-        "_label", "last"
+        "_label", "last_cn"
     )
 
 
@@ -159,7 +161,7 @@ def complete_posts(posts: DataFrame, *, revisions: DataFrame) -> DataFrame:
     """Add `object`, `name` and empty `predecessors` to the posts that are not revised in the same round (R32)."""
     unrevised = posts.join(*_reference_join(revisions), "left_anti").withColumn("object", cnset.number_of("label", "cn"))
     completed = unrevised.withColumns({"name": F.coalesce("name", "object"), "predecessors": _no_predecessors()})
-    return completed.drop("upon", "known_as")
+    return completed.drop("current_name")
 
 
 @rule("completed_items", inline=True)
@@ -175,7 +177,7 @@ def complete_revisions(revisions: DataFrame, *, posts: DataFrame) -> DataFrame:
     resolved = edit_refs.resolve_ids("item", revised.select("org", "edit_id", "object"), revisions).withColumn(
         "object", F.col("item")
     )
-    return _with_predecessors(resolved.unionByName(revised)).drop("upon", "known_as")
+    return _with_predecessors(resolved.unionByName(revised)).drop("current_name")
 
 
 def _of_new_items(revisions: DataFrame) -> DataFrame:
@@ -188,24 +190,25 @@ def _reference_join(revisions: DataFrame) -> tuple[DataFrame, Column]:
 
     The references are broadcast, so a large batch of posts needs no sort.
     """
-    references = _of_new_items(revisions).select(F.col("org").alias("_org"), F.col("item").alias("_again")).distinct()
-    return F.broadcast(references), (F.col("org") == F.col("_org")) & (F.concat(F.lit("@"), "edit_id") == F.col("_again"))
+    references = _of_new_items(revisions).select(F.col("org").alias("_org"), F.col("item").alias("_reference")).distinct()
+    return F.broadcast(references), (F.col("org") == F.col("_org")) & (F.concat(F.lit("@"), "edit_id") == F.col("_reference"))
 
 
 def _with_predecessors(changes: DataFrame) -> DataFrame:
     """Add `predecessors`: the versions that the store held before the round, and the item's previous change this round."""
     by_item = Window.partitionBy(*REPLICA_KEY, "object")
-    previous_cn = F.lag("cn").over(by_item.orderBy("nth"))
-    name = F.coalesce("name", "known_as", F.max("name").over(by_item), "object")
-    chained = changes.withColumns({"previous": previous_cn, "name": name})
-    previous_change = F.when(F.col("previous").isNull(), _no_predecessors()).otherwise(
-        F.array(F.struct(F.col("label").alias("origin"), F.col("previous").alias("cn")))
+    previous_cn = F.lag("cn").over(by_item.orderBy("position"))
+    name = F.coalesce("name", "current_name", F.max("name").over(by_item), "object")
+    chained = changes.withColumns({"previous_cn": previous_cn, "name": name})
+    previous_change = F.when(F.col("previous_cn").isNull(), _no_predecessors()).otherwise(
+        F.array(F.struct(F.col("label").alias("origin"), F.col("previous_cn").alias("cn")))
     )
+    # The list has one entry per origin, so this round's previous change replaces the replica's own older entry.
     inherited = F.filter(
-        F.coalesce("upon", _no_predecessors()),
-        lambda predecessor: F.col("previous").isNull() | (predecessor["origin"] != F.col("label")),
+        F.coalesce("predecessors", _no_predecessors()),
+        lambda predecessor: F.col("previous_cn").isNull() | (predecessor["origin"] != F.col("label")),
     )
-    return chained.withColumn("predecessors", F.array_sort(F.concat(inherited, previous_change))).drop("previous")
+    return chained.withColumn("predecessors", F.array_sort(F.concat(inherited, previous_change))).drop("previous_cn")
 
 
 def _no_predecessors() -> Column:

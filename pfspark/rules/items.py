@@ -31,11 +31,13 @@ def held_versions(changes: DataFrame, *, applied: DataFrame) -> DataFrame:
 @rule("versions")
 def versions(held: DataFrame) -> DataFrame:
     """Add `dominated`: whether the store holds a version that derives from this one (F27)."""
-    predecessors = held.select(*ITEM_KEY, F.inline("predecessors")).groupBy(*ITEM_KEY, "origin").agg(F.max("cn").alias("upon"))
+    predecessors = (
+        held.select(*ITEM_KEY, F.inline("predecessors")).groupBy(*ITEM_KEY, "origin").agg(F.max("cn").alias("max_predecessor_cn"))
+    )
     return (
         held.join(predecessors, [*ITEM_KEY, "origin"], "left")
-        .withColumn("dominated", F.coalesce(F.col("upon") >= F.col("cn"), F.lit(False)))
-        .drop("upon")
+        .withColumn("dominated", F.coalesce(F.col("max_predecessor_cn") >= F.col("cn"), F.lit(False)))
+        .drop("max_predecessor_cn")
     )
 
 
@@ -77,34 +79,34 @@ def winning_versions(versions: DataFrame) -> DataFrame:
     ranked = versions.where("not dominated").select("*", F.row_number().over(by_item).alias("rank"), version)
     sortable_version = F.struct(cnset.order_of("origin").alias("order"), "cn", "version")
     losers = ranked.groupBy(*ITEM_KEY).agg(
-        F.array_sort(F.collect_list(F.when(F.col("rank") > 1, sortable_version))).alias("lost")
+        F.array_sort(F.collect_list(F.when(F.col("rank") > 1, sortable_version))).alias("sorted_losers")
     )
     return (
         ranked.where("rank = 1")
         .join(losers, list(ITEM_KEY))
-        .withColumn("losers", F.col("lost.version"))
+        .withColumn("losers", F.col("sorted_losers.version"))
         .withColumn("conflict", F.size("losers") > 0)
         .withColumn("deleted", F.col("action") == Action.DELETE)
-        .drop("lost", "rank", "dominated")
+        .drop("sorted_losers", "rank", "dominated")
     )
 
 
 @rule("lineage")
 def lineage(versions: DataFrame) -> DataFrame:
-    """Return, for each item, the predecessor list that a new change would have (`upon`).
+    """Return, for each item, the `predecessors` that a new change would have.
 
-    `deleted` is true if all undominated versions are deletions. `known_as` is the item's current name.
+    `deleted` is true if all undominated versions are deletions. `current_name` is the name of these versions.
 
     Source: F12 (the merged predecessor list); a change that derives from all undominated versions resolves a conflict.
     """
     version_numbers = versions.select(*ITEM_KEY, "origin", "cn")
     predecessor_numbers = versions.select(*ITEM_KEY, F.inline("predecessors"))
     highest = version_numbers.unionByName(predecessor_numbers).groupBy(*ITEM_KEY, "origin").agg(F.max("cn").alias("cn"))
-    predecessors = highest.groupBy(*ITEM_KEY).agg(F.array_sort(F.collect_list(F.struct("origin", "cn"))).alias("upon"))
+    predecessors = highest.groupBy(*ITEM_KEY).agg(F.array_sort(F.collect_list(F.struct("origin", "cn"))).alias("predecessors"))
     winners = (
         versions.where("not dominated")
         .groupBy(*ITEM_KEY)
-        .agg(F.min(F.col("action") == Action.DELETE).alias("deleted"), F.max("name").alias("known_as"))
+        .agg(F.min(F.col("action") == Action.DELETE).alias("deleted"), F.max("name").alias("current_name"))
     )
     return predecessors.join(winners, list(ITEM_KEY))
 

@@ -2,7 +2,7 @@
 
 An update is one change to send. A queue has the updates of one replica for one requester, or for all peers.
 
-1. Each queue becomes one row with the running byte totals of its updates, stored in chunks (`stretches`). Totals are split into
+1. Each queue becomes one row with the running byte totals of its updates, stored in `chunks`. Totals are split into
    a high and a low part, so that no sum overflows.
 2. A cut is a boundary between two messages. The next cut is found by an exponential search over the totals (`FIT_COUNT`).
 3. The cuts are accumulated in nested groups (`_accumulate_cuts`), because appending to an array copies it.
@@ -35,28 +35,30 @@ GROUP_LEVELS = 2
 
 def _total(part: str, position: str) -> str:
     """Return SQL for the high or low `part` of the queue's byte total up to `position`; 0 before the first update."""
-    chunk, offset = f"get(stretches, shiftright({position} - 1, {CHUNK_BITS}))", f"({position} - 1) & {2**CHUNK_BITS - 1}"
-    totals = {"low": f"get({chunk}.low, {offset})", "high": f"coalesce({chunk}.alike, get({chunk}.high, {offset}))"}
+    chunk, offset = f"get(chunks, shiftright({position} - 1, {CHUNK_BITS}))", f"({position} - 1) & {2**CHUNK_BITS - 1}"
+    totals = {"low": f"get({chunk}.low, {offset})", "high": f"coalesce({chunk}.common_high, get({chunk}.high, {offset}))"}
     return f"coalesce({totals[part]}, 0)"
 
 
 def _fits(position: str) -> str:
     """Return SQL for whether the updates up to `position` fit into the current message."""
-    high, low = (f"{_total(part, position)} - begun.{part}" for part in ("high", "low"))
-    return f"{position} <= updates and {high} <= shiftright(limit - ({low}), {LOW_BITS})"
+    high, low = (f"{_total(part, position)} - message_start.{part}" for part in ("high", "low"))
+    return f"{position} <= update_count and {high} <= shiftright(max_bytes - ({low}), {LOW_BITS})"
 
 
-POWERS = f"filter(array({', '.join(str(2**bit) for bit in range(31))}), power -> power <= least(updates, most))"
+POWERS = f"filter(array({', '.join(str(2**bit) for bit in range(31))}), power -> power <= least(update_count, max_updates))"
 """SQL for the powers of two up to the maximum number of updates in a message."""
 FIT_COUNT = f"""
     transform(
         array(aggregate(
-            powers, 0, (reach, power) -> if(reach = power div 2 and {_fits("begun.cut + power")}, power, reach)
+            powers,
+            0,
+            (lower_bound, power) -> if(lower_bound = power div 2 and {_fits("message_start.cut + power")}, power, lower_bound)
         )),
-        reach -> aggregate(
-            filter(reverse(powers), half -> half < reach),
-            reach,
-            (fitting, half) -> fitting + if({_fits("begun.cut + fitting + half")}, half, 0)
+        lower_bound -> aggregate(
+            filter(reverse(powers), step -> step < lower_bound),
+            lower_bound,
+            (fitting, step) -> fitting + if({_fits("message_start.cut + fitting + step")}, step, 0)
         )
     )[0]
 """
@@ -68,20 +70,20 @@ the cost.
 NEXT_CUT = f"""
     transform(
         array(named_struct('cut', cut, 'high', {_total("high", "cut")}, 'low', {_total("low", "cut")})),
-        begun -> cast(begun.cut + greatest(1, least(most, {FIT_COUNT})) as int)
+        message_start -> cast(message_start.cut + greatest(1, least(max_updates, {FIT_COUNT})) as int)
     )
 """
 """SQL for the cut after `cut`. Its cost is logarithmic in the number of updates in the message."""
 MAX_MESSAGES = f"""
     cast(least(
-        floor((cast({_total("high", "updates")} as decimal(20)) * {2**LOW_BITS} + {_total("low", "updates")}) * 2
-            / (cast(limit as decimal(20)) + 1)) + floor(updates / most) + 1,
-        updates
+        floor((cast({_total("high", "update_count")} as decimal(20)) * {2**LOW_BITS} + {_total("low", "update_count")}) * 2
+            / (cast(max_bytes as decimal(20)) + 1)) + floor(update_count / max_updates) + 1,
+        update_count
     ) as int)
 """
 """SQL for an upper bound on the number of messages of a queue.
 
-Any two consecutive messages together exceed the size limit, or the first of them has `most` updates.
+Any two consecutive messages together exceed the size limit, or the first of them has `max_updates` updates.
 """
 
 
@@ -92,28 +94,27 @@ def _next_cuts(levels: int) -> str:
     is sliced off.
     """
     if levels == 0:
-        return f"if(cut < updates, {NEXT_CUT}, array())"
-    return f"slice({_accumulate_cuts(f'sequence(1, least(messages, {GROUP_SIZE}))', levels)}, 2, {GROUP_SIZE**levels})"
+        return f"if(cut < update_count, {NEXT_CUT}, array())"
+    return f"slice({_accumulate_cuts(f'sequence(1, least(max_messages, {GROUP_SIZE}))', levels)}, 2, {GROUP_SIZE**levels})"
 
 
 def _accumulate_cuts(iterations: str, levels: int) -> str:
     """Return SQL for `cut` and the cuts after it. Each element of the array `iterations` adds one `_next_cuts(levels - 1)`."""
     return f"""
-        flatten(aggregate({iterations}, array(array(cut)), (found, nth) ->
-            concat(found, transform(slice(element_at(found, -1), -1, 1), cut -> {_next_cuts(levels - 1)}))
+        flatten(aggregate({iterations}, array(array(cut)), (cut_groups, iteration) ->
+            concat(cut_groups, transform(slice(element_at(cut_groups, -1), -1, 1), cut -> {_next_cuts(levels - 1)}))
         ))
     """
 
 
-CUTS = (
-    f"transform(array(0), cut -> {_accumulate_cuts(f'sequence(1, messages, {GROUP_SIZE**GROUP_LEVELS})', GROUP_LEVELS + 1)})[0]"
-)
+_TOP_LEVEL_GROUPS = f"sequence(1, max_messages, {GROUP_SIZE**GROUP_LEVELS})"
+CUTS = f"transform(array(0), cut -> {_accumulate_cuts(_TOP_LEVEL_GROUPS, GROUP_LEVELS + 1)})[0]"
 """SQL for all cuts: the number of updates before each message, followed by the length of the queue."""
 BOUNDARIES = f"""
-    concat(flatten(stretches.runs), zip_with(cuts, slice(cuts, 2, size(cuts)), (cut, following) -> named_struct(
-        'place', cut + 1, 'origin', null, 'shift', null, 'bytes', if(following is null, null,
-            ({_total("high", "following")} - {_total("high", "cut")}) * {2**LOW_BITS}
-                + ({_total("low", "following")} - {_total("low", "cut")})
+    concat(flatten(chunks.runs), zip_with(cuts, slice(cuts, 2, size(cuts)), (cut, next_cut) -> named_struct(
+        'position', cut + 1, 'origin', null, 'cn_offset', null, 'bytes', if(next_cut is null, null,
+            ({_total("high", "next_cut")} - {_total("high", "cut")}) * {2**LOW_BITS}
+                + ({_total("low", "next_cut")} - {_total("low", "cut")})
         )
     )))
 """
@@ -125,7 +126,7 @@ The start of a message carries its size in `bytes`.
 
 @rule("packed")
 def pack(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, clock: DataFrame) -> DataFrame:
-    """Pack updates into messages, one row each: org, store, folder, asker, `batch`, `carries`, `bytes`.
+    """Pack updates into messages, one row each: org, store, folder, requester, `batch`, `carries`, `bytes`.
 
     Updates stay ordered by origin and change number. A message takes the next update while it stays within the size limit (the
     folder's, else the store's, else the policy's) and, for the hierarchy, within the maximum number of folders. An update that
@@ -147,68 +148,74 @@ def pack(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, clock: Dat
     Source: R49-R54, V34, V35, Q16, Q17; F46, F53.
     """
     queues = _queues(_with_limits(updates, stores=stores, limits=limits, clock=clock))
-    with_bounds = queues.withColumns({"messages": F.expr(MAX_MESSAGES), "powers": F.expr(POWERS)})
+    with_bounds = queues.withColumns({"max_messages": F.expr(MAX_MESSAGES), "powers": F.expr(POWERS)})
     with_cuts = with_bounds.withColumn("cuts", F.expr(CUTS))
     boundaries = with_cuts.select(*QUEUE_KEY, F.inline(F.expr(BOUNDARIES)))
-    by_position = Window.partitionBy(*QUEUE_KEY).orderBy("place")
+    by_position = Window.partitionBy(*QUEUE_KEY).orderBy("position")
     running = by_position.rangeBetween(Window.unboundedPreceding, Window.currentRow)  # RANGE merges boundaries at one position
+    # Each boundary starts a range that ends before the next one. Only message starts have `bytes`, so their count gives the
+    # `batch`, and only run starts have `origin` and `cn_offset`; both are carried forward.
     ranges = boundaries.select(
-        *QUEUE_KEY, "place", (F.lead("place").over(by_position) - 1).alias("last"),
+        *QUEUE_KEY, "position", (F.lead("position").over(by_position) - 1).alias("last_position"),
         (F.count("bytes").over(running) - 1).cast("int").alias("batch"),
-        *(F.last(name, ignorenulls=True).over(running).alias(name) for name in ("bytes", "origin", "shift")),
+        *(F.last(name, ignorenulls=True).over(running).alias(name) for name in ("bytes", "origin", "cn_offset")),
     )  # fmt: skip
-    cn_min, cn_max = (F.col(end) + F.col("shift") for end in ("place", "last"))
-    cn_range = F.struct("place", "origin", cn_min.alias("cn_min"), cn_max.alias("cn_max"))
-    messages = ranges.where(F.col("place") <= F.col("last")).groupBy(*QUEUE_KEY, "batch", "bytes")
+    cn_min, cn_max = (F.col(end) + F.col("cn_offset") for end in ("position", "last_position"))
+    cn_range = F.struct("position", "origin", cn_min.alias("cn_min"), cn_max.alias("cn_max"))
+    messages = ranges.where(F.col("position") <= F.col("last_position")).groupBy(*QUEUE_KEY, "batch", "bytes")
     parts = messages.agg(F.array_sort(F.collect_list(cn_range)).alias("parts"))
     carries = F.transform("parts", lambda each: F.struct(*(each[name].alias(name) for name in ("origin", "cn_min", "cn_max"))))
     return parts.select(*QUEUE_KEY, "batch", carries.alias("carries"), "bytes")
 
 
 def _queues(updates: DataFrame) -> DataFrame:
-    """Return one row per queue with `limit`, `most`, the number of `updates`, and its chunks (`stretches`) in order.
+    """Return one row per queue with `max_bytes`, `max_updates`, `update_count`, and its `chunks` in order.
 
     A chunk has the running totals and the starts of runs of consecutive change numbers.
     """
-    in_order = Window.partitionBy(*QUEUE_KEY).orderBy("order", "cn")  # `order` is a column, so that all windows share one sort
+    # `origin_order` is a column, so that all windows share one sort.
+    in_order = Window.partitionBy(*QUEUE_KEY).orderBy("origin_order", "cn")
     running = in_order.rowsBetween(Window.unboundedPreceding, Window.currentRow)
     high, low = F.shiftright("bytes", LOW_BITS), F.col("bytes").bitwiseAND(2**LOW_BITS - 1)
     is_consecutive = (F.lag("origin").over(in_order) == F.col("origin")) & (F.lag("cn").over(in_order) + 1 == F.col("cn"))
-    positioned = updates.withColumn("order", cnset.order_of("origin")).select(
-        *QUEUE_KEY, "limit", "most", "origin", "cn", F.row_number().over(in_order).alias("place"),
+    positioned = updates.withColumn("origin_order", cnset.order_of("origin")).select(
+        *QUEUE_KEY, "max_bytes", "max_updates", "origin", "cn", F.row_number().over(in_order).alias("position"),
         F.sum(high).over(running).alias("high"), F.sum(low).over(running).alias("low"),
-        F.coalesce(is_consecutive, F.lit(False)).alias("goes_on"),
+        F.coalesce(is_consecutive, F.lit(False)).alias("is_consecutive"),
     )  # fmt: skip
-    chunk = F.shiftright(F.col("place") - 1, CHUNK_BITS)
-    run = F.struct("place", "origin", (F.col("cn") - F.col("place")).alias("shift"), F.lit(None).cast("bigint").alias("bytes"))
+    chunk = F.shiftright(F.col("position") - 1, CHUNK_BITS)
+    # Within a run of consecutive numbers, the change number is the position plus a constant `cn_offset`.
+    run = F.struct(
+        "position", "origin", (F.col("cn") - F.col("position")).alias("cn_offset"), F.lit(None).cast("bigint").alias("bytes")
+    )
     same_high = F.min("high") == F.max("high")  # false only if an update after the chunk's first is 2 GB or larger
     # Totals never decrease, so sorting them restores the queue order. Arrays of numbers are more compact than structs.
-    chunks = positioned.groupBy(*QUEUE_KEY, "limit", "most", chunk.alias("stretch")).agg(
-        F.when(same_high, F.max("high")).alias("alike"),
+    chunks = positioned.groupBy(*QUEUE_KEY, "max_bytes", "max_updates", chunk.alias("chunk_index")).agg(
+        F.when(same_high, F.max("high")).alias("common_high"),
         F.when(~same_high, F.sort_array(F.collect_list("high"))).alias("high"),
         F.sort_array(F.collect_list("low")).alias("low"),
-        F.sort_array(F.collect_list(F.when(~F.col("goes_on"), run))).alias("runs"),
-        F.count("*").cast("int").alias("updates"),
+        F.sort_array(F.collect_list(F.when(~F.col("is_consecutive"), run))).alias("runs"),
+        F.count("*").cast("int").alias("update_count"),
     )
-    return chunks.groupBy(*QUEUE_KEY, "limit", "most").agg(
-        F.sort_array(F.collect_list(F.struct("stretch", "alike", "high", "low", "runs"))).alias("stretches"),
-        F.sum("updates").cast("int").alias("updates"),
+    return chunks.groupBy(*QUEUE_KEY, "max_bytes", "max_updates").agg(
+        F.sort_array(F.collect_list(F.struct("chunk_index", "common_high", "high", "low", "runs"))).alias("chunks"),
+        F.sum("update_count").cast("int").alias("update_count"),
     )
 
 
 def _with_limits(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, clock: DataFrame) -> DataFrame:
-    """Add the maximum size of a message in bytes (`limit`) and its maximum number of updates (`most`).
+    """Add the maximum size of a message in bytes (`max_bytes`) and its maximum number of updates (`max_updates`).
 
     The limits are joined before queues are built, because every join would copy the single large row of a queue.
     """
     store_limit, policy_limit = F.col("s.size_limit"), F.col("p.size_limit")
     store_limits = stores.alias("s").join(clock.alias("p"), "org").select(
-        *STORE_KEY, F.coalesce(store_limit, policy_limit).alias("general"), "folders_per_hierarchy_message"
+        *STORE_KEY, F.coalesce(store_limit, policy_limit).alias("store_limit"), "folders_per_hierarchy_message"
     )  # fmt: skip
-    folder_limits = limits.select(*REPLICA_KEY, F.col("size_limit").alias("of_folder"))
+    folder_limits = limits.select(*REPLICA_KEY, F.col("size_limit").alias("folder_limit"))
     joined = updates.join(store_limits, list(STORE_KEY)).join(folder_limits, list(REPLICA_KEY), "left")
-    limit = F.coalesce("of_folder", "general")
+    limit = F.coalesce("folder_limit", "store_limit")
     max_folders = F.when(F.col("folder") == HIERARCHY, F.col("folders_per_hierarchy_message"))
     return joined.withColumns(
-        {"bytes": F.coalesce("bytes", F.lit(0)), "limit": limit, "most": F.coalesce(max_folders, F.lit(UNLIMITED))}
+        {"bytes": F.coalesce("bytes", F.lit(0)), "max_bytes": limit, "max_updates": F.coalesce(max_folders, F.lit(UNLIMITED))}
     )

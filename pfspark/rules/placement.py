@@ -40,7 +40,7 @@ def deep_stores(edits: DataFrame, *, folders: DataFrame) -> DataFrame:
 
 @rule("ancestors")
 def possible_parents(edits: DataFrame, *, folders: DataFrame) -> DataFrame:
-    """Return each folder with its old and new parents (`above`), for the stores that create or move a folder."""
+    """Return each folder with its old and new parents (`ancestor`), for the stores that create or move a folder."""
     placing = placements(edits)
     live = folders.where("not dead").join(placing.select(*STORE_KEY), list(STORE_KEY), "left_semi")
     new_parents = placing.select(*STORE_KEY, F.col("target").alias("folder"), "parent")
@@ -84,7 +84,7 @@ def branch_roots(edits: DataFrame, *, deletions: DataFrame, folders: DataFrame, 
 
 @rule("ancestors")
 def parent_links(branches: DataFrame, *, folders: DataFrame) -> DataFrame:
-    """Return the live folders of the stores that have branches, with the parent in `above`."""
+    """Return the live folders of the stores that have branches, with the parent in `ancestor`."""
     return ancestors.parents(folders.where("not dead").join(branches.select(*STORE_KEY), list(STORE_KEY), "left_semi"))
 
 
@@ -92,8 +92,8 @@ def parent_links(branches: DataFrame, *, folders: DataFrame) -> DataFrame:
 def extend_branches(branches: DataFrame, *, ancestor_links: DataFrame) -> DataFrame:
     """Assign each folder that has no branch yet to the branch of its ancestor in `ancestor_links`, if that has one."""
     unassigned = ancestor_links.join(branches.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
-    ancestor_branches = branches.select(*STORE_KEY, F.col("folder").alias("above"), "branch")
-    return branches.unionByName(unassigned.join(ancestor_branches, [*STORE_KEY, "above"]).select(*REPLICA_KEY, "branch"))
+    ancestor_branches = branches.select(*STORE_KEY, F.col("folder").alias("ancestor"), "branch")
+    return branches.unionByName(unassigned.join(ancestor_branches, [*STORE_KEY, "ancestor"]).select(*REPLICA_KEY, "branch"))
 
 
 @rule("tree_effects", drives=("deletions", "deep_stores"))
@@ -102,8 +102,8 @@ def apply_edits(
 ) -> DataFrame:
     """Apply the edits of each store in order, and return the deleted branch roots and the edits that are too deep.
 
-    Only stores that have `deletions` or are in `deep_stores` are covered. `deleted_with` lists each deleted root with the
-    position of its deletion (`since`). `too_deep` lists the positions of the edits that exceed the depth limit.
+    Only stores that have `deletions` or are in `deep_stores` are covered. `deleted_roots` lists each deleted root with the
+    position of its deletion (`deleted_position`). `too_deep` lists the positions of the edits that exceed the depth limit.
 
     A deletion includes the subtree as it is at that position: with folders created or moved there earlier, and without those
     moved away. An edit that would put a folder or a live descendant deeper than `MAX_FOLDER_DEPTH` has no effect.
@@ -117,7 +117,7 @@ def apply_edits(
     stores = deletions.select(*STORE_KEY).unionByName(deep_stores.select(*STORE_KEY)).distinct()
     link = F.struct(F.col("folder"), F.col("parent"))
     trees = _root_tree(branches, folders=folders).groupBy(*STORE_KEY).agg(F.collect_list(link).alias("tree"))
-    edit = F.struct("nth", "action", "target", "parent")
+    edit = F.struct("position", "action", "target", "parent")
     edits_by_store = (
         placements(edits)
         .unionByName(deletions.where(F.col("properties")[PARENT].isNull()))
@@ -129,12 +129,12 @@ def apply_edits(
     joined = joined.withColumn("tree", F.coalesce("tree", _empty_array("struct<folder:string,parent:string>")))
     initial = F.struct(
         "tree",
-        _empty_array("string").alias("gone"),
-        _empty_array("struct<folder:string,since:int>").alias("deleted"),
+        _empty_array("string").alias("dead"),
+        _empty_array("struct<folder:string,deleted_position:int>").alias("deleted"),
         _empty_array("int").alias("too_deep"),
     )
-    folded = joined.withColumn("after", F.aggregate("edits", initial, _apply_edit))
-    return folded.select(*STORE_KEY, F.col("after.deleted").alias("deleted_with"), "after.too_deep")
+    folded = joined.withColumn("final", F.aggregate("edits", initial, _apply_edit))
+    return folded.select(*STORE_KEY, F.col("final.deleted").alias("deleted_roots"), "final.too_deep")
 
 
 def _empty_array(element_type: str) -> Column:
@@ -159,12 +159,12 @@ def _height(tree: Column, folder: Column) -> Column:
     """Return the number of levels in a folder's subtree, including the folder itself."""
 
     def descend(acc: Column, _: Column) -> Column:
-        children = F.filter(tree, lambda each: F.array_contains(acc["row"], each["parent"]))["folder"]
-        level = F.array_except(children, acc["all"])
+        children = F.filter(tree, lambda each: F.array_contains(acc["level"], each["parent"]))["folder"]
+        level = F.array_except(children, acc["visited"])
         levels = acc["levels"] + F.when(F.size(level) > 0, 1).otherwise(0)
-        return F.struct(F.array_union(acc["all"], level).alias("all"), level.alias("row"), levels.alias("levels"))
+        return F.struct(F.array_union(acc["visited"], level).alias("visited"), level.alias("level"), levels.alias("levels"))
 
-    start = F.struct(F.array(folder).alias("all"), F.array(folder).alias("row"), F.lit(1).alias("levels"))
+    start = F.struct(F.array(folder).alias("visited"), F.array(folder).alias("level"), F.lit(1).alias("levels"))
     return F.aggregate(_steps(), start, descend)["levels"]
 
 
@@ -180,7 +180,7 @@ def _depth(tree: Column, folder: Column) -> Column:
 
 def _apply_edit(acc: Column, edit: Column) -> Column:
     """Fold one edit into the accumulator: the tree, the deleted folders with their positions, and the too-deep edits."""
-    dead = acc["gone"]
+    dead = acc["dead"]
     live = F.filter(acc["tree"], lambda each: ~F.array_contains(dead, each["folder"]))
 
     def is_live(folder: Column) -> Column:
@@ -194,11 +194,13 @@ def _apply_edit(acc: Column, edit: Column) -> Column:
     other_folders = F.filter(acc["tree"], lambda each: each["folder"] != edit["target"])
     tree_after_edit = F.concat(other_folders, F.array(F.struct(edit["target"].alias("folder"), edit["parent"].alias("parent"))))
     subtree = F.array_except(_subtree(acc["tree"], edit["target"]), dead)
-    new_deletions = F.transform(subtree, lambda folder: F.struct(folder.alias("folder"), edit["nth"].alias("since")))
-    with_this_edit = F.array_append(acc["too_deep"], edit["nth"])
+    new_deletions = F.transform(
+        subtree, lambda folder: F.struct(folder.alias("folder"), edit["position"].alias("deleted_position"))
+    )
+    with_this_edit = F.array_append(acc["too_deep"], edit["position"])
     return F.struct(
         F.when(accepted & ~deletes, tree_after_edit).otherwise(acc["tree"]).alias("tree"),
-        F.when(accepted & deletes, F.array_union(dead, subtree)).otherwise(dead).alias("gone"),
+        F.when(accepted & deletes, F.array_union(dead, subtree)).otherwise(dead).alias("dead"),
         F.when(accepted & deletes, F.concat(acc["deleted"], new_deletions)).otherwise(acc["deleted"]).alias("deleted"),
         F.when(is_too_deep, with_this_edit).otherwise(acc["too_deep"]).alias("too_deep"),
     )
@@ -214,13 +216,13 @@ def _root_tree(branches: DataFrame, *, folders: DataFrame) -> DataFrame:
 
 @rule("deleted_folders")
 def deleted_folders(effects: DataFrame, *, branches: DataFrame) -> DataFrame:
-    """Return every folder that is deleted, directly or with an ancestor. `since` is the position of the deleting edit."""
-    roots = effects.select(*STORE_KEY, F.inline("deleted_with"))
+    """Return every folder that is deleted, directly or with an ancestor, with the `deleted_position` of the edit."""
+    roots = effects.select(*STORE_KEY, F.inline("deleted_roots"))
     descendants = branches.where("folder != branch").join(roots.withColumnRenamed("folder", "branch"), [*STORE_KEY, "branch"])
-    return roots.unionByName(descendants.select(*REPLICA_KEY, "since"))
+    return roots.unionByName(descendants.select(*REPLICA_KEY, "deleted_position"))
 
 
 @rule("too_deep")
 def too_deep(effects: DataFrame) -> DataFrame:
-    """Return the positions (`nth`) of the edits that would put a folder too deep."""
-    return effects.select(*STORE_KEY, F.explode("too_deep").alias("nth"))
+    """Return the `position` of each edit that would put a folder too deep."""
+    return effects.select(*STORE_KEY, F.explode("too_deep").alias("position"))

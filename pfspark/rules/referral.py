@@ -14,7 +14,7 @@ MAX_COST = 500
 
 
 def refer(readers: DataFrame, *, lists: DataFrame, replicas: DataFrame, stores: DataFrame, links: DataFrame) -> DataFrame:
-    """Return the stores that can serve each reader, in order: org, store, folder, `peer`, `cost`, `nth`, `cheapest`.
+    """Return the stores that can serve each reader, in order: org, store, folder, `peer`, `cost`, `rank`, `cheapest`.
 
     A reader is a row of org, store (the one it connects to) and folder. The referral uses only that store's view: its copy of the
     replica list, in which removed replicas are delete pending, and the status of its own replica.
@@ -32,13 +32,13 @@ def refer(readers: DataFrame, *, lists: DataFrame, replicas: DataFrame, stores: 
     >>> entries = (("PFS1", "listed"), ("PFS2", "listed"), ("PFS4", "removed"))
     >>> lists = frame("lists", *({**key, "peer": peer, "listing": listing} for peer, listing in entries))
     >>> result = refer(frame("keys", key), lists=lists, replicas=frame("replicas"), stores=stores, links=links)
-    >>> result.select("peer", "cost", "nth", "cheapest").orderBy("nth").show()
-    +----+----+---+--------+
-    |peer|cost|nth|cheapest|
-    +----+----+---+--------+
-    |PFS2|   5|  1|    true|
-    |PFS1|  10|  2|   false|
-    +----+----+---+--------+
+    >>> result.select("peer", "cost", "rank", "cheapest").orderBy("rank").show()
+    +----+----+----+--------+
+    |peer|cost|rank|cheapest|
+    +----+----+----+--------+
+    |PFS2|   5|   1|    true|
+    |PFS1|  10|   2|   false|
+    +----+----+----+--------+
 
     Source: R10 (the hierarchy refers clients), R146, D2, D4 (a delete-pending replica serves no readers); F78, F79.
     """
@@ -54,6 +54,6 @@ def refer(readers: DataFrame, *, lists: DataFrame, replicas: DataFrame, stores: 
         *REPLICA_KEY,
         "peer",
         "cost",
-        F.row_number().over(by_reader.orderBy(*order, "peer")).alias("nth"),
+        F.row_number().over(by_reader.orderBy(*order, "peer")).alias("rank"),
         (F.rank().over(by_reader.orderBy(*order)) == 1).alias("cheapest"),
     )

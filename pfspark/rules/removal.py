@@ -18,9 +18,9 @@ BEFORE_ALL, AFTER_ALL = -(2**30), 2**30
 def acknowledgements(messages: DataFrame, *, statuses: DataFrame, replicas: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the status messages that can release a delete-pending replica for erasure (D6, F62).
 
-    They must come from an active replica and be sent after the recipient became delete pending. `proof` groups the messages that
-    are evaluated together (C5): under the removal rule `one_holds_all`, each acknowledgement is a group; under `union_holds_all`,
-    all replies of a round are one group.
+    They must come from an active replica and be sent after the recipient became delete pending. `ack_group` groups the messages
+    that are evaluated together (C5): under the removal rule `one_holds_all`, each acknowledgement is a group; under
+    `union_holds_all`, all replies of a round are one group.
     """
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING)
     flagged = messages.where(F.array_contains("flags", str(Flag.DELETE_PENDING)))
@@ -30,29 +30,31 @@ def acknowledgements(messages: DataFrame, *, statuses: DataFrame, replicas: Data
         .join(statuses, list(MESSAGE_KEY))
         .where(is_union | F.array_contains("flags", str(Flag.ACKNOWLEDGE)))
         .select(
-            "org", F.col("recipient").alias("store"), "folder", "sender", "status", F.col("at").alias("said"),
-            F.when(is_union, "").otherwise(F.col("message_id")).alias("proof"),
+            "org", F.col("recipient").alias("store"), "folder", "sender", "status", F.col("at").alias("sent_at"),
+            F.when(is_union, "").otherwise(F.col("message_id")).alias("ack_group"),
         )
     )  # fmt: skip
-    return replies.join(delete_pending.select(*REPLICA_KEY, F.col("at").alias("began")), list(REPLICA_KEY)).where("said > began")
+    removals = delete_pending.select(*REPLICA_KEY, F.col("at").alias("pending_since"))
+    return replies.join(removals, list(REPLICA_KEY)).where("sent_at > pending_since")
 
 
 @rule("transitions", inline=True)
 def release(acknowledgements: DataFrame, *, applied: DataFrame, replicas: DataFrame, unlisted: DataFrame) -> DataFrame:
     """Release the delete-pending replicas whose changes are safe on other replicas: set their status to delete now.
 
-    A replica is released if one group of acknowledgements (`proof`) covers all its applied ranges. Only the ranges that active
-    senders report about themselves count. An `unlisted` replica is not released, because it must first announce its removal.
+    A replica is released if one group of acknowledgements (`ack_group`) covers all its applied ranges. Only the ranges that
+    active senders report about themselves count. An `unlisted` replica is not released, because it must first announce its
+    removal.
 
     Source: D7, D8; F62, C5.
     """
-    reported = acknowledgements.select(*REPLICA_KEY, "proof", "sender", F.inline("status")).where(
+    reported = acknowledgements.select(*REPLICA_KEY, "ack_group", "sender", F.inline("status")).where(
         (F.col("about") == F.col("sender")) & (F.col("entry") == Entry.REPORTED)
     )
-    keys = (*REPLICA_ORIGIN_KEY, "proof")
-    held = applied.join(acknowledgements.select(*REPLICA_KEY, "proof").distinct(), list(REPLICA_KEY))
+    keys = (*REPLICA_ORIGIN_KEY, "ack_group")
+    held = applied.join(acknowledgements.select(*REPLICA_KEY, "ack_group").distinct(), list(REPLICA_KEY))
     lacking = cnset.subtract(held, reported, keys)
-    sufficient = acknowledgements.join(lacking, [*REPLICA_KEY, "proof"], "left_anti")
+    sufficient = acknowledgements.join(lacking, [*REPLICA_KEY, "ack_group"], "left_anti")
     released = replicas.join(sufficient, list(REPLICA_KEY), "left_semi").join(unlisted, list(REPLICA_KEY), "left_anti")
     return released.select(*REPLICA_KEY, "life", F.lit(str(ReplicaStatus.DELETE_NOW)).alias("standing"))
 
@@ -105,7 +107,7 @@ def announce_delete_pending(unlisted: DataFrame, *, tree: DataFrame, clock: Data
     These edits precede all others in the round. Each is stamped just after the newest property that the store holds for the
     folder; there is no edit if it holds none.
     """
-    newest = tree.groupBy(*REPLICA_KEY).agg(F.max("stamp.at").alias("decided"))
+    newest = tree.groupBy(*REPLICA_KEY).agg(F.max("stamp.at").alias("caused_at"))
     return _announcements(Listing.LEAVING, unlisted.join(newest, list(REPLICA_KEY)), clock, base_position=BEFORE_ALL)
 
 
@@ -117,7 +119,7 @@ def announce_gone(transitions: DataFrame, *, removed_again: DataFrame, tree: Dat
     later edit that lists the replica again.
     """
     own_entries = tree.where(F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")).select(
-        *REPLICA_KEY, F.col("stamp.at").alias("decided")
+        *REPLICA_KEY, F.col("stamp.at").alias("caused_at")
     )
     gone = transitions.where(F.col("standing") == ReplicaStatus.DELETE_NOW).select(*REPLICA_KEY).unionByName(removed_again)
     return _announcements(Listing.GONE, gone.join(own_entries, list(REPLICA_KEY)), clock, base_position=AFTER_ALL)
@@ -126,7 +128,7 @@ def announce_gone(transitions: DataFrame, *, removed_again: DataFrame, tree: Dat
 def _announcements(listing: Listing, replicas: DataFrame, clock: DataFrame, *, base_position: int) -> DataFrame:
     """Return edits, in the format of `intake.receive`, that set each replica's own list entry to `listing`.
 
-    Their positions follow `base_position`. Each is later stamped just after `decided`, the time of the change that caused it.
+    Their positions follow `base_position`. Each is later stamped just after `caused_at`, the time of the change that caused it.
     """
     order = Window.partitionBy(*STORE_KEY).orderBy("folder")
     return replicas.join(clock.select("org", "now"), "org").select(
@@ -139,8 +141,8 @@ def _announcements(listing: Listing, replicas: DataFrame, clock: DataFrame, *, b
         "folder",
         F.create_map(F.concat(F.lit(REPLICA_PREFIX), "store"), F.lit(str(listing))).alias("properties"),
         "now",
-        (base_position + F.row_number().over(order)).alias("nth"),
-        "decided",
+        (base_position + F.row_number().over(order)).alias("position"),
+        "caused_at",
     )
 
 

@@ -24,9 +24,9 @@ def replicas(backup: DataFrame, current: DataFrame, *, clocks: DataFrame) -> Dat
     A replica that was created after the backup is erased, but keeps its incarnation number. The hierarchy starts empty instead,
     because every store has a replica of it (R131).
     """
-    both = backup.drop("at").join(current.select(*REPLICA_KEY, F.col("life").alias("latest")), list(REPLICA_KEY), "full")
+    both = backup.drop("at").join(current.select(*REPLICA_KEY, F.col("life").alias("current_life")), list(REPLICA_KEY), "full")
     status = F.coalesce("standing", F.when(F.col("folder") == HIERARCHY, ReplicaStatus.ACTIVE).otherwise(ReplicaStatus.ERASED))
-    incarnation = F.greatest("life", "latest") + (status != ReplicaStatus.ERASED).cast("bigint")
+    incarnation = F.greatest("life", "current_life") + (status != ReplicaStatus.ERASED).cast("bigint")
     return both.join(clocks, "org").select(
         *REPLICA_KEY, incarnation.alias("life"), status.alias("standing"), F.col("now").alias("at")
     )
@@ -37,9 +37,13 @@ def state(backup: DataFrame, *, old_replicas: DataFrame, new_replicas: DataFrame
     """Relabel the store's own ranges with its new incarnations."""
     label = cnset.label_of("store", "life")
     labels = old_replicas.select(*REPLICA_KEY, label.alias("about")).join(
-        new_replicas.select(*REPLICA_KEY, label.alias("new")), list(REPLICA_KEY)
+        new_replicas.select(*REPLICA_KEY, label.alias("new_label")), list(REPLICA_KEY)
     )
-    return backup.join(labels, [*REPLICA_KEY, "about"], "left").withColumn("about", F.coalesce("new", "about")).drop("new")
+    return (
+        backup.join(labels, [*REPLICA_KEY, "about"], "left")
+        .withColumn("about", F.coalesce("new_label", "about"))
+        .drop("new_label")
+    )
 
 
 @rule("tasks")
@@ -50,7 +54,7 @@ def agenda(backup: DataFrame, *, current: DataFrame, clocks: DataFrame) -> DataF
     """
     is_nightly = F.col("why").isin(*NIGHTLY)
     due_tonight = current.join(clocks, "org").where(is_nightly & (F.col("due") <= F.col("now")))
-    in_maintenance = due_tonight.select(*STORE_KEY, F.lit(True).alias("tonight")).distinct()
+    in_maintenance = due_tonight.select(*STORE_KEY, F.lit(True).alias("in_maintenance")).distinct()
     tasks = (
         backup.where(~F.col("why").isin(TaskKind.INQUIRE, TaskKind.ASK))
         .join(clocks, "org")
@@ -58,8 +62,8 @@ def agenda(backup: DataFrame, *, current: DataFrame, clocks: DataFrame) -> DataF
     )
     now, due = F.unix_micros("now"), F.unix_micros("due")
     next_maintenance = F.timestamp_micros(now + F.pmod(due - now, F.lit(DAY_MICROS)))
-    is_moved = is_nightly & F.col("tonight").isNull() & (due < now)
-    return tasks.withColumn("due", F.when(is_moved, next_maintenance).otherwise(F.col("due"))).drop("now", "tonight")
+    is_moved = is_nightly & F.col("in_maintenance").isNull() & (due < now)
+    return tasks.withColumn("due", F.when(is_moved, next_maintenance).otherwise(F.col("due"))).drop("now", "in_maintenance")
 
 
 @rule("contacts")
@@ -68,9 +72,10 @@ def contacts(current: DataFrame, *, backup: DataFrame) -> DataFrame:
 
     A peer that has sent a message since the backup is available, so its deadline for replying (`silent`) is cleared.
     """
-    at_backup = backup.select(*PEER_KEY, F.col("heard").alias("heard_then"), "asked", "silent")
+    at_backup = backup.select(*PEER_KEY, F.col("heard").alias("heard_at_backup"), "asked", "silent")
     both = current.drop("asked", "silent").join(at_backup, list(PEER_KEY), "left").where("heard is not null or asked is not null")
-    return both.withColumn("silent", F.when(F.col("heard").eqNullSafe(F.col("heard_then")), F.col("silent"))).drop("heard_then")
+    no_message_since = F.col("heard").eqNullSafe(F.col("heard_at_backup"))
+    return both.withColumn("silent", F.when(no_message_since, F.col("silent"))).drop("heard_at_backup")
 
 
 @rule("lists")

@@ -49,24 +49,26 @@ def numbered_by(changes: DataFrame, *, stores: DataFrame) -> DataFrame:
 
 def _with_fingerprint(changes: DataFrame) -> DataFrame:
     text = F.to_json(F.struct(*CONTENT_COLUMNS), EXACT_JSON)
-    return changes.withColumn("_meaning", F.sha2(text, 256))
+    return changes.withColumn("_fingerprint", F.sha2(text, 256))
 
 
 def _fingerprints(changes: DataFrame) -> DataFrame:
-    return _with_fingerprint(changes).select(*CHANGE_KEY, "_meaning")
+    return _with_fingerprint(changes).select(*CHANGE_KEY, "_fingerprint")
 
 
 @rule(like="own", needs=("own", "peer_changes"))
 def changes_since_collision(own: DataFrame, *, peer_changes: DataFrame, edits: DataFrame) -> DataFrame:
-    """Return this lake's `own` changes from the first round in which it gave a number a second meaning.
+    """Return this lake's `own` changes from the first round in which it reused a number for a different change.
 
     `peer_changes` has the changes of the same stores that the peers hold. A change that they hold too is kept, and so is one
     whose edit is not among this lake's `edits`, because it came back by backfill.
     """
     local, at_peers = _with_fingerprint(own), _fingerprints(peer_changes)
-    unshared = local.join(at_peers, [*CHANGE_KEY, "_meaning"], "left_anti")
-    first_collision = unshared.join(at_peers, list(CHANGE_KEY), "left_semi").groupBy("org").agg(F.min("round").alias("_first"))
-    later = unshared.join(first_collision, "org").where("round >= _first")
+    unshared = local.join(at_peers, [*CHANGE_KEY, "_fingerprint"], "left_anti")
+    first_collision = (
+        unshared.join(at_peers, list(CHANGE_KEY), "left_semi").groupBy("org").agg(F.min("round").alias("_first_round"))
+    )
+    later = unshared.join(first_collision, "org").where("round >= _first_round")
     submitted = later.join(edits.select(*EDIT_KEY), list(EDIT_KEY), "left_semi")
     return submitted.unionByName(later.where("edit_id is null")).select(*own.columns)
 
@@ -74,7 +76,7 @@ def changes_since_collision(own: DataFrame, *, peer_changes: DataFrame, edits: D
 @rule(like="changes", needs=("changes", "before"))
 def withdrawn_by_peer(changes: DataFrame, *, before: DataFrame, after: DataFrame) -> DataFrame:
     """Return the local `changes` that a peer had `before` a withdrawal and no longer has `after` it."""
-    key = [*CHANGE_KEY, "_meaning"]
+    key = [*CHANGE_KEY, "_fingerprint"]
     withdrawn = _fingerprints(before).join(_fingerprints(after), key, "left_anti")
     return _with_fingerprint(changes).join(withdrawn, key, "left_semi").select(*changes.columns)
 
@@ -125,13 +127,15 @@ def state_without(table: DataFrame, *, withdrawn: DataFrame, replicas: DataFrame
 def surviving_replicas(replicas: DataFrame, *, folders: DataFrame, transitions: DataFrame) -> DataFrame:
     """Return the replicas that are not erased after `transitions` and whose folder still exists. They keep their incarnations."""
     with_transitions = replicas.join(
-        transitions.select(*REPLICA_KEY, F.col("standing").alias("_moved")), list(REPLICA_KEY), "left"
+        transitions.select(*REPLICA_KEY, F.col("standing").alias("_new_status")), list(REPLICA_KEY), "left"
     )
-    with_folders = with_transitions.join(folders.select(*REPLICA_KEY, F.lit(True).alias("_known")), list(REPLICA_KEY), "left")
-    current = with_folders.withColumn("standing", F.coalesce("_moved", "standing")).where(
+    with_folders = with_transitions.join(
+        folders.select(*REPLICA_KEY, F.lit(True).alias("_folder_exists")), list(REPLICA_KEY), "left"
+    )
+    current = with_folders.withColumn("standing", F.coalesce("_new_status", "standing")).where(
         F.col("standing") != ReplicaStatus.ERASED
     )
-    return current.where(F.col("_known") | (F.col("folder") == HIERARCHY))
+    return current.where(F.col("_folder_exists") | (F.col("folder") == HIERARCHY))
 
 
 @rule("receipts")

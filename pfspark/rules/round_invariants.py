@@ -20,18 +20,18 @@ _LATEST = Pushdown("changes", "issued", ORIGIN_KEY, "cn", lambda row: (row["cn_m
 
 @rule("last_assigned", needs=("changes", "issued"), inline=True, pushdown=_LATEST)
 def last_assigned(changes: DataFrame, *, issued: DataFrame) -> DataFrame:
-    """Return the `last` change number in `changes` of each origin that has `issued` new ones, unless they skip a number."""
+    """Return the `last_cn` in `changes` of each origin that has `issued` new numbers, unless they skip one."""
     latest = changes.join(issued.select(*ORIGIN_KEY, "cn_min"), list(ORIGIN_KEY)).where("cn >= cn_min - 1")
-    return latest.groupBy(*ORIGIN_KEY).agg(F.max("cn").alias("last"))
+    return latest.groupBy(*ORIGIN_KEY).agg(F.max("cn").alias("last_cn"))
 
 
 @rule("violations", inline=True)
 def misnumbered(issued: DataFrame, *, last_assigned: DataFrame) -> DataFrame:
     """Return the `issued` ranges that reuse (I5) or skip (I6) a change number, with the invariant's id in `check`."""
-    reused = (F.col("rows") > F.col("numbers")) | (F.col("cn_min") <= F.col("last"))
-    skipped = (F.col("cn_min") > F.col("last") + 1) | (F.col("cn_max") - F.col("cn_min") + 1 > F.col("numbers"))
+    reused = (F.col("change_count") > F.col("distinct_count")) | (F.col("cn_min") <= F.col("last_cn"))
+    skipped = (F.col("cn_min") > F.col("last_cn") + 1) | (F.col("cn_max") - F.col("cn_min") + 1 > F.col("distinct_count"))
     check = F.when(reused, "I5").when(skipped, "I6")
-    joined = issued.join(last_assigned, list(ORIGIN_KEY), "left").fillna(0, ["last"])
+    joined = issued.join(last_assigned, list(ORIGIN_KEY), "left").fillna(0, ["last_cn"])
     return joined.withColumn("check", check).where("check is not null").select(*REPLICA_RANGE_KEY, "check")
 
 

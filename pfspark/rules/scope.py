@@ -17,10 +17,10 @@ from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.dag import rule
 
 FOLDERS = "org string, folder string"
-MENTIONS = f"{FOLDERS}, moving boolean, reshapes boolean"
+MENTIONS = f"{FOLDERS}, may_move boolean, changes_hierarchy boolean"
 """The schema of a mention: a folder that due work refers to.
 
-`moving` is true if the folder may move or be deleted, and `reshapes` if the organization's hierarchy may change.
+`may_move` is true if the folder may move or be deleted, and `changes_hierarchy` if the organization's hierarchy may change.
 """
 EDGES = f"{FOLDERS}, parent string"
 
@@ -55,7 +55,7 @@ def _due(rows: DataFrame, clock: DataFrame) -> DataFrame:
 
 def _mention(folder: str | Column, may_move: Column | bool = False, changes_hierarchy: bool = False) -> Column:
     name = F.col(folder) if isinstance(folder, str) else folder
-    return F.struct(name.alias("folder"), F.lit(may_move).alias("moving"), F.lit(changes_hierarchy).alias("reshapes"))
+    return F.struct(name.alias("folder"), F.lit(may_move).alias("may_move"), F.lit(changes_hierarchy).alias("changes_hierarchy"))
 
 
 def _hierarchy_if(condition: Column) -> Column:
@@ -71,14 +71,14 @@ def references(mentions: DataFrame) -> DataFrame:
 @rule("orgs", probed=True)
 def orgs_with_hierarchy_work(mentions: DataFrame) -> DataFrame:
     """Return the organizations whose hierarchy may change."""
-    return mentions.where("reshapes").select("org")
+    return mentions.where("changes_hierarchy").select("org")
 
 
 @rule(MENTIONS, needs=("references",))
 def resolve_references(references: DataFrame, *, changes: DataFrame) -> DataFrame:
     """Resolve `@edit_id` references: return the object that each edit changed, and the folder that contains it."""
-    edits = references.select("org", F.expr("substring(folder, 2)").alias("edit_id"), "moving")
-    mentions = F.array(_mention("object", F.col("moving")), _mention("folder"))
+    edits = references.select("org", F.expr("substring(folder, 2)").alias("edit_id"), "may_move")
+    mentions = F.array(_mention("object", F.col("may_move")), _mention("folder"))
     return changes.join(edits, list(EDIT_KEY)).select("org", F.inline(mentions)).distinct()
 
 
@@ -92,7 +92,7 @@ def hierarchy_messages(in_flight: DataFrame, *, orgs: DataFrame, clock: DataFram
 def mentioned_by_changes(changes: DataFrame, *, in_flight: DataFrame, folders: DataFrame) -> DataFrame:
     """Return the folders that incoming hierarchy `changes` affect, and their new parents.
 
-    A folder is `moving` if it is deleted, or if a recipient of `in_flight` does not yet have it under that parent.
+    `may_move` is true if the folder is deleted, or if a recipient of `in_flight` does not yet have it under that parent.
     """
     parent = F.get(F.filter("properties", lambda each: each["name"] == PARENT), 0)["value"]
     deleted = F.array_contains("properties.name", DELETED)
@@ -113,8 +113,8 @@ def parent_edges(folders: DataFrame, *, orgs: DataFrame) -> DataFrame:
 @rule(EDGES)
 def double_edges(edges: DataFrame) -> DataFrame:
     """Join the parent links with themselves, so that `parent` becomes the ancestor twice as many levels up."""
-    next_edges = edges.select("org", F.col("folder").alias("parent"), F.col("parent").alias("above"))
-    return edges.join(next_edges, ["org", "parent"]).select(*FOLDER_KEY, F.col("above").alias("parent")).distinct()
+    next_edges = edges.select("org", F.col("folder").alias("parent"), F.col("parent").alias("ancestor"))
+    return edges.join(next_edges, ["org", "parent"]).select(*FOLDER_KEY, F.col("ancestor").alias("parent")).distinct()
 
 
 @rule(needs=("folders", "edges"), amends="folders")
@@ -128,7 +128,7 @@ def follow_edges(folders: DataFrame, *, edges: DataFrame, start: str, end: str) 
 def moving_parents(mentions: DataFrame, *, edges: DataFrame) -> DataFrame:
     """Return the folders that may move or be deleted and that have subfolders."""
     parents = edges.select("org", F.col("parent").alias("folder"))
-    return mentions.where("moving").select(*FOLDER_KEY).join(parents, list(FOLDER_KEY), "left_semi")
+    return mentions.where("may_move").select(*FOLDER_KEY).join(parents, list(FOLDER_KEY), "left_semi")
 
 
 @rule(FOLDERS)
@@ -138,7 +138,7 @@ def distinct_folders(mentions: DataFrame) -> DataFrame:
 
 
 def with_relatives(mentions: DataFrame, *, edges: DataFrame) -> DataFrame:
-    """Return the folders in `mentions`, the descendants of the `moving` ones, and the ancestors of all these."""
+    """Return the folders in `mentions`, the descendants of those that may move, and the ancestors of all these."""
     edges_by_distance = [edges]
     for _ in range(ancestors.doublings(ancestors.MAX_DEPTH)):
         edges_by_distance.append(double_edges(edges_by_distance[-1]))

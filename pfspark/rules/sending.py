@@ -73,12 +73,12 @@ def send_times(
     >>> views = {name: frame(name) for name in ("agenda", "replicas", "limits")}
     >>> stores = frame("stores", {"org": "o", "store": "PFS1", "interval_s": 900})
     >>> clock = frame("clock", {"org": "o", "now": "2026-01-05T12:05Z", "start": "2026-01-05T00:00Z", "suspended": False})
-    >>> send_times(ranges, stores=stores, clock=clock, **views).select("since", "due", "goes").show()
-    +-------------------+-------------------+-----+
-    |              since|                due| goes|
-    +-------------------+-------------------+-----+
-    |2026-01-05 12:05:00|2026-01-05 12:15:00|false|
-    +-------------------+-------------------+-----+
+    >>> send_times(ranges, stores=stores, clock=clock, **views).select("since", "due", "send_now").show()
+    +-------------------+-------------------+--------+
+    |              since|                due|send_now|
+    +-------------------+-------------------+--------+
+    |2026-01-05 12:05:00|2026-01-05 12:15:00|   false|
+    +-------------------+-------------------+--------+
 
     Source: R4, R43; F42-F44, Q21; F69, Q22; D7.
     """
@@ -88,25 +88,25 @@ def send_times(
         .distinct()
         .join(send_tasks, list(REPLICA_KEY), "left")
         .join(replicas.select(*REPLICA_KEY, "standing"), list(REPLICA_KEY), "left")
-        .join(stores.select(*STORE_KEY, "interval_s", F.col("schedule").alias("of_store")), list(STORE_KEY))
-        .join(limits.select(*REPLICA_KEY, F.col("schedule").alias("of_folder")), list(REPLICA_KEY), "left")
-        .join(clock.select("org", "now", "start", "suspended", F.col("interval_s").alias("of_policy")), "org")
+        .join(stores.select(*STORE_KEY, "interval_s", F.col("schedule").alias("store_schedule")), list(STORE_KEY))
+        .join(limits.select(*REPLICA_KEY, F.col("schedule").alias("folder_schedule")), list(REPLICA_KEY), "left")
+        .join(clock.select("org", "now", "start", "suspended", F.col("interval_s").alias("policy_interval_s")), "org")
     )
     is_delete_pending = F.col("standing") == ReplicaStatus.DELETE_PENDING
     is_hierarchy = F.col("folder") == HIERARCHY
-    configured = F.coalesce("of_folder", F.when(F.col("of_store").rlike(SCHEDULE_PATTERN), F.col("of_store")))
+    configured = F.coalesce("folder_schedule", F.when(F.col("store_schedule").rlike(SCHEDULE_PATTERN), F.col("store_schedule")))
     schedule = F.when(is_delete_pending | is_hierarchy, F.lit(None)).otherwise(configured)
     pending_since = F.coalesce("since", "now")
     interval = F.when(F.col("interval_s").between(1, MAX_DURATION_S), F.col("interval_s"))
     timed = joined.withColumns(
         {
             "since": pending_since,
-            "due": _next_cycle(pending_since, F.col("start"), F.coalesce(interval, "of_policy"), schedule),
+            "due": _next_cycle(pending_since, F.col("start"), F.coalesce(interval, "policy_interval_s"), schedule),
         }
     )
     is_suspended = is_suspended_content() & ~is_delete_pending
     send_now = ~is_suspended & (F.col("due") <= F.col("now"))
-    return timed.select(*REPLICA_KEY, "since", "due", F.coalesce(send_now, F.lit(False)).alias("goes"))
+    return timed.select(*REPLICA_KEY, "since", "due", F.coalesce(send_now, F.lit(False)).alias("send_now"))
 
 
 def _next_cycle(since: Column, start: Column, interval_s: Column, schedule: Column) -> Column:
@@ -131,8 +131,9 @@ def _next_cycle(since: Column, start: Column, interval_s: Column, schedule: Colu
         opens_at = F.floor(first_cycle / 60_000_000).cast("bigint") * 60_000_000 + wait_minutes * 60_000_000
         cycle = F.when(is_open, first_cycle).otherwise(round_up_to_cycle(opens_at))
         misses_slot = ~is_open & (cycle >= opens_at + (closes - opens) * 60_000_000)
-        return F.struct(misses_slot.alias("misses"), cycle.alias("cycle"))
+        return F.struct(misses_slot.alias("misses_slot"), cycle.alias("cycle"))
 
+    # False sorts first, so the minimum is the earliest cycle within a slot, or else the earliest that misses its slot.
     slots = F.filter(F.split(schedule, ","), lambda slot: slot != "")
     return F.timestamp_micros(
         F.when(schedule.isNull(), first_cycle).otherwise(F.array_min(F.transform(slots, cycle_for_slot))["cycle"])
@@ -181,7 +182,7 @@ def superseded(revisions: DataFrame, *, ranges: DataFrame, changes: DataFrame, c
     The later version must derive from the change. One that is empty at the sender does not count, because the sender's readers
     and recipients see the earlier version.
     """
-    later = revisions.select(*OBJECT_KEY, F.col("origin").alias("by"), F.col("cn").alias("by_cn"), "predecessors")
+    later = revisions.select(*OBJECT_KEY, F.col("origin").alias("later_origin"), F.col("cn").alias("later_cn"), "predecessors")
     revised = changes.select(*OBJECT_KEY, "origin", "cn").join(later.select(*OBJECT_KEY), list(OBJECT_KEY), "left_semi")
     candidates = (
         cnset.within(revised, ranges, ORIGIN_KEY)
@@ -193,9 +194,11 @@ def superseded(revisions: DataFrame, *, ranges: DataFrame, changes: DataFrame, c
         "predecessors", lambda predecessor: (predecessor["origin"] == F.col("origin")) & (predecessor["cn"] >= F.col("cn"))
     )
     held = contents.select(
-        *REPLICA_KEY, F.col("origin").alias("by"), F.col("cn_min").alias("_low"), F.col("cn_max").alias("_high")
+        *REPLICA_KEY, F.col("origin").alias("later_origin"), F.col("cn_min").alias("_low"), F.col("cn_max").alias("_high")
     )
-    confirmed = candidates.where(is_predecessor).join(held, [*REPLICA_KEY, "by"]).where("by_cn between _low and _high")
+    confirmed = (
+        candidates.where(is_predecessor).join(held, [*REPLICA_KEY, "later_origin"]).where("later_cn between _low and _high")
+    )
     return confirmed.select(*REPLICA_ORIGIN_KEY, "cn").distinct()
 
 
@@ -212,7 +215,9 @@ def updates(ranges: DataFrame, *, changes: DataFrame, superseded: DataFrame, emp
     rows = cnset.without(selected, empty, REPLICA_ORIGIN_KEY)
     has_no_body = (F.col("action") == Action.DELETE) | F.coalesce("superseded", F.lit(False))
     joined = rows.join(superseded.withColumn("superseded", F.lit(True)), [*REPLICA_ORIGIN_KEY, "cn"], "left")
-    return joined.select(*REPLICA_KEY, "asker", "origin", "cn", F.when(has_no_body, 0).otherwise(F.col("size")).alias("bytes"))
+    return joined.select(
+        *REPLICA_KEY, "requester", "origin", "cn", F.when(has_no_body, 0).otherwise(F.col("size")).alias("bytes")
+    )
 
 
 @rule("ranges", inline=True)

@@ -39,7 +39,7 @@ def offered_ranges(peer_ranges: DataFrame) -> DataFrame:
 def rank(
     missing: DataFrame, *, offers: DataFrame, stores: DataFrame, links: DataFrame, contacts: DataFrame, clock: DataFrame
 ) -> DataFrame:
-    """Rank the backfill sources of each replica: `peer`, and `nth` from 1.
+    """Rank the backfill sources of each replica: `peer`, and `rank` from 1.
 
     `missing` has all gaps of the replica that a peer reports, whether due or not; a full match can supply all of them. `offers`
     has the ranges that each peer can supply. A peer that can supply none of the gaps is not a source.
@@ -47,7 +47,7 @@ def rank(
     Source: R97-R105 (Exchange 2007, "Backfill Requests and Backfill Messages"); R107-R118 (KB 812857).
     """
     scored = score(missing, offers=offers, stores=stores, links=links, contacts=contacts, clock=clock)
-    return scored.select(*REPLICA_KEY, "peer", "nth")
+    return scored.select(*REPLICA_KEY, "peer", "rank")
 
 
 def score(
@@ -55,43 +55,43 @@ def score(
 ) -> DataFrame:
     """Return the ranked sources of each replica with the values that determined their order.
 
-    `amount` is the number of missing changes that `peer` can supply, `nth` its rank, `keys` the names of the sort keys, and
-    `values` their values for this source. Lower values rank first, and a key that does not apply has the value `SORTS_LAST`.
+    `offered_count` is the number of missing changes that `peer` can supply, `rank` its rank, `keys` the names of the sort keys,
+    and `values` their values for this source. Lower values rank first, and a key that does not apply has the value `SORTS_LAST`.
 
     With `full_match_first`, two keys come first. `has_less` puts the sources that can supply everything before the others. Among
     the others, `earlier_group` puts the last non-empty group first. A source's group is the first `source_keys` entry with
     conditions that it meets.
     """
-    total = cnset.size(missing, REPLICA_KEY).withColumnRenamed("size", "whole")
+    total = cnset.size(missing, REPLICA_KEY).withColumnRenamed("size", "missing_count")
     candidates = _offered_counts(missing, offers).join(total, list(REPLICA_KEY))
     with_criteria = _with_criteria(candidates, stores=stores, links=links, contacts=contacts, clock=clock)
     groups = F.transform("source_keys", _is_in_group)
     grouped = with_criteria.withColumn("group", F.coalesce(F.array_position(groups, True), F.lit(0)))
-    has_less = F.col("full_match_first") & (F.col("amount") < F.col("whole"))
+    has_less = F.col("full_match_first") & (F.col("offered_count") < F.col("missing_count"))
     earlier_group = has_less & (F.col("group") < F.max("group").over(Window.partitionBy(*REPLICA_KEY)))
     leading_keys = {"has_less": has_less.cast("bigint"), "earlier_group": earlier_group.cast("bigint")}
     scored = grouped.select(
         *REPLICA_KEY,
         "peer",
-        "amount",
+        "offered_count",
         F.concat(F.array(*map(F.lit, leading_keys)), "source_keys").alias("keys"),
         F.concat(F.array(*leading_keys.values()), F.transform("source_keys", _sort_value)).alias("values"),
     )
-    return scored.withColumn("nth", F.row_number().over(Window.partitionBy(*REPLICA_KEY).orderBy("values", "peer")))
+    return scored.withColumn("rank", F.row_number().over(Window.partitionBy(*REPLICA_KEY).orderBy("values", "peer")))
 
 
 def _offered_counts(missing: DataFrame, offers: DataFrame) -> DataFrame:
-    """Return the `amount` of missing changes that each peer can supply. Peers that can supply none have no row."""
+    """Count the missing changes that each peer can supply (`offered_count`). Peers that can supply none have no row."""
     candidates = missing.join(offers.select(*REPLICA_ORIGIN_KEY, "peer").distinct(), list(REPLICA_ORIGIN_KEY))
     return cnset.size(
         cnset.intersect(candidates, offers, (*REPLICA_ORIGIN_KEY, "peer")), (*REPLICA_KEY, "peer")
-    ).withColumnRenamed("size", "amount")
+    ).withColumnRenamed("size", "offered_count")
 
 
 def _with_criteria(
     candidates: DataFrame, *, stores: DataFrame, links: DataFrame, contacts: DataFrame, clock: DataFrame
 ) -> DataFrame:
-    """Add two maps to each candidate: `facts`, the value of each condition, and `values`, the value of each sort key."""
+    """Add two maps to each candidate: `conditions`, the value of each condition, and `values`, the value of each sort key."""
     policy = clock.select("org", "now", "source_keys", "full_match_first")
     joined = (
         sites.with_sites(candidates, stores, "version", "preferred")
@@ -113,11 +113,11 @@ def _with_criteria(
         "cost": sites.cost(),
         "delay": F.when(sites.is_same_site(), 0).otherwise(F.coalesce("delay_s", F.lit(0))),
         "older_version": (-version * 1000).cast("bigint"),
-        "fewer": -F.col("amount"),
+        "fewer": -F.col("offered_count"),
         "longest_ago": F.coalesce(F.unix_micros("asked"), F.lit(0)),
         "store": F.lit(0),
     }
-    return joined.withColumns({"facts": _map(conditions, "boolean"), "values": _map(values, "bigint")})
+    return joined.withColumns({"conditions": _map(conditions, "boolean"), "values": _map(values, "bigint")})
 
 
 def _map(columns: dict[str, Column], value_type: str) -> Column:
@@ -127,7 +127,7 @@ def _map(columns: dict[str, Column], value_type: str) -> Column:
 def _conditions_hold(entry: Column) -> Column:
     """Return whether the source meets the conditions of a `source_keys` entry: all words except the last."""
     words = F.split(entry, " ")
-    return F.forall(F.slice(words, 1, F.size(words) - 1), lambda condition: F.col("facts")[condition])
+    return F.forall(F.slice(words, 1, F.size(words) - 1), lambda condition: F.col("conditions")[condition])
 
 
 def _sort_value(entry: Column) -> Column:
@@ -150,8 +150,8 @@ def choose(due: DataFrame, *, ranked: DataFrame, offers: DataFrame) -> DataFrame
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> numbers = {**key, "origin": "PFS1"}
-    >>> gap = frame("timed_gaps", {**numbers, "cn_min": 4, "cn_max": 9, "near": 1, "leaving": 0, "attempt": 0})
-    >>> ranked = frame("ranked_sources", {**key, "peer": "PFS2", "nth": 1}, {**key, "peer": "PFS3", "nth": 2})
+    >>> gap = frame("timed_gaps", {**numbers, "cn_min": 4, "cn_max": 9, "attempt": 0})
+    >>> ranked = frame("ranked_sources", {**key, "peer": "PFS2", "rank": 1}, {**key, "peer": "PFS3", "rank": 2})
     >>> spans = (("PFS2", 4, 6), ("PFS3", 5, 9))
     >>> offers = frame("offers", *({**numbers, "peer": peer, "cn_min": low, "cn_max": high} for peer, low, high in spans))
     >>> choose(gap, ranked=ranked, offers=offers).select("peer", "cn_min", "cn_max").orderBy("peer").show()
@@ -169,24 +169,25 @@ def choose(due: DataFrame, *, ranked: DataFrame, offers: DataFrame) -> DataFrame
         gaps.join(ranked.select(*REPLICA_KEY, "peer"), list(REPLICA_KEY)), offers, (*REPLICA_ORIGIN_KEY, "peer")
     )
     assigned = _best_offers(offered.join(ranked, [*REPLICA_KEY, "peer"])).join(ranked, [*REPLICA_KEY, "peer"])
-    sources = assigned.select(*REPLICA_RANGE_KEY, F.col("nth").alias("source"))
+    sources = assigned.select(*REPLICA_RANGE_KEY, F.col("rank").alias("source_rank"))
+    # A coverage carries only integers, so each source is represented by its rank, and each time by microseconds.
     # In a coverage, 0 means that a layer is absent, so attempts are counted from 1 here.
     timing = due.select(
         *REPLICA_RANGE_KEY,
-        "near",
-        "leaving",
+        "same_site_count",
+        "delete_pending_count",
         (F.col("attempt") + 1).alias("next_attempt"),
         F.coalesce(F.unix_micros("asked"), F.lit(0)).alias("asked"),
         F.unix_micros("now").alias("now"),
     )
-    split = cnset.coverage(REPLICA_ORIGIN_KEY, sources, timing).where("source > 0 and next_attempt > 0")
-    return split.join(ranked.withColumnRenamed("nth", "source"), [*REPLICA_KEY, "source"]).select(
+    split = cnset.coverage(REPLICA_ORIGIN_KEY, sources, timing).where("source_rank > 0 and next_attempt > 0")
+    return split.join(ranked.withColumnRenamed("rank", "source_rank"), [*REPLICA_KEY, "source_rank"]).select(
         *REPLICA_ORIGIN_KEY,
         "cn_min",
         "cn_max",
         "peer",
-        "near",
-        "leaving",
+        "same_site_count",
+        "delete_pending_count",
         (F.col("next_attempt") - 1).alias("attempt"),
         F.when(F.col("next_attempt") > 1, F.timestamp_micros("asked")).alias("asked"),
         F.timestamp_micros("now").alias("now"),
@@ -196,10 +197,10 @@ def choose(due: DataFrame, *, ranked: DataFrame, offers: DataFrame) -> DataFrame
 def _best_offers(offered: DataFrame) -> DataFrame:
     """Return the ranges that each source can supply and no better-ranked source can."""
     keys = (*REPLICA_ORIGIN_KEY, "peer")
-    pairs = offered.withColumnsRenamed({"nth": "before", "peer": "first"}).join(
-        offered.select(*keys, "nth").distinct(), list(REPLICA_ORIGIN_KEY)
+    pairs = offered.withColumnsRenamed({"rank": "other_rank", "peer": "other_peer"}).join(
+        offered.select(*keys, "rank").distinct(), list(REPLICA_ORIGIN_KEY)
     )
-    return cnset.subtract(offered, pairs.where("before < nth").select(*keys, "cn_min", "cn_max"), keys)
+    return cnset.subtract(offered, pairs.where("other_rank < rank").select(*keys, "cn_min", "cn_max"), keys)
 
 
 @rule("responders")
@@ -217,7 +218,7 @@ def responders(
 ) -> DataFrame:
     """Return the peers that must answer each new status request.
 
-    The `rule` column of `requests` selects them from `holders`, the other stores that have a replica:
+    The `responder_rule` column of `requests` selects them from `holders`, the other stores that have a replica:
 
     - `all`: every holder.
     - `three`: the first three in source order, which considers how much of `missing` each is known to hold (R102). Holders that
@@ -230,27 +231,37 @@ def responders(
     candidates = (
         requests.join(holders, list(REPLICA_KEY))
         .join(_offered_counts(missing, offers), [*REPLICA_KEY, "peer"], "left")
-        .fillna(0, "amount")
+        .fillna(0, "offered_count")
     )
     with_criteria = _with_criteria(candidates, stores=stores, links=links, contacts=contacts, clock=clock)
-    active = contacts.select(*PEER_KEY, F.col("sent").isNotNull().alias("active"))
+    active = contacts.select(*PEER_KEY, F.col("sent").isNotNull().alias("is_active"))
     listed_at = tree.where(F.col("property").startswith(REPLICA_PREFIX)).select(
-        *REPLICA_KEY, edit_refs.peer_of(F.col("property")).alias("peer"), F.col("stamp.at").alias("placed")
+        *REPLICA_KEY, edit_refs.peer_of(F.col("property")).alias("peer"), F.col("stamp.at").alias("listed_at")
     )
     ranked = _with_ranks(with_criteria.join(active, list(PEER_KEY), "left").join(listed_at, [*REPLICA_KEY, "peer"], "left"))
     is_responder = (
-        (F.col("rule") == "all")
-        | ((F.col("rule") == "three") & (F.col("by_source") <= MAX_RESPONDERS))
-        | ((F.col("rule") == "three_and_oldest") & ((F.col("by_step") <= MAX_RESPONDERS) | (F.col("by_age") == 1)))
+        (F.col("responder_rule") == "all")
+        | ((F.col("responder_rule") == "three") & (F.col("source_rank") <= MAX_RESPONDERS))
+        | (
+            (F.col("responder_rule") == "three_and_oldest")
+            & ((F.col("exchange_2000_rank") <= MAX_RESPONDERS) | (F.col("age_rank") == 1))
+        )
     )
-    counts_as_request = (F.col("rule") == "three_and_oldest") & F.col("facts")["same_site"] & (F.col("by_step") <= MAX_RESPONDERS)
-    return ranked.where(is_responder).select(*REPLICA_KEY, "peer", counts_as_request.alias("stamped"), "now")
+    counts_as_request = (
+        (F.col("responder_rule") == "three_and_oldest")
+        & F.col("conditions")["same_site"]
+        & (F.col("exchange_2000_rank") <= MAX_RESPONDERS)
+    )
+    return ranked.where(is_responder).select(*REPLICA_KEY, "peer", counts_as_request.alias("counts_as_request"), "now")
 
 
 def _with_ranks(candidates: DataFrame) -> DataFrame:
     """Add three ranks: by source order, by the six steps of Exchange 2000 (R122-R127), and by replica age."""
-    is_same_site, has_affinity = F.col("facts")["same_site"], F.col("facts")["affinity"]
-    group = F.when(is_same_site, 1).when(has_affinity & F.coalesce("active", F.lit(False)), 2).when(has_affinity, 4).otherwise(5)
+    is_same_site, has_affinity = F.col("conditions")["same_site"], F.col("conditions")["affinity"]
+    # `group` is the number of the Exchange 2000 step that selects the peer, and `key` orders the peers within a step.
+    group = (
+        F.when(is_same_site, 1).when(has_affinity & F.coalesce("is_active", F.lit(False)), 2).when(has_affinity, 4).otherwise(5)
+    )
     key = (
         F.when(is_same_site, F.col("values")["longest_ago"])
         .when(has_affinity, F.col("values")["cost"])
@@ -259,9 +270,9 @@ def _with_ranks(candidates: DataFrame) -> DataFrame:
     by_replica = Window.partitionBy(*REPLICA_KEY)
     return candidates.withColumns(
         {
-            "by_source": F.row_number().over(by_replica.orderBy(F.transform("source_keys", _sort_value), "peer")),
-            "by_step": F.row_number().over(by_replica.orderBy(group, key, "peer")),
-            "by_age": F.row_number().over(by_replica.orderBy(F.col("placed").asc_nulls_first(), "peer")),
+            "source_rank": F.row_number().over(by_replica.orderBy(F.transform("source_keys", _sort_value), "peer")),
+            "exchange_2000_rank": F.row_number().over(by_replica.orderBy(group, key, "peer")),
+            "age_rank": F.row_number().over(by_replica.orderBy(F.col("listed_at").asc_nulls_first(), "peer")),
         }
     )
 
@@ -298,7 +309,7 @@ def record_requests(contacts: DataFrame, *, requested: DataFrame, responders: Da
     Source: R105 (Q9); R108, R122.
     """
     sources = requested.select(*PEER_KEY, F.col("now").alias("new_asked"), F.col("due").alias("new_silent"))
-    status_requests = responders.where("stamped").select(*PEER_KEY, F.col("now").alias("new_asked"))
+    status_requests = responders.where("counts_as_request").select(*PEER_KEY, F.col("now").alias("new_asked"))
     updates = (
         sources.unionByName(status_requests, allowMissingColumns=True)
         .groupBy(*PEER_KEY)
@@ -315,14 +326,14 @@ def record_requests(contacts: DataFrame, *, requested: DataFrame, responders: Da
 
 @rule("backfill")
 def responder_events(responders: DataFrame, *, requested: DataFrame) -> DataFrame:
-    """Return a `backfill` event for each status responder with `stamped` set, to record its request time.
+    """Return a `backfill` event for each status responder with `counts_as_request` set, to record its request time.
 
     A peer that is also sent a backfill request is left out, because that request records the time.
 
     Source: R126.
     """
     recorded = (
-        responders.where("stamped")
+        responders.where("counts_as_request")
         .select(*PEER_KEY, "now")
         .distinct()
         .join(requested.select(*PEER_KEY), list(PEER_KEY), "left_anti")

@@ -54,10 +54,10 @@ def received_reports(accepted: DataFrame, *, statuses: DataFrame, recorded: Data
     candidates = recipients.join(reports.select(*STATUS_RANGE_KEY).distinct(), list(FOLDER_KEY)).where(
         cnset.store_of("about") != F.col("store")
     )
-    existing = recorded.select(*REPORTED_KEY, F.col("cn_min").alias("first"), F.col("cn_max").alias("last"))
+    existing = recorded.select(*REPORTED_KEY, F.col("cn_min").alias("recorded_min"), F.col("cn_max").alias("recorded_max"))
     contained = (
         candidates.join(existing, list(REPORTED_KEY))
-        .where("first <= cn_min and cn_max <= last")
+        .where("recorded_min <= cn_min and cn_max <= recorded_max")
         .select("store", *STATUS_RANGE_KEY)
     )
     new = candidates.join(contained, ["store", *STATUS_RANGE_KEY], "left_anti")
@@ -84,10 +84,10 @@ def new_reports(reports: DataFrame, *, recorded: DataFrame, incarnations: DataFr
         "cn_min",
         "cn_max",
         (F.col("about") == F.col("sender")).cast("int").alias("direct"),
-        F.lit(1).alias("told"),
+        F.lit(1).alias("received"),
     )
-    existing = recorded.select(*REPORTED_KEY, "cn_min", "cn_max", F.lit(1).alias("known"))
-    new = cnset.coverage(REPORTED_KEY, received, existing).where("told > 0 and known = 0")
+    existing = recorded.select(*REPORTED_KEY, "cn_min", "cn_max", F.lit(1).alias("recorded"))
+    new = cnset.coverage(REPORTED_KEY, received, existing).where("received > 0 and recorded = 0")
     return new.select(*REPORTED_KEY, "cn_min", "cn_max", (F.col("direct") == 0).alias("relayed"))
 
 
@@ -104,9 +104,9 @@ def detect_rollbacks(accepted: DataFrame, *, statuses: DataFrame, applied: DataF
     current = deliveries.join(live.select(*REPLICA_KEY, "life", "standing", label.alias("label")), list(REPLICA_KEY))
     numbers = statuses.select(*MESSAGE_KEY, F.inline("status")).select(*MESSAGE_KEY, F.col("origin").alias("label"), "cn_max")
     reports = current.join(numbers, [*MESSAGE_KEY, "label"])
-    reported = reports.groupBy(*REPLICA_KEY, "life", "standing", "label").agg(F.max("cn_max").alias("shown"))
-    held = applied.groupBy(*REPLICA_KEY, F.col("origin").alias("label")).agg(F.max("cn_max").alias("held"))
-    rolled_back = reported.join(held, [*REPLICA_KEY, "label"], "left").where("shown > coalesce(held, 0)")
+    reported = reports.groupBy(*REPLICA_KEY, "life", "standing", "label").agg(F.max("cn_max").alias("reported_max"))
+    held = applied.groupBy(*REPLICA_KEY, F.col("origin").alias("label")).agg(F.max("cn_max").alias("held_max"))
+    rolled_back = reported.join(held, [*REPLICA_KEY, "label"], "left").where("reported_max > coalesce(held_max, 0)")
     return rolled_back.select(*REPLICA_KEY, (F.col("life") + 1).alias("life"), "standing")
 
 
@@ -116,10 +116,10 @@ def inherited_rows(rows: DataFrame, *, restarted: DataFrame) -> DataFrame:
     labels = restarted.select(
         *REPLICA_KEY,
         cnset.label_of("store", F.col("life") - 1).alias("about"),
-        cnset.label_of("store", "life").alias("now_about"),
+        cnset.label_of("store", "life").alias("new_label"),
     )
     previous = rows.join(labels, [*REPLICA_KEY, "about"])
-    return previous.select(*REPLICA_KEY, "entry", F.col("now_about").alias("about"), "origin", "cn_min", "cn_max", "relayed")
+    return previous.select(*REPLICA_KEY, "entry", F.col("new_label").alias("about"), "origin", "cn_min", "cn_max", "relayed")
 
 
 @rule("lives", amends="incarnations")
@@ -132,8 +132,8 @@ def peer_incarnations(accepted: DataFrame, *, statuses: DataFrame, incarnations:
     Source: Q12, F8.
     """
     status_labels = F.filter(F.array_distinct(F.concat("status.about", "status.origin")), lambda label: cnset.life_of(label) > 1)
-    messages = accepted.join(statuses.select(*MESSAGE_KEY, status_labels.alias("said")), list(MESSAGE_KEY))
-    labels = F.flatten(F.array(F.array("sender"), "said", "carries.origin", "asks.origin"))
+    messages = accepted.join(statuses.select(*MESSAGE_KEY, status_labels.alias("status_labels")), list(MESSAGE_KEY))
+    labels = F.flatten(F.array(F.array("sender"), "status_labels", "carries.origin", "asks.origin"))
     seen = messages.select("org", F.col("recipient").alias("store"), "folder", F.explode(F.array_distinct(labels)).alias("label"))
     restarted = seen.where(cnset.life_of("label") > 1).select(
         *REPLICA_KEY, cnset.store_of("label").alias("peer"), cnset.life_of("label").alias("life")
@@ -159,9 +159,9 @@ def from_current_replicas(accepted: DataFrame, *, incarnations: DataFrame) -> Da
 
     Source: Q12, F8.
     """
-    by_recipient = accepted.withColumnsRenamed({"store": "by", "recipient": "store"})
+    by_recipient = accepted.withColumnsRenamed({"store": "sending_store", "recipient": "store"})
     return current_only(by_recipient, incarnations=incarnations, label_column="sender").withColumnsRenamed(
-        {"store": "recipient", "by": "store"}
+        {"store": "recipient", "sending_store": "store"}
     )
 
 
@@ -169,8 +169,8 @@ def from_current_replicas(accepted: DataFrame, *, incarnations: DataFrame) -> Da
 def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataFrame, stores: DataFrame) -> DataFrame:
     """Return the recorded ranges of the peers that a store can ask: the listed and delete-pending `holders`.
 
-    Each range has `peer`, its label (`about`), `entry`, whether the peer is in the same site (`near`), and whether it is delete
-    pending (`leaving`). Replicas that are gone and outdated incarnations are excluded.
+    Each range has `peer`, its label (`about`), `entry`, whether the peer is in the same site (`is_same_site`), and whether it is
+    delete pending (`is_delete_pending`). Replicas that are gone and outdated incarnations are excluded.
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> sites = {"PFS1": "Redmond", "PFS2": "Redmond", "PFS3": "Paris"}
@@ -179,22 +179,25 @@ def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataF
     >>> reports = frame("peer_reports", *({**report, "about": peer} for peer in ("PFS2", "PFS3", "PFS4")))
     >>> holders = frame("holders", {**key, "peer": "PFS2", "listing": "listed"}, {**key, "peer": "PFS3", "listing": "removed"})
     >>> result = source_ranges(reports, holders=holders, incarnations=frame("lives"), stores=stores)
-    >>> result.select("peer", "near", "leaving", "cn_min", "cn_max").orderBy("peer").show()
-    +----+-----+-------+------+------+
-    |peer| near|leaving|cn_min|cn_max|
-    +----+-----+-------+------+------+
-    |PFS2| true|  false|     1|     9|
-    |PFS3|false|   true|     1|     9|
-    +----+-----+-------+------+------+
+    >>> result.select("peer", "is_same_site", "is_delete_pending", "cn_min", "cn_max").orderBy("peer").show()
+    +----+------------+-----------------+------+------+
+    |peer|is_same_site|is_delete_pending|cn_min|cn_max|
+    +----+------------+-----------------+------+------+
+    |PFS2|        true|            false|     1|     9|
+    |PFS3|       false|             true|     1|     9|
+    +----+------------+-----------------+------+------+
 
     Source: R9, R88, R97.
     """
     sources = sites.with_sites(holders, stores).select(
-        *REPLICA_KEY, "peer", sites.is_same_site().alias("near"), (F.col("listing") == Listing.REMOVED).alias("leaving")
+        *REPLICA_KEY,
+        "peer",
+        sites.is_same_site().alias("is_same_site"),
+        (F.col("listing") == Listing.REMOVED).alias("is_delete_pending"),
     )
     current = current_only(reports, incarnations=incarnations).withColumn("peer", cnset.store_of("about"))
     return current.join(sources, [*REPLICA_KEY, "peer"]).select(
-        *REPLICA_KEY, "origin", "peer", "about", "near", "leaving", "entry", "cn_min", "cn_max"
+        *REPLICA_KEY, "origin", "peer", "about", "is_same_site", "is_delete_pending", "entry", "cn_min", "cn_max"
     )
 
 
@@ -202,17 +205,18 @@ def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataF
 def report_layer(ranges: DataFrame) -> DataFrame:
     """Convert `source_ranges` to an input of `cnset.coverage` that counts the peers with content for each range.
 
-    `claimed` counts them all, `near` those in the same site, and `leaving` the delete-pending ones. `void` counts the peers that
-    report the range as empty. A reported set includes the peer's empty ranges, so these count as -1 and cancel out.
+    `source_count` counts them all, `same_site_count` those in the same site, and `delete_pending_count` the delete-pending ones.
+    `empty_count` counts the peers that report the range as empty. A reported set includes the peer's empty ranges, so these count
+    as -1 and cancel out.
     """
     is_empty = F.col("entry") == Entry.EMPTY
     sign = F.when(is_empty, -1).otherwise(1)
     return ranges.select(
         *REPLICA_RANGE_KEY,
-        sign.alias("claimed"),
-        is_empty.cast("int").alias("void"),
-        F.when(F.col("near"), sign).otherwise(0).alias("near"),
-        F.when(F.col("leaving"), sign).otherwise(0).alias("leaving"),
+        sign.alias("source_count"),
+        is_empty.cast("int").alias("empty_count"),
+        F.when(F.col("is_same_site"), sign).otherwise(0).alias("same_site_count"),
+        F.when(F.col("is_delete_pending"), sign).otherwise(0).alias("delete_pending_count"),
     )
 
 

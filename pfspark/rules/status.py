@@ -17,7 +17,7 @@ from pfspark.spark.dag import rule
 
 INQUIRY_KEY = (*REPLICA_KEY, "peer")
 """The key of an inquiry: the requesting replica and the peer."""
-STARTED, RETRIED, ANSWERED, ENDED = "first", "again", "answered", "over"
+STARTED, RETRIED, ANSWERED, ENDED = "started", "retried", "answered", "ended"
 """The states of an inquiry: just started, repeated to a silent peer, answered but still delete pending, and ended."""
 
 
@@ -38,7 +38,7 @@ def requests_to_answer(requests: DataFrame, *, statuses: DataFrame) -> DataFrame
             "folder",
             F.col("store").alias("peer"),
             own_status.alias("status"),
-            F.array_contains("flags", str(Flag.DELETE_PENDING)).alias("leaver"),
+            F.array_contains("flags", str(Flag.DELETE_PENDING)).alias("is_delete_pending"),
         )
     )
 
@@ -62,31 +62,31 @@ def replies(
     """
     by_peer = (*REPLICA_ORIGIN_KEY, "peer")
     lacking = _unreported(advertised, reports=reports, peers=requests.select(*INQUIRY_KEY).distinct())
-    has_more = lacking.select(*INQUIRY_KEY, F.lit(True).alias("more")).distinct()
+    has_more = lacking.select(*INQUIRY_KEY, F.lit(True).alias("has_more")).distinct()
     requester_ranges = requests.select(*INQUIRY_KEY, F.inline("status"))
     held = applied.join(requests.select(*INQUIRY_KEY).distinct(), list(REPLICA_KEY))
-    has_less = cnset.subtract(requester_ranges, held, by_peer).select(*INQUIRY_KEY, F.lit(True).alias("less")).distinct()
-    active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY, F.lit(True).alias("active"))
+    has_less = cnset.subtract(requester_ranges, held, by_peer).select(*INQUIRY_KEY, F.lit(True).alias("has_less")).distinct()
+    active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY, F.lit(True).alias("is_active"))
     joined = (
         requests.groupBy(*INQUIRY_KEY)
-        .agg(F.max("leaver").alias("leaver"))
+        .agg(F.max("is_delete_pending").alias("is_delete_pending"))
         .join(has_more, list(INQUIRY_KEY), "left")
         .join(has_less, list(INQUIRY_KEY), "left")
         .join(active, list(REPLICA_KEY), "left")
         .join(clock.select("org", "answer_when"), "org")
     )
-    acknowledges = F.col("leaver") & F.col("active").isNotNull() & F.col("less").isNull()
-    to_delete_pending = F.col("leaver") & F.col("active").isNotNull()
+    acknowledges = F.col("is_delete_pending") & F.col("is_active").isNotNull() & F.col("has_less").isNull()
+    to_delete_pending = F.col("is_delete_pending") & F.col("is_active").isNotNull()
     flags = F.array_compact(
         F.array(F.when(to_delete_pending, str(Flag.DELETE_PENDING)), F.when(acknowledges, str(Flag.ACKNOWLEDGE)))
     )
-    is_answered = F.col("leaver") | F.col("more").isNotNull() | (F.col("answer_when") == "always")
+    is_answered = F.col("is_delete_pending") | F.col("has_more").isNotNull() | (F.col("answer_when") == "always")
     return joined.where(is_answered).select(*INQUIRY_KEY, flags.alias("flags"))
 
 
 @rule("new_status_requests", drives=("transitions", "tasks"))
 def new_requests(transitions: DataFrame, *, tasks: DataFrame, clock: DataFrame) -> DataFrame:
-    """Return the replicas that start a status request now, with the `rule` that selects the responders.
+    """Return the replicas that start a status request now, with the `responder_rule` that selects the responders.
 
     A request follows a change of the replica's own list entry (`transitions`; R87, R130), or a restore or restart (`tasks`;
     R132-R134). The task of a new store has no `since` and uses the rule for list changes (R131). If two rules apply to a replica,
@@ -96,11 +96,11 @@ def new_requests(transitions: DataFrame, *, tasks: DataFrame, clock: DataFrame) 
     changed = transitions.where(F.col("standing").isin(*LIVE)).join(clock, "org")
     requests = (
         tasks.join(clock, "org")
-        .select(*REPLICA_KEY, task_rule.alias("rule"))
-        .unionByName(changed.select(*REPLICA_KEY, F.col("responders_list_change").alias("rule")))
+        .select(*REPLICA_KEY, task_rule.alias("responder_rule"))
+        .unionByName(changed.select(*REPLICA_KEY, F.col("responders_list_change").alias("responder_rule")))
     )
-    breadth = F.array_position(F.array(*map(F.lit, ("three", "three_and_oldest", "all"))), F.col("rule"))
-    return requests.groupBy(*REPLICA_KEY).agg(F.max_by("rule", breadth).alias("rule"))
+    breadth = F.array_position(F.array(*map(F.lit, ("three", "three_and_oldest", "all"))), F.col("responder_rule"))
+    return requests.groupBy(*REPLICA_KEY).agg(F.max_by("responder_rule", breadth).alias("responder_rule"))
 
 
 @rule("new_status_requests", inline=True)
@@ -136,8 +136,8 @@ def inquiries(
 ) -> DataFrame:
     """Return the status requests to send now and their retry times, one row per replica and peer.
 
-    `asks` is true if a request is sent now; other rows only update the scheduled tasks. `must` is true if the peer must answer,
-    and `leaver` if the requester is delete pending. `due` is the retry time, or null for none.
+    `send_now` is true if a request is sent now; other rows only update the scheduled tasks. `must_respond` is true if the peer
+    must answer, and `is_delete_pending` if the requester is delete pending. `due` is the retry time, or null for none.
 
     A new request goes to all holders and names the `responders`. Any `accepted` message from a peer about the folder counts as
     its answer, even one from an outdated incarnation. A silent peer is asked again after the backfill timeouts, three times.
@@ -148,12 +148,14 @@ def inquiries(
     Source: R86, R87, R130-R134; A4, D5-D7.
     """
     requesters = live_replicas(replicas).select(
-        *REPLICA_KEY, (F.col("standing") == ReplicaStatus.DELETE_PENDING).alias("leaver"), F.col("at").alias("began")
+        *REPLICA_KEY,
+        (F.col("standing") == ReplicaStatus.DELETE_PENDING).alias("is_delete_pending"),
+        F.col("at").alias("pending_since"),
     )
     peers = (
         holders(lists)
-        .join(requesters.drop("began"), list(REPLICA_KEY))
-        .where((F.col("listing") == Listing.LISTED) | ~F.col("leaver"))
+        .join(requesters.drop("pending_since"), list(REPLICA_KEY))
+        .where((F.col("listing") == Listing.LISTED) | ~F.col("is_delete_pending"))
     )
     started = _first_requests(peers, requests=requests, responders=responders)
     ongoing = tasks.select(*INQUIRY_KEY, "attempt", "due").join(started.select(*INQUIRY_KEY), list(INQUIRY_KEY), "left_anti")
@@ -164,16 +166,16 @@ def inquiries(
 
 def _first_requests(peers: DataFrame, *, requests: DataFrame, responders: DataFrame) -> DataFrame:
     """Start inquiries to all other holders. The responders must answer, as must all peers of a delete-pending replica."""
-    flagged = responders.select(*INQUIRY_KEY, F.lit(True).alias("named"))
+    flagged = responders.select(*INQUIRY_KEY, F.lit(True).alias("is_responder"))
     recipients = peers.join(requests.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").join(
         flagged, list(INQUIRY_KEY), "left"
     )
-    return _started(recipients, must_respond=F.col("leaver") | F.coalesce("named", F.lit(False)))
+    return _started(recipients, must_respond=F.col("is_delete_pending") | F.coalesce("is_responder", F.lit(False)))
 
 
 def _new_peers(peers: DataFrame, *, requests: DataFrame, ongoing: DataFrame) -> DataFrame:
     """Extend the `ongoing` inquiries of each delete-pending replica to the peers that it has not asked yet."""
-    delete_pending = peers.where("leaver").join(requests.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
+    delete_pending = peers.where("is_delete_pending").join(requests.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
     candidates = delete_pending.join(ongoing.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
     return _started(candidates.join(ongoing, list(INQUIRY_KEY), "left_anti"), must_respond=F.lit(True))
 
@@ -182,33 +184,34 @@ def _started(peers: DataFrame, *, must_respond: Column) -> DataFrame:
     """Return a new inquiry for each peer."""
     attempt = F.lit(0).cast("bigint").alias("attempt")
     return peers.select(
-        *INQUIRY_KEY, "leaver", F.lit(True).alias("asks"), must_respond.alias("must"), attempt, F.lit(STARTED).alias("kind")
+        *INQUIRY_KEY, "is_delete_pending", F.lit(True).alias("send_now"), must_respond.alias("must_respond"), attempt,
+        F.lit(STARTED).alias("inquiry_state"),
     )  # fmt: skip
 
 
 def _answers(accepted: DataFrame, *, current: DataFrame, requesters: DataFrame) -> DataFrame:
     """Return the peers from which each replica accepted a message.
 
-    `answers` is true if the peer replied to a removal: it sent a status with the delete-pending flag after the removal began.
+    `has_replied` is true if the peer replied to a removal: it sent a status with the delete-pending flag after the removal began.
     """
     is_flagged_status = F.array_contains("flags", str(Flag.DELETE_PENDING)) & (F.col("type") == MessageType.STATUS)
     flagged = (
         _senders(current.where(is_flagged_status))
-        .join(requesters.select(*REPLICA_KEY, "began"), list(REPLICA_KEY))
-        .where("said > began")
+        .join(requesters.select(*REPLICA_KEY, "pending_since"), list(REPLICA_KEY))
+        .where("sent_at > pending_since")
     )
-    senders = _senders(accepted).select(*INQUIRY_KEY, F.lit(False).alias("answers"))
+    senders = _senders(accepted).select(*INQUIRY_KEY, F.lit(False).alias("has_replied"))
     return (
-        senders.unionByName(flagged.select(*INQUIRY_KEY, F.lit(True).alias("answers")))
+        senders.unionByName(flagged.select(*INQUIRY_KEY, F.lit(True).alias("has_replied")))
         .groupBy(*INQUIRY_KEY)
-        .agg(F.max("answers").alias("answers"))
+        .agg(F.max("has_replied").alias("has_replied"))
     )
 
 
 def _senders(messages: DataFrame) -> DataFrame:
-    """Return the recipient (`store`), sender (`peer`) and send time (`said`) of each message."""
+    """Return the recipient (`store`), sender (`peer`) and send time (`sent_at`) of each message."""
     return messages.select(
-        "org", F.col("recipient").alias("store"), "folder", F.col("store").alias("peer"), F.col("at").alias("said")
+        "org", F.col("recipient").alias("store"), "folder", F.col("store").alias("peer"), F.col("at").alias("sent_at")
     )
 
 
@@ -216,26 +219,30 @@ def _advance(ongoing: DataFrame, *, peers: DataFrame, answers: DataFrame, clock:
     """Advance the `ongoing` inquiries. Those that do not change in this round are left out."""
     joined = ongoing.join(peers.drop("listing"), list(INQUIRY_KEY), "left").join(answers, list(INQUIRY_KEY), "left")
     with_time = joined.join(clock.select("org", "now"), "org")
-    ended = F.col("leaver").isNull() | (~F.col("leaver") & F.col("answers").isNotNull())
-    answered = F.col("leaver") & F.coalesce("answers", F.lit(False))
+    # `is_delete_pending` is null if the peer is no longer asked, and `has_replied` if no message from it arrived.
+    ended = F.col("is_delete_pending").isNull() | (~F.col("is_delete_pending") & F.col("has_replied").isNotNull())
+    answered = F.col("is_delete_pending") & F.coalesce("has_replied", F.lit(False))
     inquiry_state = F.when(ended, ENDED).when(answered, ANSWERED).when(F.col("due") <= F.col("now"), RETRIED)
     is_retry = inquiry_state == RETRIED
+    # After an answer, -1 makes the next request attempt 0, which restarts the timeouts.
     attempt = F.when(is_retry, F.col("attempt") + 1).when(inquiry_state == ANSWERED, F.lit(-1)).otherwise(F.col("attempt"))
     return with_time.select(
-        *INQUIRY_KEY, F.coalesce("leaver", F.lit(False)).alias("leaver"), is_retry.alias("asks"), is_retry.alias("must"),
-        attempt.cast("bigint").alias("attempt"), inquiry_state.alias("kind"),
-    ).where("kind is not null")  # fmt: skip
+        *INQUIRY_KEY, F.coalesce("is_delete_pending", F.lit(False)).alias("is_delete_pending"), is_retry.alias("send_now"),
+        is_retry.alias("must_respond"), attempt.cast("bigint").alias("attempt"), inquiry_state.alias("inquiry_state"),
+    ).where("inquiry_state is not null")  # fmt: skip
 
 
 def _with_retry_time(inquiries: DataFrame, *, stores: DataFrame, clock: DataFrame) -> DataFrame:
     """Add `due`: the time at which each inquiry is repeated, or null for never."""
     with_policy = sites.with_sites(inquiries.join(clock.select("org", "now", *TIMEOUTS), "org"), stores)
     backfill_timeout = timeout(F.col("attempt"), is_same_site=sites.is_same_site())
-    wait = F.when(F.col("kind") == ANSWERED, F.col("delete_pending_timeout_s")).otherwise(backfill_timeout)
-    has_retries = F.col("must") & (F.col("leaver") | (F.col("attempt") < MAX_STATUS_RETRIES))
-    is_retried = (F.col("kind") == ANSWERED) | ((F.col("kind") != ENDED) & has_retries)
+    wait = F.when(F.col("inquiry_state") == ANSWERED, F.col("delete_pending_timeout_s")).otherwise(backfill_timeout)
+    has_retries = F.col("must_respond") & (F.col("is_delete_pending") | (F.col("attempt") < MAX_STATUS_RETRIES))
+    is_retried = (F.col("inquiry_state") == ANSWERED) | ((F.col("inquiry_state") != ENDED) & has_retries)
     due = F.when(is_retried, F.timestamp_add("SECOND", wait, F.col("now")))
-    return with_policy.select(*INQUIRY_KEY, "asks", "must", "attempt", F.col("now").alias("since"), due.alias("due"), "leaver")
+    return with_policy.select(
+        *INQUIRY_KEY, "send_now", "must_respond", "attempt", F.col("now").alias("since"), due.alias("due"), "is_delete_pending"
+    )
 
 
 @rule("status_timers", inline=True)
@@ -341,9 +348,9 @@ def repeat(
     next_due = F.when(send_now | F.col("due").isNull(), F.timestamp_add("SECOND", wait, F.col("now"))).otherwise(F.col("due"))
     return joined.select(
         *REPLICA_KEY,
-        send_now.alias("goes"),
+        send_now.alias("send_now"),
         attempt.cast("bigint").alias("attempt"),
         F.col("now").alias("since"),
         F.when(~is_paused, next_due).alias("due"),
-        F.col("due").alias("before"),
-    ).where("due is not null or before is not null")
+        F.col("due").alias("previous_due"),
+    ).where("due is not null or previous_due is not null")

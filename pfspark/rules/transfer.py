@@ -85,8 +85,8 @@ def receiving_replicas(replicas: DataFrame, announced: DataFrame, *, local: Data
 @rule("ranges")
 def at_replicas(ranges: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the ranges of the hierarchy and of the given replicas. A host copies no content of any other folder."""
-    marked = ranges.join(replicas.withColumn("_placed", F.lit(True)), list(REPLICA_KEY), "left")
-    return marked.where(F.col("_placed") | (F.col("folder") == HIERARCHY)).select(*REPLICA_RANGE_KEY)
+    marked = ranges.join(replicas.withColumn("_has_replica", F.lit(True)), list(REPLICA_KEY), "left")
+    return marked.where(F.col("_has_replica") | (F.col("folder") == HIERARCHY)).select(*REPLICA_RANGE_KEY)
 
 
 @rule("ranges", needs=("ranges",))
@@ -144,11 +144,11 @@ def survey_bodies(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
         F.sum("rows").alias("rows"),
         F.min("at").alias("first"),
         F.max("at").alias("last"),
-        F.count("at").alias("dated"),
+        F.count("at").alias("dated_rows"),
     )
     separate_hash = F.when(~F.col("wanted") | (F.col("rows") == 0), F.col("hash"))
     # A scan by time also returns the rows that an external writer left undated, so such a surplus body has no `first`.
-    first = F.when(separate_hash.isNull() | (F.col("dated") == F.col("rows")), F.col("first"))
+    first = F.when(separate_hash.isNull() | (F.col("dated_rows") == F.col("rows")), F.col("first"))
     return by_hash.groupBy(separate_hash.alias("hash")).agg(
         F.sum("rows").alias("rows"), F.min(first).alias("first"), F.max("last").alias("last")
     )
@@ -220,10 +220,10 @@ def unless_superseded(bodyless: DataFrame, *, superseded: DataFrame) -> DataFram
 @rule(needs=("messages", "without_replica"), amends="messages")
 def refuse_without_replica(messages: DataFrame, *, without_replica: DataFrame) -> DataFrame:
     """Refuse the content for the stores in `without_replica`, because its changes and bodies were not copied (R74)."""
-    stores = without_replica.groupBy(*FOLDER_KEY).agg(F.collect_set("store").alias("_unplaced"))
+    stores = without_replica.groupBy(*FOLDER_KEY).agg(F.collect_set("store").alias("_without_replica"))
 
     def refused(recipient: Column) -> Column:
-        is_refused = F.col("type").isin(*CHANGE_MESSAGE_TYPES) & F.array_contains("_unplaced", recipient["store"])
+        is_refused = F.col("type").isin(*CHANGE_MESSAGE_TYPES) & F.array_contains("_without_replica", recipient["store"])
         return recipient.withField("lost", F.coalesce(recipient["lost"], F.when(is_refused, Reason.NO_REPLICA_HERE)))
 
     joined = messages.join(stores, list(FOLDER_KEY), "left")

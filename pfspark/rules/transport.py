@@ -24,16 +24,16 @@ def inject_faults(messages: DataFrame, *, faults: DataFrame) -> DataFrame:
     Source: R59 and R64 (messages can be lost, and deliveries are not confirmed).
     """
     settings = F.struct("lost", "twice", "late_s", "seed")
-    routes = faults.groupBy(*STORE_KEY).agg(F.map_from_entries(F.collect_list(F.struct("peer", settings))).alias("ways"))
+    routes = faults.groupBy(*STORE_KEY).agg(F.map_from_entries(F.collect_list(F.struct("peer", settings))).alias("route_faults"))
     # Inside the lambdas, `message_id` would be the ID of the duplicate. Faults are drawn from the original ID.
-    joined = messages.join(routes, list(STORE_KEY), "left").withColumn("letter", F.col("message_id"))
+    joined = messages.join(routes, list(STORE_KEY), "left").withColumn("original_id", F.col("message_id"))
 
     def random_fraction(recipient: Column, purpose: str) -> Column:
-        key = F.concat_ws("/", route(recipient)["seed"], "letter", recipient["store"], F.lit(purpose))
+        key = F.concat_ws("/", route(recipient)["seed"], "original_id", recipient["store"], F.lit(purpose))
         return F.conv(F.substring(F.md5(key), 1, 8), 16, 10).cast("bigint") / F.lit(HASH_VALUES)
 
     def route(recipient: Column) -> Column:
-        return F.try_element_at("ways", recipient["store"])
+        return F.try_element_at("route_faults", recipient["store"])
 
     def with_faults(recipient: Column, purpose: str) -> Column:
         delay = F.floor(random_fraction(recipient, purpose) * (F.coalesce(route(recipient)["late_s"], F.lit(0)) + 1))
@@ -64,11 +64,14 @@ def deliver(in_flight: DataFrame, *, conditions: DataFrame, replicas: DataFrame,
     Source: R59 (replication messages are mail), R64 (deliveries are not confirmed), F69 (suspension).
     """
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING).select(
-        "org", F.col("store").alias("recipient"), "folder", F.lit(True).alias("leaves")
+        "org", F.col("store").alias("recipient"), "folder", F.lit(True).alias("is_delete_pending")
     )
     unreachable = F.coalesce(F.col("down") | F.col("cut"), F.lit(False))
     is_held_back = (
-        is_suspended_content() & (F.col("type") == MessageType.BACKFILL_REQUEST) & F.col("leaves").isNull() & ~unreachable
+        is_suspended_content()
+        & (F.col("type") == MessageType.BACKFILL_REQUEST)
+        & F.col("is_delete_pending").isNull()
+        & ~unreachable
     )
     due = (
         in_flight.join(clock.select("org", "now", "suspended"), "org")
@@ -78,4 +81,4 @@ def deliver(in_flight: DataFrame, *, conditions: DataFrame, replicas: DataFrame,
         .where(~is_held_back)
     )
     reason = F.coalesce("lost", F.when(F.col("down"), Reason.DOWN), F.when(F.col("cut"), Reason.CUT_OFF))
-    return due.withColumn("lost", reason).drop("cut", "down", "suspended", "due", "leaves")
+    return due.withColumn("lost", reason).drop("cut", "down", "suspended", "due", "is_delete_pending")

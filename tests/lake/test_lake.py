@@ -219,7 +219,7 @@ def test_round_that_violates_invariant_is_not_committed(lake: Lake, monkeypatch:
     lake.post("PFS1", "/Sales", b"once", name="once", at=at)
 
     def wrong(validated: DataFrame, *, replicas: DataFrame, last_numbers: DataFrame) -> DataFrame:
-        return right(validated, replicas=replicas, last_numbers=last_numbers.withColumn("last", F.col("last") - 1))
+        return right(validated, replicas=replicas, last_numbers=last_numbers.withColumn("last_cn", F.col("last_cn") - 1))
 
     right = RULES["item_edits.number"].body
     with monkeypatch.context() as patched:

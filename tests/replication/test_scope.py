@@ -118,7 +118,7 @@ def test_relatives_equal_a_graph_search(spark):
     edges, mentions, expected = [], [], []
     for org, (pairs, named) in graphs.items():
         edges += [{"org": org, "folder": folder, "parent": parent} for folder, parent in pairs]
-        mentions += [{"org": org, "folder": folder, "moving": moving} for folder, moving in named.items()]
+        mentions += [{"org": org, "folder": folder, "may_move": moving} for folder, moving in named.items()]
         below = reachable({folder for folder in named if named[folder]}, {pair[::-1] for pair in pairs})
         expected += [(org, folder) for folder in reachable(below | named.keys(), pairs)]
     result = scope.with_relatives(Relation.of(mentions, scope.MENTIONS).node, edges=Relation.of(edges, scope.EDGES).node)

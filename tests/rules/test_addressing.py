@@ -76,8 +76,8 @@ def test_changes_go_to_all_holders_and_responses_to_the_requester(spark: SparkSe
     carries = [("ME", 1, 3)]
     packed = frame_of(
         spark,
-        [("o", "ME", folder, asker, carries, 7) for folder in ("1-1", "F", "LONELY") for asker in (None, "Z")],
-        f"{KEY}, asker string, carries array<{RANGE}>, bytes bigint",
+        [("o", "ME", folder, requester, carries, 7) for folder in ("1-1", "F", "LONELY") for requester in (None, "Z")],
+        f"{KEY}, requester string, carries array<{RANGE}>, bytes bigint",
     )
     holders = peers(spark, **{"1-1": "C B A", "F": "B A", "G": "X"})
     own = addressing.changes(packed, recipients=holders)
@@ -118,7 +118,9 @@ def test_status_replies_and_requests_have_the_right_recipients(spark: SparkSessi
     rows = [("F", "C", True, True, False), ("F", "B", True, False, False), ("F", "D", False, True, False),
             ("G", "B", True, True, True)]  # fmt: skip
     inquiries = frame_of(
-        spark, [("o", "ME", *row) for row in rows], f"{KEY}, peer string, asks boolean, must boolean, leaver boolean"
+        spark,
+        [("o", "ME", *row) for row in rows],
+        f"{KEY}, peer string, send_now boolean, must_respond boolean, is_delete_pending boolean",
     )
     assert summarize(addressing.status_requests(inquiries)) == {
         ("F", "B"): ("0x20", ["B", "C"], [], [], ["C"], []), ("G", "B"): ("0x20", ["B"], [], [], ["B"], ["delete_pending"]),

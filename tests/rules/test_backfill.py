@@ -23,7 +23,18 @@ RETRY = 60
 """The seconds until a request that is sent now is retried."""
 KEY = "org string, store string, folder string"
 RANGES = f"{KEY}, origin string, cn_min bigint, cn_max bigint"
-MEASURES = ("applied", "arriving", "claimed", "void", "near", "leaving", "open", "heard", "attempt", "asked")
+MEASURES = (
+    "applied",
+    "arriving",
+    "source_count",
+    "empty_count",
+    "same_site_count",
+    "delete_pending_count",
+    "in_array",
+    "heard",
+    "attempt",
+    "asked",
+)
 
 
 def micros(at: datetime) -> int:
@@ -60,14 +71,14 @@ def clock(spark: SparkSession, suspended: Mapping[str, bool] = NOT_SUSPENDED) ->
 def test_reported_ranges_that_are_not_held_become_gaps(spark: SparkSession) -> None:
     """A new gap gets the current time. An existing one keeps its time, and stays when no peer reports it (Q10)."""
     ranges = [
-        {"claimed": 1},
-        {"claimed": 1, "applied": 1},
-        {"claimed": 1, "arriving": 1},
-        {"claimed": 2, "open": 1, "heard": micros(EARLIER), "attempt": 1, "asked": micros(EARLIER)},
-        {"open": 1, "heard": micros(EARLIER)},
-        {"claimed": 0, "void": 1},
+        {"source_count": 1},
+        {"source_count": 1, "applied": 1},
+        {"source_count": 1, "arriving": 1},
+        {"source_count": 2, "in_array": 1, "heard": micros(EARLIER), "attempt": 1, "asked": micros(EARLIER)},
+        {"in_array": 1, "heard": micros(EARLIER)},
+        {"source_count": 0, "empty_count": 1},
         {},
-        {"claimed": 1, "void": 1},  # empty at one peer, but another has content
+        {"source_count": 1, "empty_count": 1},  # empty at one peer, but another has content
     ]
     gaps = backfill.record_gaps(
         backfill.missing(coverage(spark, *ranges)), replicas=replicas(spark), clock=clock(spark)
@@ -85,7 +96,12 @@ EXPECTED_COUNTS = {"active": 1, "delete pending": 1, "delete now": 0, "erased": 
 def gaps_and_empty(spark: SparkSession) -> tuple[Mapping[str, list[Row]], ...]:
     """Return the gaps and the empty ranges, with one organization per replica status."""
     ranges = coverage(
-        spark, *({"org": standing, **measures} for standing in EXPECTED_COUNTS for measures in ({"claimed": 1}, {"void": 1}))
+        spark,
+        *(
+            {"org": standing, **measures}
+            for standing in EXPECTED_COUNTS
+            for measures in ({"source_count": 1}, {"empty_count": 1})
+        ),
     )
     statuses, now = (
         replicas(spark, {standing: standing for standing in EXPECTED_COUNTS}),
@@ -102,22 +118,34 @@ def test_only_live_replicas_track_gaps(gaps_and_empty: tuple[Mapping[str, list[R
 
 
 def test_range_becomes_empty_only_if_no_peer_has_content(spark: SparkSession) -> None:
-    ranges = [{"void": 1}, {"void": 1, "claimed": 1}, {"void": 1, "applied": 1}, {"void": 1, "arriving": 1}, {"claimed": 1}]
+    ranges = [
+        {"empty_count": 1},
+        {"empty_count": 1, "source_count": 1},
+        {"empty_count": 1, "applied": 1},
+        {"empty_count": 1, "arriving": 1},
+        {"source_count": 1},
+    ]
     empty = backfill.empty_ranges(coverage(spark, *ranges), replicas=replicas(spark))
     assert [row["cn_min"] // 2 for row in empty.collect()] == [1]
 
 
 WAITS: list[tuple[dict[str, int], int]] = [  # measures, expected wait in seconds
-    ({"near": 1}, 10), ({"near": 0}, 100), ({"near": 1, "leaving": 1}, 5), ({"near": 0, "leaving": 1}, 5),
-    ({"near": 1, "attempt": 1}, 20), ({"near": 1, "attempt": 2}, 30), ({"near": 1, "attempt": 7}, 30),
-    ({"near": 0, "attempt": 1}, 200), ({"near": 0, "attempt": 2, "leaving": 1}, 300),
-]  # fmt: skip
+    ({"same_site_count": 1}, 10),
+    ({"same_site_count": 0}, 100),
+    ({"same_site_count": 1, "delete_pending_count": 1}, 5),
+    ({"same_site_count": 0, "delete_pending_count": 1}, 5),
+    ({"same_site_count": 1, "attempt": 1}, 20),
+    ({"same_site_count": 1, "attempt": 2}, 30),
+    ({"same_site_count": 1, "attempt": 7}, 30),
+    ({"same_site_count": 0, "attempt": 1}, 200),
+    ({"same_site_count": 0, "attempt": 2, "delete_pending_count": 1}, 300),
+]
 
 
 @pytest.fixture(scope="module")
 def waiting(spark: SparkSession) -> Mapping[str, list[Row]]:
     """Return the gap of each `WAITS` case with its due time, in its own organization."""
-    old = {"claimed": 1, "open": 1, "heard": micros(EARLIER)}
+    old = {"source_count": 1, "in_array": 1, "heard": micros(EARLIER)}
     ranges: list[dict[str, Any]] = [
         {"org": str(measures), **old, "asked" if measures.get("attempt") else "heard": micros(NOW), **measures}
         for measures, _ in WAITS
@@ -149,7 +177,14 @@ DUE_CASES: dict[str, tuple[bool, int, int, bool]] = {
 def requested(spark: SparkSession) -> Mapping[str, list[Row]]:
     """Return the gaps that are requested in each case."""
     ranges = [
-        {"org": case, "claimed": 1, "near": 1, "leaving": leaving, "open": 1, "heard": micros(NOW) - seconds * 1_000_000}
+        {
+            "org": case,
+            "source_count": 1,
+            "same_site_count": 1,
+            "delete_pending_count": leaving,
+            "in_array": 1,
+            "heard": micros(NOW) - seconds * 1_000_000,
+        }
         for case, (_, leaving, seconds, _) in DUE_CASES.items()
     ]
     now = clock(spark, {case: suspended for case, (suspended, *_) in DUE_CASES.items()})
@@ -215,7 +250,7 @@ def test_response_has_all_requested_content_that_is_held(spark: SparkSession) ->
     applied = frame_of(spark, [("o", "PFS1", "F", "A", 1, 4), ("o", "PFS1", "F", "A", 7, 30)], RANGES)
     empty = frame_of(spark, [("o", "PFS1", "F", "A", 8, 8)], RANGES)
     answers = backfill.respond(requests, applied=applied, empty=empty)
-    found = sorted((row["asker"], row["origin"], row["cn_min"], row["cn_max"]) for row in answers.collect())
+    found = sorted((row["requester"], row["origin"], row["cn_min"], row["cn_max"]) for row in answers.collect())
     assert found == [("PFS2", "A", 1, 4), ("PFS2", "A", 7, 7), ("PFS2", "A", 9, 10), ("PFS3", "A", 9, 20)]
     no_replies = frame_of(spark, [], f"{KEY}, peer string")
     assert [row["peer"] for row in backfill.unserved(requests, responses=answers, status_replies=no_replies).collect()] == [
@@ -224,7 +259,7 @@ def test_response_has_all_requested_content_that_is_held(spark: SparkSession) ->
 
 
 def test_timeouts_count_from_times_before_1970(spark: SparkSession) -> None:
-    gap = {"claimed": 1, "near": 1, "open": 1, "heard": -59_999_995}
+    gap = {"source_count": 1, "same_site_count": 1, "in_array": 1, "heard": -59_999_995}
     gaps = backfill.missing(coverage(spark, gap, gap | {"attempt": 1, "asked": -1}))
     timed = backfill.with_due_time(backfill.record_gaps(gaps, replicas=replicas(spark), clock=clock(spark)), clock=clock(spark))
     assert {row["attempt"]: row["due"] for row in timed.toArrow().to_pylist()} == {

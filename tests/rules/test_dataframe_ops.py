@@ -77,11 +77,11 @@ def test_round_time_comes_from_the_organization(spark: SparkSession) -> None:
 
 
 def test_goes_flag_splits_rows_into_now_and_later(spark: SparkSession) -> None:
-    cycle = rows(spark, "A F true", "A G false").selectExpr("org", "store", "folder", "cast(value as boolean) as goes")
+    cycle = rows(spark, "A F true", "A G false").selectExpr("org", "store", "folder", "cast(value as boolean) as send_now")
     assert as_text(sent_now(cycle)) == ["A F True"]
     assert as_text(sent_later(cycle)) == ["A G False"]
 
 
 def test_row_with_null_flag_is_sent_neither_now_nor_later(spark: SparkSession) -> None:
-    cycle = frame_of(spark, [("o", None)], "org string, goes boolean")
+    cycle = frame_of(spark, [("o", None)], "org string, send_now boolean")
     assert union_all(sent_now(cycle), sent_later(cycle)).collect() == []

@@ -39,7 +39,7 @@ def delete(folder: str) -> Edit:
 
 def announce(folder: str, listing: Listing = Listing.GONE) -> Edit:
     """Return the automatic edit by which P1 announces the removal of its own replica."""
-    return {**update(folder, P1=listing), "decided": NOW - timedelta(hours=1)}
+    return {**update(folder, P1=listing), "caused_at": NOW - timedelta(hours=1)}
 
 
 def with_replica_prefix(values: Mapping[str, str]) -> dict[str, str]:
@@ -51,7 +51,7 @@ def edits(spark: SparkSession, cases: Mapping[str, Sequence[Edit]]) -> DataFrame
     """Build the edits of each case in its own organization, by default at P1, with IDs and positions 1, 2, ..."""
     schema = struct(INTERMEDIATE_SCHEMAS["edits"].ddl)
     rows = [
-        {"org": org, "store": "P1", "edit_id": str(nth), "nth": nth, "place": nth, "at": NOW, "now": NOW, **edit}
+        {"org": org, "store": "P1", "edit_id": str(nth), "position": nth, "place": nth, "at": NOW, "now": NOW, **edit}
         | {"properties": [*edit["properties"].items()]}
         for org, case in cases.items()
         for nth, edit in enumerate(case, 1)
@@ -113,10 +113,10 @@ def run_validation(spark: SparkSession, cases: Mapping[str, Sequence[Edit]]) -> 
         deleted=placement.deleted_folders(applied, branches=branches), too_deep=placement.too_deep(applied),
     )  # fmt: skip
     found = collected(spark, {"validated": validated}, inputs)["validated"].to_pylist()
-    assert sorted((row["org"], row["nth"]) for row in found) == sorted(
+    assert sorted((row["org"], row["position"]) for row in found) == sorted(
         (org, nth) for org, case in cases.items() for nth, _ in enumerate(case, 1)
     )
-    return {org: sorted((row for row in found if row["org"] == org), key=lambda row: row["nth"]) for org in cases}
+    return {org: sorted((row for row in found if row["org"] == org), key=lambda row: row["position"]) for org in cases}
 
 
 def _relation(rows: Any, schema: Any) -> Relation:
@@ -237,9 +237,9 @@ def verdicts(spark: SparkSession) -> dict[str, list[dict[str, Any]]]:
 @pytest.mark.rule("R11", "R12", "R14", "R15", "R140", "R148", "R149")
 @pytest.mark.parametrize("case", CASES)
 def test_each_edit_is_validated_after_the_preceding_ones(verdicts: dict[str, list[dict[str, Any]]], case: str) -> None:
-    found = [row["reason"] or row["on"] for row in verdicts[case]]
+    found = [row["reason"] or row["is_listed"] for row in verdicts[case]]
     assert found == [verdict if isinstance(verdict, bool) else str(verdict) for _, verdict in CASES[case]]
-    refused_on = [row["on"] for row in verdicts[case] if row["reason"]]
+    refused_on = [row["is_listed"] for row in verdicts[case] if row["reason"]]
     assert None not in refused_on  # `on` is also set for refused edits
 
 
@@ -260,19 +260,19 @@ def test_resolve_sets_target_and_parent(spark: SparkSession) -> None:
     names = frame_of(spark, [("o", "before", "P2:7"), ("o", "1x", "P2:8")], "org string, edit_id string, object string")
     found = folder_edits.resolve(edits(spark, cases), ids=names)
     assert "reason" not in found.columns
-    assert {(row["org"], row["nth"]): (row["target"], row["parent"]) for row in found.collect()} == {
+    assert {(row["org"], row["position"]): (row["target"], row["parent"]) for row in found.collect()} == {
         ("o", 1): ("@1", "P2:7"), ("o", 2): ("A", ""), ("o", 3): ("A", "@1"), ("o", 4): ("A", ""), ("p", 1): ("@1", "@before"),
     }  # fmt: skip
 
 
-PLACED = f"{INTERMEDIATE_SCHEMAS['resolved_folders'].ddl}, reason string, on boolean"
+PLACED = f"{INTERMEDIATE_SCHEMAS['resolved_folders'].ddl}, reason string, is_listed boolean"
 
 
 def validated(spark: SparkSession, *overrides: Edit) -> DataFrame:
     """Build edits in the output format of `validate`, by default at P1 and at the current time."""
-    common = {"org": "o", "store": "P1", "at": NOW, "now": NOW, "parent": "", "on": True, "folder": "A"}
+    common = {"org": "o", "store": "P1", "at": NOW, "now": NOW, "parent": "", "is_listed": True, "folder": "A"}
     rows = [
-        {**common, "edit_id": f"e{nth}", "nth": nth, "place": nth, "action": "set_folder", **each}
+        {**common, "edit_id": f"e{nth}", "position": nth, "place": nth, "action": "set_folder", **each}
         for nth, each in enumerate(overrides, 1)
     ]
     for row in rows:
@@ -295,9 +295,9 @@ def test_numbers_are_consecutive_and_identify_new_folders(spark: SparkSession) -
     new = {"action": "create_folder", "properties": {"name": "new", "parent": ""}}
     found = numbered(
         spark,
-        {"nth": 6, "folder": "@e3", "edit_id": "last"}, {**new, "reason": "unknown_folder"}, new, new, {"parent": "@e4"},
-        {"nth": -3, "edit_id": "first"}, {**new, "store": "P2", "edit_id": "p2"}, {"org": "p", "folder": "@e3", "edit_id": "p"},
-        {"nth": 9, "folder": "@e2", "edit_id": "of another day"},
+        {"position": 6, "folder": "@e3", "edit_id": "last"}, {**new, "reason": "unknown_folder"}, new, new, {"parent": "@e4"},
+        {"position": -3, "edit_id": "first"}, {**new, "store": "P2", "edit_id": "p2"},
+        {"org": "p", "folder": "@e3", "edit_id": "p"}, {"position": 9, "folder": "@e2", "edit_id": "of another day"},
     )  # fmt: skip
     rows = {(row["org"], row["edit_id"]): (row["label"], row["cn"], row["object"], row["parent"]) for row in found.collect()}
     assert rows == {
@@ -325,7 +325,7 @@ def stamped_values(change: Mapping[str, Any]) -> dict[str, tuple[str, str, datet
     """Map each property to its value and the change number and time of its stamp."""
     return {
         one["name"]: (one["value"], f"{one['stamp']['origin']}:{one['stamp']['cn']}", one["stamp"]["at"].replace(tzinfo=UTC))
-        for one in change["properties_all"]
+        for one in change["all_properties"]
     }
 
 
@@ -356,7 +356,7 @@ def test_new_stamp_is_later_than_existing_stamps(spark: SparkSession) -> None:
     """The last edit wins even if the clock moved back (F31). An automatic edit is stamped after its decision."""
     ahead, decided = NOW + timedelta(days=1), NOW - timedelta(hours=2)
     held = tree(spark, ahead, A={"name": "Sales"})
-    automatic = {"nth": -5, "edit_id": "itself", "decided": decided, "properties": {"replica:P1": "gone"}}
+    automatic = {"position": -5, "edit_id": "itself", "caused_at": decided, "properties": {"replica:P1": "gone"}}
     found = with_properties(
         spark, held, {"edit_id": "back"}, {"edit_id": "next"}, {**update("B", description="x"), "edit_id": "beside"}, automatic
     )
@@ -371,7 +371,7 @@ def test_new_stamp_is_later_than_existing_stamps(spark: SparkSession) -> None:
 def test_accepted_edits_become_hierarchy_changes(spark: SparkSession) -> None:
     """An automatic edit's change has no edit ID. Outcomes include refused edits; membership does not."""
     refused = {"reason": "last_replica", "edit_id": "refused"}
-    automatic = {"decided": NOW, "edit_id": "itself", "on": False, "properties": {"replica:P1": "gone"}}
+    automatic = {"caused_at": NOW, "edit_id": "itself", "is_listed": False, "properties": {"replica:P1": "gone"}}
     overrides = [{"properties": {"description": "é"}}, refused, automatic]
     recorded = folder_edits.with_properties(numbered(spark, *overrides), tree=tree(spark, NOW))
     verdicts = folder_edits.outcomes(recorded, validated(spark, *overrides).where("reason is not null"))
@@ -380,7 +380,7 @@ def test_accepted_edits_become_hierarchy_changes(spark: SparkSession) -> None:
     assert {(row["edit_id"], row["reason"], row["object"], row["cn"], row["target"]) for row in rows.to_pylist()} == {
         ("e1", None, "A", 8, None), ("itself", None, "A", 9, None), ("refused", "last_replica", None, None, "A"),
     }  # fmt: skip
-    membership = {(row["folder"], row["nth"], row["on"]) for row in folder_edits.membership(outcomes).collect()}
+    membership = {(row["folder"], row["position"], row["is_listed"]) for row in folder_edits.membership(outcomes).collect()}
     assert membership == {("A", 1, True), ("A", 3, False)}
     changes = {row["cn"]: row for row in folder_edits.as_changes(outcomes).toArrow().to_pylist()}
     assert {cn: (row["folder"], row["origin"], row["object"], row["edit_id"], row["store"]) for cn, row in changes.items()} == {

@@ -239,7 +239,7 @@ def test_non_numeric_version_counts_as_pre_2000(spark: SparkSession, version: st
         frame_of(
             spark,
             [("o", "P1", "F", "P2", 1, 1)],
-            "org string, store string, folder string, peer string, amount bigint, whole bigint",
+            "org string, store string, folder string, peer string, offered_count bigint, missing_count bigint",
         ),
         stores=frame_of(
             spark,
@@ -254,7 +254,7 @@ def test_non_numeric_version_counts_as_pre_2000(spark: SparkSession, version: st
             "org string, now timestamp, source_keys array<string>, full_match_first boolean",
         ),
     )
-    assert candidates.collect()[0]["facts"]["before_2000"] is (version is None or not version.isdigit())
+    assert candidates.collect()[0]["conditions"]["before_2000"] is (version is None or not version.isdigit())
 
 
 def test_stored_limits_are_parsed_as_bounded_integers(spark: SparkSession) -> None:
@@ -308,7 +308,7 @@ def test_receive_orders_due_edits_and_defers_the_rest(spark: SparkSession) -> No
         conditions=frame_of(spark, [("o", "P1", False), ("o", "P2", True)], "org string, store string, down boolean"),
         clock=frame_of(spark, [("o", NOW)], "org string, now timestamp"),
     )
-    assert sorted((row["store"], row["nth"], row["edit_id"], row["reason"]) for row in found.collect()) == [
+    assert sorted((row["store"], row["position"], row["edit_id"], row["reason"]) for row in found.collect()) == [
         ("P1", 1, "null time", "bad_value"),
         ("P1", 2, "null position", None),
         ("P1", 3, "ingested before", "already_taken_in"),

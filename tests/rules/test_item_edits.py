@@ -18,8 +18,8 @@ AT = datetime(2026, 1, 5, 12, tzinfo=UTC)
 KEY = "org string, store string, folder string"
 PREDECESSORS = "array<struct<origin:string,cn:bigint>>"
 EDITS = (
-    f"{KEY}, nth int, edit_id string, action string, item string, name string, reason string, "
-    f"upon {PREDECESSORS}, known_as string, "
+    f"{KEY}, position int, edit_id string, action string, item string, name string, reason string, "
+    f"predecessors {PREDECESSORS}, current_name string, "
     "at timestamp"
 )
 
@@ -40,7 +40,9 @@ def numbered(spark: SparkSession, edits: DataFrame) -> DataFrame:
     return item_edits.number(
         edits,
         replicas=frame_of(spark, [("o", "A", "F", 2), ("o", "B", "F", 1)], f"{KEY}, life int"),
-        last_numbers=frame_of(spark, [("o", "A", "F", "A~2", 7), ("o", "B", "F", "B", 0)], f"{KEY}, label string, last bigint"),
+        last_numbers=frame_of(
+            spark, [("o", "A", "F", "A~2", 7), ("o", "B", "F", "B", 0)], f"{KEY}, label string, last_cn bigint"
+        ),
     )
 
 
@@ -54,7 +56,7 @@ def test_numbers_are_consecutive_and_skip_refused_edits(spark: SparkSession) -> 
         ("A", 4, "delete", "gone", unknown, None), ("A", 5, "post", None, None, None), ("B", 1, "post", None, None, None),
         ("C", 1, "post", None, Reason.NO_REPLICA_HERE, None),
     )  # fmt: skip
-    found = {(row["store"], row["nth"]): (row["cn"], row["reason"]) for row in numbered(spark, edits).collect()}
+    found = {(row["store"], row["position"]): (row["cn"], row["reason"]) for row in numbered(spark, edits).collect()}
     assert found == {
         ("A", 1): (None, unknown), ("A", 2): (8, None), ("A", 3): (9, None), ("A", 4): (None, unknown), ("A", 5): (10, None),
         ("B", 1): (1, None), ("C", 1): (None, Reason.NO_REPLICA_HERE),
@@ -75,7 +77,7 @@ def test_predecessors_include_held_versions_and_the_previous_edit(spark: SparkSe
     accepted = item_edits.accepted(numbered(spark, edits))
     posts, revisions = item_edits.posts(accepted), item_edits.revisions(accepted)
     recorded = item_edits.complete_posts(posts, revisions=revisions), item_edits.complete_revisions(revisions, posts=posts)
-    written: dict[int, Any] = {row["nth"]: row for frame in recorded for row in frame.collect()}
+    written: dict[int, Any] = {row["position"]: row for frame in recorded for row in frame.collect()}
     own = written[1]["label"]
     predecessors = {nth: [(one["origin"], one["cn"]) for one in row["predecessors"]] for nth, row in written.items()}
     assert predecessors == {1: [], 2: held, 3: sorted([*held, (own, 9)]), 4: [(own, 8)]}
@@ -92,10 +94,12 @@ def validate_with_folder_edits(spark: SparkSession) -> DataFrame:
     edits = [("o", store, folder, nth, f"{store} {folder} {nth}", None) for store, folder, nth in positions]
     created = [("o", "new", "create_folder", "A:9", None), ("o", "refused", "create_folder", None, Reason.BAD_VALUE)]
     as_of = item_edits.folder_effects(
-        placed := frame_of(spark, edits, f"{KEY}, nth int, edit_id string, reason string"),
+        placed := frame_of(spark, edits, f"{KEY}, position int, edit_id string, reason string"),
         folder_edits=frame_of(spark, created, "org string, edit_id string, action string, object string, reason string"),
-        membership=frame_of(spark, [("o", "A", "F", 2, False), ("o", "A", "F", 4, True)], f"{KEY}, nth int, on boolean"),
-        deleted=frame_of(spark, [("o", "A", "G", 3)], f"{KEY}, since int"),
+        membership=frame_of(
+            spark, [("o", "A", "F", 2, False), ("o", "A", "F", 4, True)], f"{KEY}, position int, is_listed boolean"
+        ),
+        deleted=frame_of(spark, [("o", "A", "G", 3)], f"{KEY}, deleted_position int"),
     )
     statuses = [("A", "F", "active"), ("A", "G", "active"), ("B", "F", "delete pending"), ("A", "A:9", "active")]
     folders = [*((store, folder, False) for store, folder, _ in statuses), ("B", "N", False), ("B", "D", True)]

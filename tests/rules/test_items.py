@@ -109,7 +109,7 @@ def test_lineage_has_the_highest_number_of_each_origin(spark: SparkSession) -> N
         applied=held(spark, {case: {"A": 1, "B": 1, "C": 3} for case in cases}),
         empty=frame_of(spark, [("C is empty", "S", "F", "C", 3, 3)], RANGES),
     )
-    found = {row["org"]: ([tuple(each) for each in row["upon"]], row["deleted"]) for row in lineage.collect()}
+    found = {row["org"]: ([tuple(each) for each in row["predecessors"]], row["deleted"]) for row in lineage.collect()}
     assert found == {
         "all": ([("A", 1), ("B", 1), ("C", 3), ("Z", 4)], False),
         "C is empty": ([("A", 1), ("B", 1), ("Z", 4)], False),

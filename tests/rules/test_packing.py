@@ -143,7 +143,7 @@ def packed(
         for each in updates
     ]
     result = packing.pack(
-        frame_of(spark, rows, f"{KEY}, asker string, origin string, cn bigint, bytes bigint"),
+        frame_of(spark, rows, f"{KEY}, requester string, origin string, cn bigint, bytes bigint"),
         stores=frame_of(
             spark,
             [row for nth, (org, store, _) in keys.items() for row in ((org, store, store_limits.get(nth)), (org, "P7", 15))],
@@ -165,7 +165,7 @@ def packed(
         ),
     )
     rows = result.collect()
-    found = {(row["org"], row["asker"], row["batch"]): (row["carries"], row["bytes"]) for row in rows}
+    found = {(row["org"], row["requester"], row["batch"]): (row["carries"], row["bytes"]) for row in rows}
     assert len(found) == len(rows)
     return found
 

@@ -44,7 +44,7 @@ def run_placement(resolved_edits: DataFrame, folders: DataFrame, deep_stores: Da
 
 def test_placements_and_deletions_select_their_edits(spark: SparkSession) -> None:
     edits = resolved(spark, {"o": [create("@before"), update("A", description="x"), update("A", parent="@1"), delete("A")]})
-    placed, deleted = ({row["nth"] for row in pick(edits).collect()} for pick in (placement.placements, placement.deletions))
+    placed, deleted = ({row["position"] for row in pick(edits).collect()} for pick in (placement.placements, placement.deletions))
     assert (placed, deleted) == ({1, 3}, {4})
 
 
@@ -71,8 +71,8 @@ def test_deletion_cascades_to_the_subtree_at_its_position(spark: SparkSession) -
     folders = local_frame(spark, rows_of("folders", view_rows("folders", [*CASCADES])), schema_of("folders"))
     found: dict[str, set[tuple[str, int]]] = {org: set() for org in CASCADES}
     for row in run_placement(edits, folders)["deleted"]:
-        assert (row["folder"], row["since"]) not in found[row["org"]], "duplicate row"
-        found[row["org"]].add((row["folder"], row["since"]))
+        assert (row["folder"], row["deleted_position"]) not in found[row["org"]], "duplicate row"
+        found[row["org"]].add((row["folder"], row["deleted_position"]))
     assert found == {org: expected for org, (_, expected) in CASCADES.items()}
 
 
@@ -101,7 +101,7 @@ def make_edits(spark: SparkSession, cases: Mapping[str, Moves]) -> DataFrame:
     """Build the resolved edits of each case at P1, in its own organization."""
     schema = struct(INTERMEDIATE_SCHEMAS["resolved_folders"].ddl)
     rows = [
-        {"org": org, "store": "P1", "nth": nth, "action": action, "target": target, "parent": parent}
+        {"org": org, "store": "P1", "position": nth, "action": action, "target": target, "parent": parent}
         | {"properties": [("parent", parent)] if action != Action.DELETE_FOLDER else []}
         for org, moves in cases.items()
         for nth, (action, target, parent) in enumerate(moves, 1)
@@ -141,7 +141,9 @@ def test_untracked_folders_follow_their_branch_root(spark: SparkSession) -> None
     edits = make_edits(spark, {org: moves for org, (moves, _) in BRANCHES.items()})
     rows = run_placement(edits, deep_trees(spark, BRANCHES))
     assert not rows["reaching"]
-    deleted = {org: {(row["folder"], row["since"]) for row in rows["deleted"] if row["org"] == org} for org in BRANCHES}
+    deleted = {
+        org: {(row["folder"], row["deleted_position"]) for row in rows["deleted"] if row["org"] == org} for org in BRANCHES
+    }
     assert deleted == {org: expected for org, (_, expected) in BRANCHES.items()}
 
 
@@ -154,7 +156,7 @@ def test_edits_beyond_the_depth_limit_are_refused(spark: SparkSession) -> None:
     all_stores = frame_of(spark, [(org, "P1") for org in MOVES], "org string, store string")
     deep: dict[str, list[int]] = {org: [] for org in MOVES}
     for row in run_placement(edits, folders, all_stores)["deep"]:
-        deep[row["org"]].append(row["nth"])
+        deep[row["org"]].append(row["position"])
     assert deep == {org: refused for org, (_, refused) in MOVES.items()}
     shallow = folders.where("folder in ('T', 'T2', 'T3')")
     assert not run_placement(edits.where("target = '@a'"), shallow)["reaching"]

@@ -122,9 +122,9 @@ def referrals(spark: SparkSession) -> dict[tuple[str, str], list[tuple[str, int,
         ),
     )
     by_reader: dict[tuple[str, str], list[tuple[str, int, bool]]] = {}
-    for row in sorted(rows.collect(), key=lambda row: row["nth"]):
+    for row in sorted(rows.collect(), key=lambda row: row["rank"]):
         by_reader.setdefault((row["org"], row["store"]), []).append((row["peer"], row["cost"], row["cheapest"]))
-        assert (row["folder"], row["nth"]) == (FOLDER, len(by_reader[row["org"], row["store"]]))
+        assert (row["folder"], row["rank"]) == (FOLDER, len(by_reader[row["org"], row["store"]]))
     return by_reader
 
 

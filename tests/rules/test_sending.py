@@ -116,7 +116,7 @@ def cycles(spark: SparkSession, *cases: Case) -> list[dict[str, tuple[timedelta 
     start = START.replace(tzinfo=None)
     return [
         {
-            folder: (rows[org, folder]["due"] and rows[org, folder]["due"] - start, rows[org, folder]["goes"])
+            folder: (rows[org, folder]["due"] and rows[org, folder]["due"] - start, rows[org, folder]["send_now"])
             for folder in (HIERARCHY, SALES)
         }
         for org in by_org
@@ -220,7 +220,7 @@ def test_version_is_superseded_if_the_sender_holds_a_derived_one(spark: SparkSes
     changes = frame_of(spark, rows, CHANGES)
     found = sending.superseded(
         sending.with_predecessors(changes),
-        ranges=ranges(spark, ("P1", SALES, "P1", 1, 5), ("P2", SALES, "P1", 2, 2)).selectExpr("*", "null asker"),
+        ranges=ranges(spark, ("P1", SALES, "P1", 1, 5), ("P2", SALES, "P1", 2, 2)).selectExpr("*", "null requester"),
         changes=changes,
         contents=ranges(spark, ("P1", SALES, "P1", 1, 5), ("P1", SALES, "P2", 7, 7), ("P2", SALES, "P1", 1, 5)),
     )
@@ -234,7 +234,7 @@ def test_deleted_and_superseded_updates_have_no_body(spark: SparkSession) -> Non
     rows = [("o", SALES, f"i{cn}", "P1", cn, action, size, []) for cn, action, size in history]
     expired = ranges(spark, ("P1", SALES, "P1", 4, 4), ("P2", SALES, "P1", 2, 2))
     outgoing = ranges(spark, ("P1", SALES, "P1", 1, 5), ("P2", SALES, "P1", 1, 2)).selectExpr(
-        "*", "CASE store WHEN 'P2' THEN 'P3' END asker"
+        "*", "CASE store WHEN 'P2' THEN 'P3' END requester"
     )
     found = sending.updates(
         outgoing,
@@ -242,7 +242,7 @@ def test_deleted_and_superseded_updates_have_no_body(spark: SparkSession) -> Non
         superseded=frame_of(spark, [("o", "P2", SALES, "P1", 1)], f"{KEY}, origin string, cn bigint"),
         empty=expired,
     )
-    assert sorted((row["store"], row["asker"], row["cn"], row["bytes"]) for row in found.collect()) == [
+    assert sorted((row["store"], row["requester"], row["cn"], row["bytes"]) for row in found.collect()) == [
         ("P1", None, 1, 10), ("P1", None, 2, 20), ("P1", None, 3, 0), ("P1", None, 5, 0), ("P2", "P3", 1, 0),
     ]  # fmt: skip
 

@@ -151,7 +151,7 @@ def test_sources_are_ranked_and_asked_in_order(spark: SparkSession) -> None:
     ranking = source_ranking.rank(missing, offers=inputs["offers"], **context)
     rows = ranking.collect()
     for row in rows:
-        order[row["org"]][row["nth"]] = row["peer"]
+        order[row["org"]][row["rank"]] = row["peer"]
     found = {org: [order[org][nth] for nth in sorted(order[org])] for org in orgs}
     assert found == {org: names for org, (_, names, _) in orgs.items()}
 
@@ -176,7 +176,7 @@ def test_ranking_breaks_ties_by_name_and_skips_unknown_stores(spark: SparkSessio
         stores=frame_of(spark, [("o", store, site, "2007", False) for store, site in sites.items()], DDL["stores"]),
         **{name: inputs[name] for name in ("offers", "links", "contacts", "clock")},
     )
-    assert sorted((row["nth"], row["peer"]) for row in ranked.collect()) == [(1, "P10"), (2, "P2"), (3, "é"), (4, "A")]
+    assert sorted((row["rank"], row["peer"]) for row in ranked.collect()) == [(1, "P10"), (2, "P2"), (3, "é"), (4, "A")]
 
 
 def test_split_range_keeps_times_before_1970(spark: SparkSession) -> None:
@@ -184,7 +184,7 @@ def test_split_range_keeps_times_before_1970(spark: SparkSession) -> None:
     replica = ("o", "ME", "/F")
     chosen = source_ranking.choose(
         frame_of(spark, [(*replica, "X", 1, 4, 0, 0, 2, asked, asked + HOUR)], DUE),
-        ranked=frame_of(spark, [(*replica, "B", 1), (*replica, "A", 2)], f"{KEY}, peer string, nth int"),
+        ranked=frame_of(spark, [(*replica, "B", 1), (*replica, "A", 2)], f"{KEY}, peer string, rank int"),
         offers=frame_of(spark, [(*replica, "X", "B", 2, 3), (*replica, "X", "A", 1, 9)], DDL["offers"]),
     )
     rows = chosen.toArrow().to_pylist()
@@ -271,7 +271,7 @@ def test_exchange_2000_responders(spark: SparkSession) -> None:
 
 KEY = "org string, store string, folder string"
 MISSING = f"{KEY}, origin string, cn_min bigint, cn_max bigint"
-DUE = f"{MISSING}, near int, leaving int, attempt bigint, asked timestamp, now timestamp"
+DUE = f"{MISSING}, same_site_count int, delete_pending_count int, attempt bigint, asked timestamp, now timestamp"
 
 NamedCases = dict[str, tuple[Case, list[str], list[str]]]
 
@@ -290,11 +290,11 @@ def named_twice(cases: list[Case]) -> NamedCases:
 def select_responders(spark: SparkSession, orgs: NamedCases, rule: str) -> set[tuple[str, str, bool]]:
     """Return the responders as (organization, peer, stamped) when X:1-4 is missing."""
     inputs = frames(spark, orgs)
-    requests = frame_of(spark, [(org, "ME", "/F", rule) for org in orgs], f"{KEY}, rule string")
+    requests = frame_of(spark, [(org, "ME", "/F", rule) for org in orgs], f"{KEY}, responder_rule string")
     missing = frame_of(spark, [(org, "ME", "/F", "X", 1, 4) for org in orgs], MISSING)
     context = {name: inputs[name] for name in ("holders", "offers", "stores", "links", "contacts", "tree", "clock")}
     found = source_ranking.responders(requests, missing=missing, **context).collect()
-    return {(row["org"], row["peer"], row["stamped"]) for row in found}
+    return {(row["org"], row["peer"], row["counts_as_request"]) for row in found}
 
 
 def frames(spark: SparkSession, orgs: NamedCases) -> dict[str, DataFrame]:

@@ -32,7 +32,9 @@ def test_sources_are_the_other_current_holders(spark: SparkSession) -> None:
         incarnations=frame_of(spark, [("o", "ME", "/F", "REBORN", 2)], f"{KEY}, peer string, life bigint"),
         stores=frame_of(spark, stores, "org string, store string, site string"),
     )
-    found = {row["peer"]: (row["near"], row["leaving"], row["cn_min"], row["cn_max"]) for row in sources.collect()}
+    found = {
+        row["peer"]: (row["is_same_site"], row["is_delete_pending"], row["cn_min"], row["cn_max"]) for row in sources.collect()
+    }
     assert found == {"NEAR": (True, False, 1, 4), "FAR": (False, False, 1, 4), "LEAVER": (True, True, 1, 4)}
 
 
@@ -183,7 +185,7 @@ def test_state_rows_split_into_own_ranges_and_peer_reports(spark: SparkSession) 
 
 @pytest.mark.rule("R75")
 def test_gained_ranges_are_merged_per_replica(spark: SparkSession) -> None:
-    issued = frame_of(spark, [(*ME, "ME", 1, 2, 2)], f"{RANGES}, rows bigint")
+    issued = frame_of(spark, [(*ME, "ME", 1, 2, 2)], f"{RANGES}, change_count bigint")
     received, empty = (frame_of(spark, rows, RANGES) for rows in ([(*ME, "A", 1, 3)], [(*ME, "A", 4, 4), (*ME, "A", 9, 9)]))
     gained = state.gained_ranges(received, empty, issued)
     before = frame_of(spark, [(*ME, "A", 2, 2), ("o", "ME", "G", "A", 4, 4), ("o", "B", "F", "A", 5, 5)], RANGES)
@@ -208,7 +210,9 @@ def test_status_includes_peer_reports_only_when_relaying(spark: SparkSession) ->
     senders = [(org, "ME", "F", "ME~2") for org in ("relays", "silent")]
     numbers = frame_of(spark, [(org, "ME", folder, "A", 1, 9) for org in ("relays", "silent") for folder in ("F", "G")], RANGES)
     reports = [(org, "ME", "F", "A", "B", "B", True, False, "reported", 1, 5) for org in ("relays", "silent")]
-    schema = f"{KEY}, origin string, peer string, about string, near boolean, leaving boolean, entry string, {SPAN}"
+    schema = (
+        f"{KEY}, origin string, peer string, about string, is_same_site boolean, is_delete_pending boolean, entry string, {SPAN}"
+    )
     rows = state.build_status(
         frame_of(spark, senders, f"{KEY}, sender string"),
         advertised=numbers,
@@ -223,11 +227,11 @@ def test_status_includes_peer_reports_only_when_relaying(spark: SparkSession) ->
 
 
 def test_empty_reports_cancel_content_reports(spark: SparkSession) -> None:
-    schema = f"{RANGES}, near boolean, leaving boolean, entry string"
+    schema = f"{RANGES}, is_same_site boolean, is_delete_pending boolean, entry string"
     reports = [(*ME, "A", 1, 9, True, False, "reported"), (*ME, "A", 2, 2, True, False, "empty"),
             (*ME, "A", 1, 5, False, True, "reported"), (*ME, "A", 4, 4, False, True, "empty")]  # fmt: skip
     layers = state.report_layer(frame_of(spark, reports, schema))
-    assert ranges(layers, "claimed", "void", "near", "leaving") == {
+    assert ranges(layers, "source_count", "empty_count", "same_site_count", "delete_pending_count") == {
         (1, 0, 1, 0, 1, 9), (-1, 1, -1, 0, 2, 2), (1, 0, 0, 1, 1, 5), (-1, 1, 0, -1, 4, 4),
     }  # fmt: skip
 

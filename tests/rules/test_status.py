@@ -22,7 +22,7 @@ KEY = "org string, store string, folder string"
 REPORTS = f"{KEY}, entry string, about string, origin string, cn_min bigint, cn_max bigint"
 RANGES = f"{KEY}, origin string, cn_min bigint, cn_max bigint"
 STATUS = "array<struct<about:string,entry:string,origin:string,cn_min:bigint,cn_max:bigint>>"
-REQUESTS = f"{KEY}, peer string, status {STATUS}, leaver boolean"
+REQUESTS = f"{KEY}, peer string, status {STATUS}, is_delete_pending boolean"
 
 
 @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class Request:
     """The last number that ME has recorded for PEER."""
     shows: int = 10
     """The last number in the request's status."""
-    leaver: bool = False
+    is_delete_pending: bool = False
     when: str = "has_more"
     standing: str = "active"
 
@@ -42,7 +42,7 @@ def reply_flags(spark: SparkSession, requests: Iterable[Request]) -> dict[Reques
     """Return the flags of the reply to each request, or None if there is no reply."""
     orgs = {str(nth): request for nth, request in enumerate(requests)}
     statuses = {org: [("PEER", "reported", "A", 1, asks.shows)] for org, asks in orgs.items()}
-    rows = [(org, "ME", "F", "PEER", statuses[org], asks.leaver) for org, asks in orgs.items()]
+    rows = [(org, "ME", "F", "PEER", statuses[org], asks.is_delete_pending) for org, asks in orgs.items()]
     reports = [(org, "ME", "F", "reported", "PEER", "A", 1, asks.recorded) for org, asks in orgs.items()]
     held = frame_of(spark, [(org, "ME", "F", "A", 1, 10) for org in orgs], RANGES)
     replicas = [(org, "ME", "F", asks.standing) for org, asks in orgs.items()]
@@ -69,9 +69,9 @@ def test_request_is_answered_if_the_requester_lacks_changes(spark: SparkSession)
 def test_delete_pending_requester_is_always_answered(spark: SparkSession) -> None:
     """Only an active replica that holds all of the requester's changes acknowledges (F62)."""
     expected = {
-        Request(recorded=10, leaver=True): ["delete_pending", "acknowledge"],
-        Request(recorded=10, leaver=True, shows=11): ["delete_pending"],
-        Request(recorded=10, leaver=True, standing="delete pending"): [],
+        Request(recorded=10, is_delete_pending=True): ["delete_pending", "acknowledge"],
+        Request(recorded=10, is_delete_pending=True, shows=11): ["delete_pending"],
+        Request(recorded=10, is_delete_pending=True, standing="delete pending"): [],
     }
     assert reply_flags(spark, expected) == expected
 
@@ -91,7 +91,7 @@ def test_only_named_responders_answer(spark: SparkSession) -> None:
     found = status.requests_to_answer(
         receiving.of_types(messages, types=(MessageType.STATUS_REQUEST,)), statuses=statuses
     ).collect()
-    assert sorted((row["peer"], [each["about"] for each in row["status"]], row["leaver"]) for row in found) == [
+    assert sorted((row["peer"], [each["about"] for each in row["status"]], row["is_delete_pending"]) for row in found) == [
         ("PEER", ["PEER~2"], False), ("PEER", ["PEER~2"], True),
     ]  # fmt: skip
 
@@ -104,7 +104,7 @@ def test_new_store_uses_the_list_change_rule(spark: SparkSession) -> None:
     transitions = frame_of(spark, [("o", "MOVED", "F", "active"), ("o", "LEFT", "F", "erased")], f"{KEY}, standing string")
     clock = frame_of(spark, [("o", "all", "three")], "org string, responders_list_change string, responders_restore string")
     found = status.new_requests(transitions, tasks=tasks, clock=clock).collect()
-    assert sorted((row["store"], row["folder"], row["rule"]) for row in found) == [
+    assert sorted((row["store"], row["folder"], row["responder_rule"]) for row in found) == [
         ("MOVED", "F", "all"), ("NEW", "1-1", "all"), ("OLD", "1-1", "three"), ("OLD", "F", "three"),
     ]  # fmt: skip
 
@@ -122,7 +122,7 @@ def test_rule_with_more_responders_wins(spark: SparkSession, by_list: str, by_re
     tasks = frame_of(spark, [("o", "ME", "F", NOW)], f"{KEY}, since timestamp")
     transitions = frame_of(spark, [("o", "ME", "F", "active")], f"{KEY}, standing string")
     clock = frame_of(spark, [("o", by_list, by_restore)], "org string, responders_list_change string, responders_restore string")
-    assert [row["rule"] for row in status.new_requests(transitions, tasks=tasks, clock=clock).collect()] == [rule]
+    assert [row["responder_rule"] for row in status.new_requests(transitions, tasks=tasks, clock=clock).collect()] == [rule]
 
 
 @pytest.mark.rule("R136", "R137")
@@ -181,9 +181,9 @@ def repeated(spark: SparkSession) -> Mapping[str, list[Row]]:
 
 @pytest.mark.parametrize("case", REPEATED)
 def test_repeated_status_backs_off_exponentially(repeated: Mapping[str, list[Row]], case: str) -> None:
-    _, seconds, _, goes, wait = REPEATED[case]
+    _, seconds, _, send_now, wait = REPEATED[case]
     [row] = repeated[case]
-    assert row["goes"] == goes
+    assert row["send_now"] == send_now
     at = NOW + timedelta(seconds=seconds)
     after = None if wait == "off" else at if wait is None else NOW + timedelta(seconds=int(wait))
     assert row["due"] == (after and after.replace(tzinfo=None))

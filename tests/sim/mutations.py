@@ -98,8 +98,8 @@ def set_column(name: str, value: str) -> Callable[[DataFrame], DataFrame]:
 
 
 def reverse_rank(ranked: DataFrame) -> DataFrame:
-    last = F.max("nth").over(Window.partitionBy("org", "store", "folder"))
-    return ranked.withColumn("nth", (last - F.col("nth") + 1).cast("int"))
+    last = F.max("rank").over(Window.partitionBy("org", "store", "folder"))
+    return ranked.withColumn("rank", (last - F.col("rank") + 1).cast("int"))
 
 
 def reset_detection_time(original: Rule) -> Rule:
@@ -122,9 +122,12 @@ def skip_removal_proof(original: Rule) -> Rule:
 
 MUTATIONS = (
     Mutation(
-        "a number is given twice", item_edits, "number", with_inputs(last_numbers=set_column("last", "greatest(last - 1, 0)"))
+        "a number is given twice",
+        item_edits,
+        "number",
+        with_inputs(last_numbers=set_column("last_cn", "greatest(last_cn - 1, 0)")),
     ),
-    Mutation("a number is left out", item_edits, "number", with_inputs(last_numbers=set_column("last", "last + 1"))),
+    Mutation("a number is left out", item_edits, "number", with_inputs(last_numbers=set_column("last_cn", "last_cn + 1"))),
     Mutation(
         "readers write at a leaver", item_edits, "validate_folder", with_inputs(replicas=set_column("standing", "'active'"))
     ),
@@ -162,18 +165,20 @@ MUTATIONS = (
     Mutation("mail is delivered to the cut", transport, "deliver", with_inputs(conditions=no_rows)),
     Mutation("everything is accepted", receiving, "validate", with_output(set_column("reason", "null"))),
     Mutation("nothing is told by others", state, "new_reports", with_output(lambda rows: rows.where("not relayed"))),
-    Mutation("empty settles what others have", backfill, "empty_ranges", with_first_input(set_column("claimed", "0"))),
+    Mutation("empty settles what others have", backfill, "empty_ranges", with_first_input(set_column("source_count", "0"))),
     Mutation("news begins the waiting anew", backfill, "record_gaps", reset_detection_time),
-    Mutation("all sources are far", backfill, "with_due_time", with_first_input(set_column("near", "0"))),
+    Mutation("all sources are far", backfill, "with_due_time", with_first_input(set_column("same_site_count", "0"))),
     Mutation("a retry counts from the first news", backfill, "with_due_time", with_first_input(set_column("asked", "null"))),
     Mutation("suspension holds back nothing", sending, "send_times", with_inputs(clock=set_column("suspended", "false"))),
     Mutation("the last source comes first", source_ranking, "rank", with_output(reverse_rank)),
-    Mutation("one source is asked for all", source_ranking, "choose", with_inputs(ranked=lambda ranked: ranked.where("nth = 1"))),
+    Mutation(
+        "one source is asked for all", source_ranking, "choose", with_inputs(ranked=lambda ranked: ranked.where("rank = 1"))
+    ),
     Mutation("nobody is unavailable", source_ranking, "record_requests", with_output(set_column("silent", "null"))),
     Mutation("who speaks stays unavailable", source_ranking, "record_senders", with_inputs(delivered=no_rows)),
     Mutation("one origin is answered", backfill, "respond", with_first_input(set_column("asks", "slice(asks, 1, 1)"))),
     Mutation("expired content goes out", sending, "updates", with_inputs(empty=no_rows), seeds=(), generator=expiry_scenario),
-    Mutation("status is not answered", status, "replies", with_first_input(lambda requests: requests.where("leaver"))),
+    Mutation("status is not answered", status, "replies", with_first_input(lambda requests: requests.where("is_delete_pending"))),
     Mutation("status is not asked for", status, "new_requests", with_output(no_rows)),
     Mutation("status is not repeated", status, "repeat", with_output(no_rows)),
     Mutation("status is not told after a day", status, "unsolicited_due", with_output(no_rows)),

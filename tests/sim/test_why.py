@@ -94,7 +94,9 @@ MUTATIONS = {  # mutations of `why`, each with a scenario file that exposes it
     Mutation(
         "it has been so since now", causes, "explain", with_output(set_column("since", "timestamp'2026-01-05T00:00:00Z'"))
     ): "why_it_does_not_come",
-    Mutation("the asker itself is asked", causes, "explain", with_output(set_column("next_of", "store"))): "why_it_has_not_come",
+    Mutation(
+        "the asker itself is asked", causes, "explain", with_output(set_column("next_store", "store"))
+    ): "why_it_has_not_come",
     Mutation(
         "losers are superseded",
         evidence,
@@ -313,14 +315,14 @@ def check_prediction(row: JsonRecord, now: datetime, timeline: Timeline) -> str 
             return "too late"
         return None if overlap(events, before, at) == numbers else "did not happen"
 
-    match row["next_what"]:
+    match row["next_action"]:
         case "send":
-            return check(timeline.sent[row["org"], row["next_of"], row["folder"]])
+            return check(timeline.sent[row["org"], row["next_store"], row["folder"]])
         case "arrive":
             return check(timeline.applied[replica])
         case "ask":
             return check(timeline.requested[replica]) or (
-                None if overlap(timeline.requested_from[replica, row["next_of"]], before, at) == numbers else "other source"
+                None if overlap(timeline.requested_from[replica, row["next_store"]], before, at) == numbers else "other source"
             )
         case "ask_again":
             if overlap(timeline.requested[replica], now, before):
@@ -332,7 +334,7 @@ def check_prediction(row: JsonRecord, now: datetime, timeline: Timeline) -> str 
         case "hear":
             detected = timeline.detected[replica] + timeline.applied[replica]
             return check(detected)
-    return f"unknown: {row['next_what']}"
+    return f"unknown: {row['next_action']}"
 
 
 def test_predictions_come_true(
@@ -348,7 +350,7 @@ def test_predictions_come_true(
         for now, row in RESULTS:
             if row["org"] == scenario.name and now > after and row["next_at"] and row["next_at"] <= scenario.end:
                 failure = check_prediction(row, now, timeline)
-                counts[row["next_what"], failure or "true"] += 1
+                counts[row["next_action"], failure or "true"] += 1
                 if failure:
                     failures.append((failure, {**row, "now": now}))
     for each in failures:

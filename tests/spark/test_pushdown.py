@@ -44,6 +44,6 @@ def test_files_outside_the_ranges_are_not_opened(spark, tmp_path):
 
 @pytest.mark.parametrize(("first", "checks"), [(1, ["I5"]), (5, ["I5"]), (6, []), (7, ["I6"])])
 def test_reused_and_skipped_numbers_are_found_in_a_scan(spark, first, checks):
-    issued = ranges((first, first)).with_constant("rows", 1).with_constant("numbers", 1).node
+    issued = ranges((first, first)).with_constant("change_count", 1).with_constant("distinct_count", 1).node
     last = round_invariants.last_assigned(Relation.lazy(STORED.frame(spark)).node, issued=issued)
     assert Evaluator(spark).collect(round_invariants.misnumbered(issued, last_assigned=last))["check"].to_pylist() == checks

@@ -258,28 +258,28 @@ def test_refused_checkpoint_fails_instead_of_collecting(spark: SparkSession, mon
         execute(spark, {"last": above(many, least=3)}, 1, 2, 3)
 
 
-@pytest.mark.parametrize(("goes", "expected"), [(False, []), (True, [1, 2, 3])])
+@pytest.mark.parametrize(("send_now", "expected"), [(False, []), (True, [1, 2, 3])])
 def test_filter_over_a_large_input_is_probed(
-    goes: bool, expected: list[int], spark: SparkSession, monkeypatch: pytest.MonkeyPatch
+    send_now: bool, expected: list[int], spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The branch behind an empty filter is not built."""
-    flagged = Table("of a test", "a number", ("n",), (Column("n", "bigint", "it"), Column("goes", "boolean", "whether")))
+    flagged = Table("of a test", "a number", ("n",), (Column("n", "bigint", "it"), Column("send_now", "boolean", "whether")))
     monkeypatch.setitem(INTERMEDIATE_SCHEMAS, flagged.name, flagged)
     monkeypatch.setenv(limits.CACHE_VARIABLE, "2")
     built = []
 
     @rule(flagged.name)
     def decided(rows: DataFrame) -> DataFrame:
-        return rows.withColumn("goes", F.lit(goes))
+        return rows.withColumn("send_now", F.lit(send_now))
 
     @rule(N)
     def downstream(rows: DataFrame) -> DataFrame:
-        built.append(goes)
+        built.append(send_now)
         return rows.select("n")
 
     frame = above(downstream(sent_now(decided(source("given")))), least=0)
     assert execute(spark, {"last": frame}, 1, 2, 3)[0] == {"last": expected}
-    assert built == [True] * goes
+    assert built == [True] * send_now
 
 
 def test_unions_of_large_inputs_keep_all_rows(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:

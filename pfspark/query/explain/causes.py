@@ -26,7 +26,7 @@ from pfspark.spark.dag import rule
 
 DETAIL_COLUMNS = tuple(name for name in INTERMEDIATE_SCHEMAS["explained"].names if name not in REPLICA_RANGE_KEY)
 """The columns that explain a range. Adjacent ranges with equal values are merged."""
-EVIDENCE_COLUMNS = ("nth", "due", "of", "type", "message_id", "at", "reason", "version")
+EVIDENCE_COLUMNS = ("rank", "due", "other_store", "type", "message_id", "at", "reason", "version")
 """The value columns of `evidence`, in the sort order that selects which row to cite."""
 STATUS_TASKS = (TaskKind.STATUS, TaskKind.REPEAT)
 ADVERTISING_TASKS = (*STATUS_TASKS, TaskKind.SEND)
@@ -113,10 +113,10 @@ def contacts_at_next_request(contacts: DataFrame, *, timed_gaps: DataFrame, cloc
 
     Sources are then ranked as they will be for that request.
     """
-    next_request = timed_gaps.groupBy(*STORE_KEY).agg(F.min("due").alias("then"))
+    next_request = timed_gaps.groupBy(*STORE_KEY).agg(F.min("due").alias("next_request_at"))
     joined = contacts.join(next_request, list(STORE_KEY), "left").join(clock.select("org", "now"), "org")
-    silent = F.when(F.col("silent") <= F.coalesce("then", "now"), F.least("silent", "now")).otherwise(F.col("silent"))
-    return joined.withColumn("silent", silent).drop("then", "now")
+    silent = F.when(F.col("silent") <= F.coalesce("next_request_at", "now"), F.least("silent", "now")).otherwise(F.col("silent"))
+    return joined.withColumn("silent", silent).drop("next_request_at", "now")
 
 
 def next_round_at(at: Column) -> Column:
@@ -178,10 +178,14 @@ def predictable_deliveries(
     senders = status.live_replicas(replicas).select(*REPLICA_KEY)
     active_tasks = agenda.where(~F.col("why").isin(*PASSIVE_TASKS)).join(senders, list(REPLICA_KEY), "left_semi")
     events = active_tasks.select(*FOLDER_KEY, "due").unionByName(in_flight.where("lost is null").select(*FOLDER_KEY, "due"))
-    first_activity = events.join(grid, "org").groupBy(*FOLDER_KEY).agg(F.min(next_round_at(F.col("due"))).alias("stirs"))
-    is_idle = F.col("stirs").isNull() | (F.col("stirs") > F.col("at"))
+    first_activity = (
+        events.join(grid, "org").groupBy(*FOLDER_KEY).agg(F.min(next_round_at(F.col("due"))).alias("first_activity_at"))
+    )
+    is_idle = F.col("first_activity_at").isNull() | (F.col("first_activity_at") > F.col("at"))
     return (
-        deliveries.join(first_activity, list(FOLDER_KEY), "left").withColumn("due", F.when(is_idle, F.col("due"))).drop("stirs")
+        deliveries.join(first_activity, list(FOLDER_KEY), "left")
+        .withColumn("due", F.when(is_idle, F.col("due")))
+        .drop("first_activity_at")
     )
 
 
@@ -208,25 +212,42 @@ def first_cause(
     """
     keys = requested.select(*REPLICA_ORIGIN_KEY).distinct()
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING)
-    exempt = delete_pending.select("org", F.col("store").alias("by"), "folder", F.lit(1).alias("freely"))
-    unsent = pending.withColumnRenamed("store", "by").join(keys, list(ORIGIN_KEY)).join(exempt, ["org", "by", "folder"], "left")
+    exempt = delete_pending.select("org", F.col("store").alias("origin_store"), "folder", F.lit(1).alias("ignores_suspension"))
+    unsent = (
+        pending.withColumnRenamed("store", "origin_store")
+        .join(keys, list(ORIGIN_KEY))
+        .join(exempt, ["org", "origin_store", "folder"], "left")
+    )
     held_anywhere = applied.drop("store").join(keys, list(ORIGIN_KEY))
-    layers = {"asked": requested, "held": applied, "settled": empty, "unsent": unsent, "anywhere": held_anywhere, "open": gaps}
+    # One sweep splits the ranges wherever an input starts or ends. `n_<layer>` counts the ranges of a layer in each segment.
+    layers = {
+        "requested": requested,
+        "held": applied,
+        "empty": empty,
+        "unsent": unsent,
+        "held_anywhere": held_anywhere,
+        "in_array": gaps,
+    }
     due_micros = F.unix_micros("due").alias("due")
     segments = cnset.coverage(
         REPLICA_ORIGIN_KEY,
         *(rows.select(*REPLICA_RANGE_KEY, F.lit(1).alias(f"n_{name}")) for name, rows in layers.items()),
-        unsent.select(*REPLICA_RANGE_KEY, "freely"),
+        unsent.select(*REPLICA_RANGE_KEY, "ignores_suspension"),
         gaps.select(
-            *REPLICA_RANGE_KEY, "claimed", "leaving", "attempt", *(F.unix_micros(time).alias(time) for time in ("heard", "asked"))
+            *REPLICA_RANGE_KEY,
+            "source_count",
+            "delete_pending_count",
+            "attempt",
+            *(F.unix_micros(time).alias(time) for time in ("heard", "asked")),
         ),
         timed_gaps.select(*REPLICA_RANGE_KEY, due_micros),
         evidence.select(*REPLICA_RANGE_KEY, *_evidence_flags()),
-    ).where("n_asked > 0")
+    ).where("n_requested > 0")
     existing = segments.where(
-        "n_anywhere > 0 or is_given > 0 or n_open > 0 or is_nobody_has_it > 0 or is_on_its_way > 0 or is_refused_here > 0"
+        "n_held_anywhere > 0 or is_assigned > 0 or n_in_array > 0 "
+        "or is_nobody_has_it > 0 or is_on_its_way > 0 or is_refused_here > 0"
     )
-    statuses = replicas.select(*REPLICA_KEY, "standing", F.col("at").alias("stood"))
+    statuses = replicas.select(*REPLICA_KEY, "standing", F.col("at").alias("status_since"))
     classified = (
         existing.join(statuses, list(REPLICA_KEY), "left")
         .join(clock.select("org", "suspended"), "org")
@@ -235,7 +256,7 @@ def first_cause(
     in_array = F.col("cause").isin(Cause.WAITING_TO_ASK, Cause.NOBODY_HAS_IT)
     is_requested = F.col("cause") == Cause.ASKED
     since = (
-        F.when(F.col("cause") == Cause.NO_REPLICA, F.col("stood")).when(in_array, F.timestamp_micros("heard"))
+        F.when(F.col("cause") == Cause.NO_REPLICA, F.col("status_since")).when(in_array, F.timestamp_micros("heard"))
         .when(is_requested, F.timestamp_micros("asked"))
     )  # fmt: skip
     attempt = F.when(is_requested, F.col("attempt"))
@@ -256,20 +277,24 @@ EVIDENCE_CAUSES = (
 
 
 def _evidence_flags() -> list[Column]:
-    """Return 0/1 columns for `cnset.coverage` to sum: one per evidence cause, and `is_given` for assigned numbers."""
+    """Return 0/1 columns for `cnset.coverage` to sum: one per evidence cause, and `is_assigned` for assigned numbers."""
     is_assignment = F.col("cause").isNull() & F.col("at").isNotNull()
-    flags = {f"is_{cause}": F.col("cause") == cause for cause in EVIDENCE_CAUSES} | {"is_given": is_assignment}
+    flags = {f"is_{cause}": F.col("cause") == cause for cause in EVIDENCE_CAUSES} | {"is_assigned": is_assignment}
     return [flag.cast("int").alias(name) for name, flag in flags.items()]
 
 
 def _cause() -> Column:
     """Return the first cause that applies to a range."""
     has_replica = F.coalesce(F.col("standing") == ReplicaStatus.ACTIVE, F.lit(False))
-    is_exempt = (F.col("is_on_its_way") > 0) | (F.col("freely") > 0) | ((F.col("n_open") > 0) & (F.col("leaving") > 0))
+    is_exempt = (
+        (F.col("is_on_its_way") > 0)
+        | (F.col("ignores_suspension") > 0)
+        | ((F.col("n_in_array") > 0) & (F.col("delete_pending_count") > 0))
+    )
     is_suspended = is_suspended_content() & ~is_exempt
-    is_held, in_array = F.col("n_held") > 0, F.col("n_open") > 0
+    is_held, in_array = F.col("n_held") > 0, F.col("n_in_array") > 0
     return (
-        F.when(is_held & (F.col("n_settled") > 0), Cause.EXPIRED)
+        F.when(is_held & (F.col("n_empty") > 0), Cause.EXPIRED)
         .when(F.col("is_superseded") > 0, Cause.SUPERSEDED)
         .when(F.col("is_deleted") > 0, Cause.DELETED)
         .when(F.col("is_loser") > 0, Cause.LOSER)
@@ -278,8 +303,8 @@ def _cause() -> Column:
         .when(is_suspended, Cause.SUSPENDED)
         .when(F.col("n_unsent") > 0, Cause.NOT_SENT)
         .when(F.col("is_on_its_way") > 0, Cause.ON_ITS_WAY)
-        .when(in_array & (F.col("claimed") > 0) & (F.col("attempt") > 0), Cause.ASKED)
-        .when(in_array & (F.col("claimed") > 0), Cause.WAITING_TO_ASK)
+        .when(in_array & (F.col("source_count") > 0) & (F.col("attempt") > 0), Cause.ASKED)
+        .when(in_array & (F.col("source_count") > 0), Cause.WAITING_TO_ASK)
         .when(in_array, Cause.NOBODY_HAS_IT)
         .when(F.col("is_refused_here") > 0, Cause.REFUSED_HERE)
         .otherwise(Cause.NOT_HEARD)
@@ -294,29 +319,29 @@ def explain(causes: DataFrame, *, evidence: DataFrame, cycle: DataFrame, conditi
     that the cause refers to, and `at` is the time of the cited row.
     """
     cited = _cited_evidence(causes, evidence)
-    sends = cycle.select("org", F.col("store").alias("by"), "folder", F.col("due").alias("goes_at"))
-    origin_conditions = conditions.select("org", F.col("store").alias("by"), F.col("down").alias("origin_down"))
-    unreachable = conditions.select(*STORE_KEY, "down", (F.col("down") | F.col("cut")).alias("out"))
+    sends = cycle.select("org", F.col("store").alias("origin_store"), "folder", F.col("due").alias("send_at"))
+    origin_conditions = conditions.select("org", F.col("store").alias("origin_store"), F.col("down").alias("origin_down"))
+    unreachable = conditions.select(*STORE_KEY, "down", (F.col("down") | F.col("cut")).alias("is_unreachable"))
     joined = (
-        causes.withColumnsRenamed({"since": "stands_since", "due": "asks_at"})
-        .withColumn("by", cnset.store_of("origin"))
+        causes.withColumnsRenamed({"since": "cause_since", "due": "request_at"})
+        .withColumn("origin_store", cnset.store_of("origin"))
         .join(cited, list(REPLICA_RANGE_KEY), "left")
-        .join(sends, ["org", "by", "folder"], "left")
-        .join(origin_conditions, ["org", "by"], "left")
+        .join(sends, ["org", "origin_store", "folder"], "left")
+        .join(origin_conditions, ["org", "origin_store"], "left")
         .join(unreachable, list(STORE_KEY), "left")
         .join(grid, "org")
     )
-    origin_store, cited_at = F.col("by"), F.when(F.col("cause") != Cause.NOT_HEARD, F.col("cited.at"))
+    origin_store, cited_at = F.col("origin_store"), F.when(F.col("cause") != Cause.NOT_HEARD, F.col("cited.at"))
     other_store = {
         Cause.NOT_SENT: origin_store,
         Cause.SUSPENDED: origin_store,
         Cause.NOT_HEARD: origin_store,
-        Cause.WAITING_TO_ASK: F.col("source"),
+        Cause.WAITING_TO_ASK: F.col("next_source"),
     }
-    failure = F.when(F.col("cause").isin(Cause.ASKED, Cause.WAITING_TO_ASK, Cause.NOBODY_HAS_IT), F.col("failed"))
+    failure = F.when(F.col("cause").isin(Cause.ASKED, Cause.WAITING_TO_ASK, Cause.NOBODY_HAS_IT), F.col("failure"))
     details = {
-        "since": F.coalesce("stands_since", cited_at, "given"),
-        "of": _by_cause(other_store, F.col("cited.of")),
+        "since": F.coalesce("cause_since", cited_at, "assigned_at"),
+        "other_store": _by_cause(other_store, F.col("cited.other_store")),
         "reason": F.coalesce(F.col("cited.reason"), failure["reason"]),
         "version": F.col("cited.version"),
         "message_id": F.coalesce(F.col("cited.message_id"), failure["message_id"]),
@@ -333,10 +358,10 @@ def _next_step() -> dict[str, Column]:
 
     A store that is down does nothing, and one that is down or disconnected receives nothing.
     """
-    request_at = F.when(~F.coalesce("down", F.lit(False)), F.col("asks_at"))
-    arrive_at = F.when(~F.coalesce("out", F.lit(False)), F.col("cited.due"))
-    send_at = F.when(~F.coalesce("origin_down", F.lit(False)), F.col("goes_at"))
-    origin_store, next_source, cited_store = F.col("by"), F.col("source"), F.col("cited.of")
+    request_at = F.when(~F.coalesce("down", F.lit(False)), F.col("request_at"))
+    arrive_at = F.when(~F.coalesce("is_unreachable", F.lit(False)), F.col("cited.due"))
+    send_at = F.when(~F.coalesce("origin_down", F.lit(False)), F.col("send_at"))
+    origin_store, next_source, cited_store = F.col("origin_store"), F.col("next_source"), F.col("cited.other_store")
     steps = {
         Cause.NOT_SENT: ("send", send_at, origin_store),
         Cause.ON_ITS_WAY: ("arrive", arrive_at, cited_store),
@@ -346,30 +371,31 @@ def _next_step() -> dict[str, Column]:
     }
     return {
         "next_at": next_round_at(_by_cause({cause: at for cause, (_, at, _) in steps.items()})),
-        "next_what": _by_cause({cause: F.lit(action) for cause, (action, _, _) in steps.items()}),
-        "next_of": _by_cause({cause: store for cause, (_, _, store) in steps.items()}),
+        "next_action": _by_cause({cause: F.lit(action) for cause, (action, _, _) in steps.items()}),
+        "next_store": _by_cause({cause: store for cause, (_, _, store) in steps.items()}),
         "next_type": F.col("cited.type"),
     }
 
 
 def _cited_evidence(causes: DataFrame, evidence: DataFrame) -> DataFrame:
-    """Return each range's `cited` evidence, its assignment time (`given`) and the `source` of the next request.
+    """Return each range's `cited` evidence, its assignment time (`assigned_at`) and the `next_source` to request it from.
 
-    Only the request that the backfill array records is cited, because a restore undoes later ones. `failed` is the last
+    Only the request that the backfill array records is cited, because a restore undoes later ones. `failure` is the last
     message with the range that failed verification at a pull. It explains a gap even though backfill is the cause.
     """
-    is_general = F.col("of_cause").isNull()
+    is_general = F.col("evidence_cause").isNull()
+    # `first_cause` split the ranges at the ends of all evidence, so the first number stands for the whole range.
     matched = cnset.within(
         causes.select(*REPLICA_RANGE_KEY, "cause", "since", F.col("cn_min").alias("cn")),
-        evidence.withColumnRenamed("cause", "of_cause"),
+        evidence.withColumnRenamed("cause", "evidence_cause"),
         REPLICA_ORIGIN_KEY,
     )
     is_current = (F.col("cause") != Cause.ASKED) | (F.col("at") == F.col("since"))
     return matched.groupBy(*REPLICA_RANGE_KEY).agg(
-        F.min(F.when((F.col("of_cause") == F.col("cause")) & is_current, F.struct(*EVIDENCE_COLUMNS))).alias("cited"),
-        F.min(F.when(is_general, F.col("at"))).alias("given"),
-        F.min(F.when(is_general, F.col("of"))).alias("source"),
-        F.max(F.when(F.col("reason").isin(*VERIFICATION_FAILURES), F.struct("at", "reason", "message_id"))).alias("failed"),
+        F.min(F.when((F.col("evidence_cause") == F.col("cause")) & is_current, F.struct(*EVIDENCE_COLUMNS))).alias("cited"),
+        F.min(F.when(is_general, F.col("at"))).alias("assigned_at"),
+        F.min(F.when(is_general, F.col("other_store"))).alias("next_source"),
+        F.max(F.when(F.col("reason").isin(*VERIFICATION_FAILURES), F.struct("at", "reason", "message_id"))).alias("failure"),
     )
 
 

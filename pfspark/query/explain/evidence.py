@@ -87,20 +87,23 @@ def hidden_versions(versions: DataFrame, *, winners: DataFrame, state_log: DataF
         .where(F.col("deleted") | (number != F.col("winner")))
         .select(*ITEM_KEY, "origin", "cn", "dominated", "deleted", "winner")
     )
-    derived = versions.select(*ITEM_KEY, "made_at", number.alias("by"), F.inline("predecessors")).withColumnRenamed("cn", "high")
-    order = F.struct(F.col("by") != F.col("winner"), "made_at", cnset.order_of("by.origin"), "by")
+    derived = versions.select(*ITEM_KEY, "made_at", number.alias("successor"), F.inline("predecessors")).withColumnRenamed(
+        "cn", "predecessor_cn"
+    )
+    order = F.struct(F.col("successor") != F.col("winner"), "made_at", cnset.order_of("successor.origin"), "successor")
     successors = (
         hidden.join(derived, [*ITEM_KEY, "origin"])
-        .where("cn <= high")
+        .where("cn <= predecessor_cn")
         .groupBy(*REPLICA_KEY, "origin", "cn")
-        .agg(F.min_by("by", order).alias("by"))
+        .agg(F.min_by("successor", order).alias("successor"))
     )
     cause = F.when(F.col("deleted"), Cause.DELETED).when(F.col("dominated"), Cause.SUPERSEDED).otherwise(Cause.LOSER)
-    replacement = F.when(cause == Cause.SUPERSEDED, F.col("by")).otherwise(F.col("winner"))
+    replacement = F.when(cause == Cause.SUPERSEDED, F.col("successor")).otherwise(F.col("winner"))
     classified = hidden.join(successors, [*REPLICA_KEY, "origin", "cn"], "left").select(
-        *REPLICA_KEY, number.alias("number"), replacement.alias("instead"), cause.alias("cause")
+        *REPLICA_KEY, number.alias("number"), replacement.alias("replacement"), cause.alias("cause")
     )
-    hidden_and_replacement = classified.select(*REPLICA_KEY, "number", F.inline(F.array("number", "instead")))
+    # A version is hidden from the time at which the store holds both it and its replacement.
+    hidden_and_replacement = classified.select(*REPLICA_KEY, "number", F.inline(F.array("number", "replacement")))
     arrived = cnset.within(
         hidden_and_replacement,
         state_log.where(F.col("entry") == Entry.APPLIED).select(*REPLICA_RANGE_KEY, "at"),
@@ -111,8 +114,8 @@ def hidden_versions(versions: DataFrame, *, winners: DataFrame, state_log: DataF
         .groupBy(*REPLICA_KEY, "number").agg(F.max("at").alias("at"))
     )  # fmt: skip
     dated = classified.join(hidden_since, [*REPLICA_KEY, "number"], "left")
-    ranges = dated.select(*REPLICA_KEY, "number.origin", *cnset.alone("number.cn"), "cause", "at", "instead")
-    version = cnset.number_of("instead.origin", "instead.cn")
+    ranges = dated.select(*REPLICA_KEY, "number.origin", *cnset.alone("number.cn"), "cause", "at", "replacement")
+    version = cnset.number_of("replacement.origin", "replacement.cn")
     return _evidence(ranges, cause=F.col("cause"), at=F.col("at"), version=version)
 
 
@@ -127,27 +130,33 @@ def in_flight_status(in_flight: DataFrame, *, messages: DataFrame) -> DataFrame:
     """Return the ranges that the status in in-flight messages advertises to each recipient (R85)."""
     reported = F.filter("status", lambda each: each["entry"] == Entry.REPORTED)
     ranges = F.transform(reported, lambda each: F.struct(each["origin"], each["cn_min"], each["cn_max"]))
-    advertised = messages.select(*MESSAGE_KEY, F.array_distinct(ranges).alias("says"))  # regardless of which replica holds them
-    advertised_ranges = F.inline("says").alias("origin", "cn_min", "cn_max")
-    return _in_flight_evidence(in_flight.join(advertised, list(MESSAGE_KEY)), advertised_ranges, Cause.NOT_HEARD, nth=F.lit(0))
+    # The ranges count regardless of which replica holds them.
+    advertised = messages.select(*MESSAGE_KEY, F.array_distinct(ranges).alias("advertised_ranges"))
+    advertised_ranges = F.inline("advertised_ranges").alias("origin", "cn_min", "cn_max")
+    return _in_flight_evidence(in_flight.join(advertised, list(MESSAGE_KEY)), advertised_ranges, Cause.NOT_HEARD, rank=F.lit(0))
 
 
 def _in_flight_evidence(in_flight: DataFrame, ranges: Column, cause: Cause, **values: Column) -> DataFrame:
     columns = ("due", "type", "message_id", "at")
     rows = in_flight.where("lost is null").select(
-        "org", F.col("recipient").alias("store"), "folder", F.col("store").alias("of"), *columns, ranges
+        "org", F.col("recipient").alias("store"), "folder", F.col("store").alias("other_store"), *columns, ranges
     )
-    return _evidence(rows, cause=F.lit(str(cause)), **{name: F.col(name) for name in ("of", *columns)}, **values)
+    return _evidence(rows, cause=F.lit(str(cause)), **{name: F.col(name) for name in ("other_store", *columns)}, **values)
 
 
 @rule("evidence", inline=True)
 def scheduled_status(advertised: DataFrame, *, deliveries: DataFrame) -> DataFrame:
     """Return the ranges that scheduled messages will advertise to each recipient. Those with a known time sort first."""
     recipients = deliveries.select(*REPLICA_KEY, "peer", "due", "type")
-    rows = advertised.join(recipients, list(REPLICA_KEY)).withColumnsRenamed({"store": "of", "peer": "store"})
+    rows = advertised.join(recipients, list(REPLICA_KEY)).withColumnsRenamed({"store": "other_store", "peer": "store"})
     is_time_unknown = F.col("due").isNull().cast("int")
     return _evidence(
-        rows, cause=F.lit(str(Cause.NOT_HEARD)), nth=is_time_unknown, due=F.col("due"), of=F.col("of"), type=F.col("type")
+        rows,
+        cause=F.lit(str(Cause.NOT_HEARD)),
+        rank=is_time_unknown,
+        due=F.col("due"),
+        other_store=F.col("other_store"),
+        type=F.col("type"),
     )
 
 
@@ -155,27 +164,29 @@ def scheduled_status(advertised: DataFrame, *, deliveries: DataFrame) -> DataFra
 def past_requests(requests: DataFrame) -> DataFrame:
     """Return the sources of past backfill requests, the latest first."""
     latest_first = -F.unix_micros("at")
-    return _evidence(requests, cause=F.lit(str(Cause.ASKED)), nth=latest_first, of=F.col("of"), at=F.col("at"))
+    return _evidence(requests, cause=F.lit(str(Cause.ASKED)), rank=latest_first, other_store=F.col("other_store"), at=F.col("at"))
 
 
 @rule("evidence", inline=True)
 def next_sources(chosen: DataFrame) -> DataFrame:
     """Return the source of each range's next backfill request. The rows apply to any cause."""
-    return _evidence(chosen, of=F.col("peer"))
+    return _evidence(chosen, other_store=F.col("peer"))
 
 
 @rule("evidence", inline=True)
 def reported_holders(reported: DataFrame, *, contacts: DataFrame) -> DataFrame:
     """Return the peers reported to hold each range, with the time of their last message, the latest first."""
-    last_contacts = contacts.select(*STORE_KEY, F.col("peer").alias("of"), "heard")
-    holders = reported.where(F.col("entry") == Entry.REPORTED).withColumn("of", cnset.store_of("about"))
-    rows = holders.join(last_contacts, [*STORE_KEY, "of"], "left")
+    last_contacts = contacts.select(*STORE_KEY, F.col("peer").alias("other_store"), "heard")
+    holders = reported.where(F.col("entry") == Entry.REPORTED).withColumn("other_store", cnset.store_of("about"))
+    rows = holders.join(last_contacts, [*STORE_KEY, "other_store"], "left")
     latest_first = -F.unix_micros("heard")
-    return _evidence(rows, cause=F.lit(str(Cause.NOBODY_HAS_IT)), nth=latest_first, of=F.col("of"), at=F.col("heard"))
+    return _evidence(
+        rows, cause=F.lit(str(Cause.NOBODY_HAS_IT)), rank=latest_first, other_store=F.col("other_store"), at=F.col("heard")
+    )
 
 
 @rule("evidence", inline=True)
 def refused_ranges(refusals: DataFrame) -> DataFrame:
     """Return the ranges that refused messages carried, the earliest first."""
-    values = {name: F.col(name) for name in ("of", "reason", "message_id", "at")}
-    return _evidence(refusals, cause=F.lit(str(Cause.REFUSED_HERE)), nth=F.unix_micros("at"), **values)
+    values = {name: F.col(name) for name in ("other_store", "reason", "message_id", "at")}
+    return _evidence(refusals, cause=F.lit(str(Cause.REFUSED_HERE)), rank=F.unix_micros("at"), **values)

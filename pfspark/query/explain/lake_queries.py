@@ -193,7 +193,7 @@ def candidate_sources(reader: SnapshotReader, requests: Sequence[JsonRecord]) ->
         contacts=state_rebuild.contacts(scan(reader.snapshot, "receipts").node, earlier_events),
         clock=Relation.of(reader.clock(reader.at), schema_of("clock")).node,
     )
-    return list(evaluator.collect(candidates).sort_by("nth").to_pylist())
+    return list(evaluator.collect(candidates).sort_by("rank").to_pylist())
 
 
 @rule(like="rows", inline=True)

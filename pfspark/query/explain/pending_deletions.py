@@ -15,8 +15,8 @@ from pfspark.rules import ancestors, dataframe_ops, scope, sending, state
 from pfspark.rules.agenda import of_kind
 from pfspark.spark.dag import rule
 
-NOTICES = "org string, store string, folder string, due timestamp, heard_by string"
-"""The schema of a deletion notice: when a store may learn of a folder's deletion, and the source table (`heard_by`)."""
+NOTICES = "org string, store string, folder string, due timestamp, notice_table string"
+"""The schema of a deletion notice: when a store may learn of a folder's deletion, and the source table (`notice_table`)."""
 
 
 def deletion_notices(replicas: DataFrame, replication: ReplicationState, grid: DataFrame) -> DataFrame:
@@ -62,7 +62,7 @@ def select_deletions(rows: DataFrame) -> DataFrame:
 @rule(NOTICES, inline=True)
 def pending_notices(edits: DataFrame) -> DataFrame:
     """Return pending deletions at the store where they were submitted."""
-    return edits.select(*REPLICA_KEY, F.col("at").alias("due"), F.lit("edits").alias("heard_by"))
+    return edits.select(*REPLICA_KEY, F.col("at").alias("due"), F.lit("edits").alias("notice_table"))
 
 
 @rule(NOTICES)
@@ -74,7 +74,7 @@ def unsent_notices(deletions: DataFrame, *, table: DataFrame, replicas: DataFram
     waiting = dataframe_ops.in_ranges(deletions, sending.pending(applied, sent=sent, returned=sent.limit(0), replicas=replicas))
     deleted = waiting.select("org", cnset.store_of("origin").alias("store"), F.col("object").alias("folder"))
     sends = of_kind(agenda.where(in_hierarchy), kind=TaskKind.SEND).select(*STORE_KEY, "due")
-    return deleted.join(sends, list(STORE_KEY), "left").withColumn("heard_by", F.lit("changes"))
+    return deleted.join(sends, list(STORE_KEY), "left").withColumn("notice_table", F.lit("changes"))
 
 
 @rule(NOTICES, needs=("deletions", "messages"))
@@ -83,7 +83,7 @@ def in_flight_notices(deletions: DataFrame, *, messages: DataFrame) -> DataFrame
     arriving = messages.where(F.col("type").isin(*scope.HIERARCHY_TYPES) & F.col("lost").isNull())
     carried = arriving.select(*FOLDER_KEY, F.col("recipient").alias("store"), "due", F.inline("carries"))
     carried_deletions = cnset.within(deletions, carried, ORIGIN_KEY)
-    return carried_deletions.select(*STORE_KEY, F.col("object").alias("folder"), "due", F.lit("messages").alias("heard_by"))
+    return carried_deletions.select(*STORE_KEY, F.col("object").alias("folder"), "due", F.lit("messages").alias("notice_table"))
 
 
 @rule(NOTICES, needs=("local", "replicas"))
@@ -92,10 +92,12 @@ def notices_at_all_stores(local: DataFrame, *, replicas: DataFrame, conditions: 
 
     The notice is due in the scheduled round at that store, and just after it elsewhere. A store that is down announces nothing.
     """
-    running = local.join(conditions.where("down"), list(STORE_KEY), "left_anti").withColumnRenamed("store", "by")
+    running = local.join(conditions.where("down"), list(STORE_KEY), "left_anti").withColumnRenamed("store", "deleting_store")
     everywhere = running.join(grid, "org").join(replicas.select(*STORE_KEY).distinct(), "org")
-    due = F.timestamp_add("MICROSECOND", (F.col("store") != F.col("by")).cast("int"), next_round_at(F.coalesce("due", "now")))
-    return everywhere.select(*REPLICA_KEY, due.alias("due"), "heard_by")
+    due = F.timestamp_add(
+        "MICROSECOND", (F.col("store") != F.col("deleting_store")).cast("int"), next_round_at(F.coalesce("due", "now"))
+    )
+    return everywhere.select(*REPLICA_KEY, due.alias("due"), "notice_table")
 
 
 @rule(scope.EDGES, needs=("replicas", "notices"))
@@ -107,8 +109,8 @@ def initial_lineage(replicas: DataFrame, *, notices: DataFrame) -> DataFrame:
 @rule(needs=("lineage", "edges"), amends="lineage")
 def with_ancestors(lineage: DataFrame, *, edges: DataFrame) -> DataFrame:
     """Extend each folder's known ancestors (`lineage`) by following `edges` once."""
-    next_edges = edges.select("org", F.col("folder").alias("parent"), F.col("parent").alias("above"))
-    return lineage.union(lineage.join(next_edges, ["org", "parent"]).select(*FOLDER_KEY, "above")).distinct()
+    next_edges = edges.select("org", F.col("folder").alias("parent"), F.col("parent").alias("ancestor"))
+    return lineage.union(lineage.join(next_edges, ["org", "parent"]).select(*FOLDER_KEY, "ancestor")).distinct()
 
 
 @rule(NOTICES, needs=("lineage",))
@@ -117,7 +119,9 @@ def earliest_notices(replicas: DataFrame, *, lineage: DataFrame, notices: DataFr
     matching = replicas.join(lineage, list(FOLDER_KEY)).join(
         notices.withColumnRenamed("folder", "parent"), [*STORE_KEY, "parent"]
     )
-    return matching.groupBy(*REPLICA_KEY).agg(F.min(F.struct("due", "heard_by")).alias("first")).select(*REPLICA_KEY, "first.*")
+    return (
+        matching.groupBy(*REPLICA_KEY).agg(F.min(F.struct("due", "notice_table")).alias("first")).select(*REPLICA_KEY, "first.*")
+    )
 
 
 @rule("keys")
@@ -126,19 +130,19 @@ def acting_replicas(explained: DataFrame) -> DataFrame:
     return explained.where("next_at is not null").select("org", _acting_store().alias("store"), "folder").distinct()
 
 
-@rule(like="explained", adds="hearer string, heard_by string")
+@rule(like="explained", adds="notified_store string, notice_table string")
 def preempt(explained: DataFrame, *, notices: DataFrame) -> DataFrame:
     """Set `next_at` to null where the store that would act may first learn that the folder is deleted.
 
-    In those rows, `hearer` is that store and `heard_by` is the table that records the deletion.
+    In those rows, `notified_store` is that store and `notice_table` is the table that records the deletion.
     """
-    joined = explained.withColumn("hearer", _acting_store()).join(
-        notices.withColumnRenamed("store", "hearer"), [*FOLDER_KEY, "hearer"], "left"
+    joined = explained.withColumn("notified_store", _acting_store()).join(
+        notices.withColumnRenamed("store", "notified_store"), [*FOLDER_KEY, "notified_store"], "left"
     )
     is_preempted = F.coalesce(F.col("due") <= F.col("next_at"), F.lit(False))
-    kept = {"hearer": is_preempted, "heard_by": is_preempted, "next_at": ~is_preempted}
+    kept = {"notified_store": is_preempted, "notice_table": is_preempted, "next_at": ~is_preempted}
     return joined.withColumns({name: F.when(condition, F.col(name)) for name, condition in kept.items()}).drop("due")
 
 
 def _acting_store() -> Column:
-    return F.when(F.col("next_what") == "send", F.col("next_of")).otherwise(F.col("store"))
+    return F.when(F.col("next_action") == "send", F.col("next_store")).otherwise(F.col("store"))

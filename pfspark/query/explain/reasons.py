@@ -49,8 +49,8 @@ class CauseText(NamedTuple):
     table: str
 
 
-_PENDING = "Edit {edit_id} at {of} is waiting to be processed by a round."
-_REFUSED = "{of} refused edit {edit_id}: {refusal}."
+_PENDING = "Edit {edit_id} at {other_store} is waiting to be processed by a round."
+_REFUSED = "{other_store} refused edit {edit_id}: {refusal}."
 CAUSE_TEXTS: Mapping[str, CauseText] = {
     Cause.HERE: CauseText("{store} has {item}.", "R75", "{store} recorded {item} as applied", "state"),
     Cause.SUPERSEDED: CauseText(
@@ -69,25 +69,25 @@ CAUSE_TEXTS: Mapping[str, CauseText] = {
     ),
     Cause.NOT_TAKEN_IN: CauseText(_PENDING, "R30", _PENDING, "edits"),
     Cause.REFUSED: CauseText(_REFUSED, "R30", _REFUSED, "receipts"),
-    Cause.NO_REPLICA: CauseText("{store} {absence}.", "R1", "{store} {absence}", "replicas"),
+    Cause.NO_REPLICA: CauseText("{store} {absence_text}.", "R1", "{store} {absence_text}", "replicas"),
     Cause.SUSPENDED: CauseText(
         "{store} cannot receive {item} while content replication is suspended.",
         "F69", "content replication is suspended for the organization", "organizations",
     ),
     Cause.NOT_SENT: CauseText(
-        "{of} has not sent {item} to any store yet. {outlook}",
-        "R46", "{item} is newer than the last change that {of} sent", "state",
+        "{other_store} has not sent {item} to any store yet. {next_step_text}",
+        "R46", "{item} is newer than the last change that {other_store} sent", "state",
     ),
     Cause.ON_ITS_WAY: CauseText(
-        "A message with {item} is in transit from {of} to {store}. {outlook}",
-        "R59", "{of} sent message {message_id}", "messages",
+        "A message with {item} is in transit from {other_store} to {store}. {next_step_text}",
+        "R59", "{other_store} sent message {message_id}", "messages",
     ),
     Cause.ASKED: CauseText(
-        "{store} requested {item} from {source} (attempt {attempt}). {outlook}",
+        "{store} requested {item} from {source} (attempt {attempt}). {next_step_text}",
         "R94", "{store} sent a backfill request", "backfill",
     ),
     Cause.WAITING_TO_ASK: CauseText(
-        "{store} is missing {item} and is waiting for the backfill timeout. {outlook}",
+        "{store} is missing {item} and is waiting for the backfill timeout. {next_step_text}",
         "R91", "{store} added the change to its backfill array", "backfill",
     ),
     Cause.NOBODY_HAS_IT: CauseText(
@@ -95,11 +95,11 @@ CAUSE_TEXTS: Mapping[str, CauseText] = {
         "R88", "{store} added the change to its backfill array", "backfill",
     ),
     Cause.REFUSED_HERE: CauseText(
-        "{store} refused {item} from {of}: {refusal}.", "R74", "{store} refused message {message_id}", "receipts",
+        "{store} refused {item} from {other_store}: {refusal}.", "R74", "{store} refused message {message_id}", "receipts",
     ),
     Cause.NOT_HEARD: CauseText(
-        "{store} {unaware}. {outlook}",
-        "R85", "{creator} created the change, but no message has advertised it to {store}{since_then}", "changes",
+        "{store} {unaware_text}. {next_step_text}",
+        "R85", "{creator} created the change, but no message has advertised it to {store}{since_text}", "changes",
     ),
 }  # fmt: skip
 CITED_RULES: Mapping[str, str] = {
@@ -114,9 +114,9 @@ CITED_RULES: Mapping[str, str] = {
 _NEXT_STEPS = {
     "send": "It will send the change",
     "arrive": "It will arrive",
-    "ask": "It will request backfill from {next_of}",
-    "ask_again": "If no response arrives, it will send another request to {next_of}",
-    "hear": "It will be notified by a {next_type} message from {next_of}",
+    "ask": "It will request backfill from {next_store}",
+    "ask_again": "If no response arrives, it will send another request to {next_store}",
+    "hear": "It will be notified by a {next_type} message from {next_store}",
 }
 _FAILURE_ADVICE = {
     Reason.DAMAGED_BODY: "The body at the sender's host is damaged. Run `pfspark audit --repair-plan` there.",
@@ -132,19 +132,19 @@ _FIELD = re.compile(r"\{(\w+)\}")
 def findings(explained: DataFrame, edits: DataFrame, *, conditions: DataFrame, grid: DataFrame) -> DataFrame:
     """Combine explained ranges and edits without a number. An edit at a store that is down has no predicted round."""
     ranges = explained.withColumn("item", range_text())
-    down = conditions.where("down").select("org", F.col("store").alias("made_by"), "down")
+    down = conditions.where("down").select("org", F.col("store").alias("edit_store"), "down")
     is_pending = F.col("reason").isNull()
     columns = {
         "cause": F.when(is_pending, Cause.NOT_TAKEN_IN).otherwise(Cause.REFUSED),
         "item": F.when(F.col("name") != "", F.col("name")).otherwise(edit_reference()),
-        "since": F.when(is_pending, F.col("at")).otherwise(F.col("refused")),
+        "since": F.when(is_pending, F.col("at")).otherwise(F.col("refused_at")),
         "submitted": F.col("at"),
-        "of": F.col("made_by"),
+        "other_store": F.col("edit_store"),
         "next_at": F.when(is_pending & F.col("down").isNull(), next_round_at(F.coalesce("at", "now"))),
-        "next_what": F.when(is_pending, "take_in"),
-        "next_of": F.col("made_by"),
+        "next_action": F.when(is_pending, "take_in"),
+        "next_store": F.col("edit_store"),
     }
-    joined = edits.join(down, ["org", "made_by"], "left").join(grid, "org")
+    joined = edits.join(down, ["org", "edit_store"], "left").join(grid, "org")
     return ranges.unionByName(joined.select(*REPLICA_KEY, "edit_id", "reason", *aliased(columns)), allowMissingColumns=True)
 
 
@@ -176,13 +176,13 @@ def describe(findings: DataFrame) -> DataFrame:
     """Return `annotated` findings in the columns of the `why` record, followed by those that `SORT` needs."""
     is_held, is_range = F.col("cause").isin(*HELD_CAUSES), F.col("edit_id").isNull()
     retired = is_range & ~is_held & F.coalesce("retired", F.lit(True))
-    next_step = F.struct(*aliased({name: F.col(f"next_{name}") for name in ("at", "what", "of")}))
+    next_step = F.struct(*aliased({"at": F.col("next_at"), "what": F.col("next_action"), "of": F.col("next_store")}))
     columns = {
         "at": F.col("now"),
         "folder": F.coalesce("path", "folder"),
         "here": is_held,
         "says": F.concat_ws(" ", cause_text("says"), _failure_text(), F.when(retired, sentence(_RETIRED))),
-        "next": F.when(F.col("next_what").isNotNull(), next_step),
+        "next": F.when(F.col("next_action").isNotNull(), next_step),
         "because": _citations(),
         "is_edit": ~is_range,
         "range_folder": F.when(is_range, F.col("folder")),
@@ -201,12 +201,12 @@ def _with_phrases(findings: DataFrame) -> DataFrame:
     return findings.withColumns(
         {
             "creator": cnset.store_of("origin"),
-            "source": F.coalesce("of", F.lit("another store")),
+            "source": F.coalesce("other_store", F.lit("another store")),
             "refusal": F.translate(F.coalesce("reason", F.lit(str(Reason.NO_REPLICA_HERE))), "_", " "),
-            "unaware": F.when(is_own, rolled_back).otherwise(sentence("does not know that {item} exists")),
-            "since_then": F.when(is_own, " since").otherwise(""),
-            "absence": _absence_text(),
-            "outlook": _next_step_text(),
+            "unaware_text": F.when(is_own, rolled_back).otherwise(sentence("does not know that {item} exists")),
+            "since_text": F.when(is_own, " since").otherwise(""),
+            "absence_text": _absence_text(),
+            "next_step_text": _next_step_text(),
         }
     )
 
@@ -244,11 +244,13 @@ def _absence_text() -> Column:
 
 def _next_step_text() -> Column:
     """Describe the next step and its time, if known."""
-    step = F.coalesce(*(F.when(F.col("next_what") == action, sentence(template)) for action, template in _NEXT_STEPS.items()))
-    preempted = sentence("The time of the next step is unknown because {hearer} may first learn that the folder was deleted.")
+    step = F.coalesce(*(F.when(F.col("next_action") == action, sentence(template)) for action, template in _NEXT_STEPS.items()))
+    preempted = sentence(
+        "The time of the next step is unknown because {notified_store} may first learn that the folder was deleted."
+    )
     return (
         F.when(F.col("next_at").isNotNull(), F.format_string("%s at %s.", step, iso_time("next_at")))
-        .when(F.col("hearer").isNotNull(), preempted)
+        .when(F.col("notified_store").isNotNull(), preempted)
         .otherwise("The time of the next step is unknown.")
     )
 
@@ -268,18 +270,22 @@ def _citations() -> Column:
     no_replica = (cause == Cause.REFUSED) & (F.col("reason") == Reason.NO_REPLICA_HERE)
     main = _citation(F.when(no_replica, "R1").otherwise(cause_text("rule")), cause_text("finding"), cause_text("table"), "since")
     retry = _citation("R91", sentence("{store} retries when attempt {attempt} times out"), "agenda", "since")
-    holder = _citation("Q10", sentence("{of} was the last store to advertise the change"), "state", "at")
-    deletion = _citation("R140", sentence("a deletion of the folder or an ancestor has yet to reach {hearer}"), F.col("heard_by"))
+    holder = _citation("Q10", sentence("{other_store} was the last store to advertise the change"), "state", "at")
+    deletion = _citation(
+        "R140", sentence("a deletion of the folder or an ancestor has yet to reach {notified_store}"), F.col("notice_table")
+    )
     status_table = F.when(F.col("message_id").isNotNull(), "messages").otherwise("agenda")
-    status = _citation("R85", sentence("{next_of} will advertise the change in its next message to {store}"), status_table, "at")
+    status = _citation(
+        "R85", sentence("{next_store} will advertise the change in its next message to {store}"), status_table, "at"
+    )
     failure = _citation("R74", sentence("{store} refused message {message_id}"), "receipts")
     citations = F.array(
         main,
         F.when(_has_failed() & (cause != Cause.REFUSED_HERE), failure),
         F.when(cause == Cause.ASKED, retry),
-        F.when((cause == Cause.NOBODY_HAS_IT) & F.col("of").isNotNull(), holder),
-        F.when(F.col("hearer").isNotNull(), deletion),
-        F.when((cause == Cause.NOT_HEARD) & F.col("next_of").isNotNull(), status),
+        F.when((cause == Cause.NOBODY_HAS_IT) & F.col("other_store").isNotNull(), holder),
+        F.when(F.col("notified_store").isNotNull(), deletion),
+        F.when((cause == Cause.NOT_HEARD) & F.col("next_store").isNotNull(), status),
     )
     return F.filter(citations, lambda each: each.isNotNull())
 

@@ -32,13 +32,13 @@ CAUSE_TEXTS: Mapping[str, CauseText] = {
         "It is not on this lake's copy of the folder's replica list.", "R1", "no local store lists {store}", "changes",
     ),
     HostCause.REPORTED: CauseText(
-        "It is reported to have {item}{emptiness}, as of {heard_at}.", "R83", "a status listed {item} for {store}", "state",
+        "It is reported to have {item}{empty_text}, as of {heard_at}.", "R83", "a status listed {item} for {store}", "state",
     ),
     Cause.SUSPENDED: CauseText(
         "{creator} will not send {item} while content replication is suspended.", *reasons.CAUSE_TEXTS[Cause.SUSPENDED][1:],
     ),
     Cause.NOT_SENT: CauseText(
-        "{creator} has not sent {item} to any store yet. {outlook}",
+        "{creator} has not sent {item} to any store yet. {next_step_text}",
         "R46", "{item} is newer than the last change that {creator} sent", "state",
     ),
     HostCause.NOT_PULLED: CauseText(_SENT, "R59", _MESSAGE, "messages"),
@@ -154,7 +154,7 @@ def classify(
     events = deliveries.unionByName(report_log.select(*REPLICA_RANGE_KEY, "round", "at", "entry"), allowMissingColumns=True)
     keys = requested.select(*REPLICA_ORIGIN_KEY).distinct()
     layers = {
-        "asked": requested,
+        "requested": requested,
         "known": cnset.canonical(known, ORIGIN_KEY).join(keys, list(ORIGIN_KEY)),
         "unsent": unsent.drop("store").join(keys, list(ORIGIN_KEY)),
         "reported": reports.where(F.col("entry") == Entry.REPORTED),
@@ -162,7 +162,7 @@ def classify(
         "events": events,
     }
     counted = (rows.select(*REPLICA_RANGE_KEY, F.lit(1).alias(f"n_{name}")) for name, rows in layers.items())
-    segments = cnset.coverage(REPLICA_ORIGIN_KEY, *counted).where("n_asked > 0 and n_known > 0")
+    segments = cnset.coverage(REPLICA_ORIGIN_KEY, *counted).where("n_requested > 0 and n_known > 0")
     matched = cnset.within(segments.select(*REPLICA_RANGE_KEY, F.col("cn_min").alias("cn")), events, REPLICA_ORIGIN_KEY)
     cited = matched.groupBy(*REPLICA_RANGE_KEY).agg(
         F.max(F.when(F.col("entry").isNull(), F.struct("round", "at", "sender", "message_id"))).alias("message"),
@@ -241,10 +241,10 @@ def _phrases() -> dict[str, Column]:
     is_own = F.col("creator") == F.col("store")
     return {
         "heard_at": iso_time("heard"),
-        "emptiness": F.when(F.col("is_empty"), " without content").otherwise(""),
+        "empty_text": F.when(F.col("is_empty"), " without content").otherwise(""),
         "pulled": F.when(F.col("cause") == HostCause.PULLED, "has pulled").otherwise(unpulled),
         "last_report": F.when(F.col("heard").isNull(), "No report of its replica has arrived.").otherwise(last_report),
-        "outlook": F.when(F.col("next_at").isNull(), "The time of the next step is unknown.").otherwise(next_send),
+        "next_step_text": F.when(F.col("next_at").isNull(), "The time of the next step is unknown.").otherwise(next_send),
         "provenance": F.when(is_own, sentence("It created {item}.")).otherwise(sentence("This lake has not sent {item} to it.")),
     }
 

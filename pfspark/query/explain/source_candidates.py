@@ -35,8 +35,8 @@ def candidates(requested: DataFrame, state: ReplicationState, *, contacts: DataF
 
 @rule(
     "keys",
-    adds="peer string, nth bigint, amount bigint, keys array<string>, values array<bigint>, "
-    "gives array<struct<origin:string,cn_min:bigint,cn_max:bigint>>",
+    adds="peer string, rank bigint, offered_count bigint, keys array<string>, values array<bigint>, "
+    "offers array<struct<origin:string,cn_min:bigint,cn_max:bigint>>",
 )
 def ranked_candidates(
     requested: DataFrame,
@@ -54,18 +54,18 @@ def ranked_candidates(
     )
     offered = cnset.canonical(cnset.meet(offers, requested, REPLICA_ORIGIN_KEY), (*REPLICA_ORIGIN_KEY, "peer"))
     cn_range = F.struct("origin", "cn_min", "cn_max")
-    by_peer = offered.groupBy(*REPLICA_KEY, "peer").agg(F.array_sort(F.collect_list(cn_range)).alias("gives"))
+    by_peer = offered.groupBy(*REPLICA_KEY, "peer").agg(F.array_sort(F.collect_list(cn_range)).alias("offers"))
     return ranked.join(by_peer, [*REPLICA_KEY, "peer"], "left")
 
 
 def record(row: JsonRecord, cn_range: JsonRecord) -> JsonRecord:
     """Convert a candidate to JSON, with the part of `cn_range` that it offers."""
     clipped = ({**offer, "cn_min": max(offer["cn_min"], cn_range["cn_min"]), "cn_max": min(offer["cn_max"], cn_range["cn_max"])}
-           for offer in row["gives"] or () if offer["origin"] == cn_range["origin"])  # fmt: skip
+           for offer in row["offers"] or () if offer["origin"] == cn_range["origin"])  # fmt: skip
     return {
         "store": row["peer"],
         "gives": cntext.show(json_records.set_of([offer for offer in clipped if offer["cn_min"] <= offer["cn_max"]])),
-        "amount": row["amount"],
+        "amount": row["offered_count"],
         "keys": [
             {"key": key, "value": None if value == SORTS_LAST else value}
             for key, value in zip(row["keys"], row["values"], strict=True)

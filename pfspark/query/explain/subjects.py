@@ -26,10 +26,10 @@ A null `item` stands for all missing changes. `numbers` is `item` parsed as a CN
 """
 
 UNNUMBERED = (
-    "org string, store string, folder string, edit_id string, made_by string, name string, at timestamp, reason string, "
-    "refused timestamp"
+    "org string, store string, folder string, edit_id string, edit_store string, name string, at timestamp, reason string, "
+    "refused_at timestamp"
 )
-"""The schema of edits without a change number, by queried replica. `reason` and `refused` are null while pending."""
+"""The schema of edits without a change number, by queried replica. `reason` and `refused_at` are null while pending."""
 
 SUGGESTIONS = 1_000
 """The maximum number of item names that are compared with a misspelled one on the driver."""
@@ -66,8 +66,8 @@ def _members(stores: DataFrame) -> DataFrame:
 @rule(QUESTIONS, needs=("questions", "expected"))
 def every_folder(questions: DataFrame, *, expected: DataFrame) -> DataFrame:
     """Expand questions without a folder to the expected replicas of their store, or of all stores."""
-    wanted = questions.drop("folder").withColumnRenamed("store", "only")
-    return expected.join(wanted, "org").where(F.col("store") == F.coalesce("only", "store")).drop("only")
+    wanted = questions.drop("folder").withColumnRenamed("store", "wanted_store")
+    return expected.join(wanted, "org").where(F.col("store") == F.coalesce("wanted_store", "store")).drop("wanted_store")
 
 
 @rule(QUESTIONS)
@@ -102,9 +102,8 @@ def item_ranges(questions: DataFrame, *, changes: DataFrame) -> DataFrame:
     wanted = questions.select(*REPLICA_KEY, "item")
     by_name = changes.select(*OBJECT_KEY, F.col("name").alias("item")).join(wanted, [*FOLDER_KEY, "item"])
     by_edit = changes.select(*OBJECT_KEY, "at", edit_reference().alias("item")).join(wanted, [*FOLDER_KEY, "item"])
-    latest = by_edit.groupBy(*REPLICA_KEY).agg(
-        F.max_by("object", F.struct("at", "object")).alias("object")
-    )  # an ID may be reused
+    # An edit ID may be reused, and then refers to the latest item.
+    latest = by_edit.groupBy(*REPLICA_KEY).agg(F.max_by("object", F.struct("at", "object")).alias("object"))
     objects = by_name.select(*REPLICA_KEY, "object").unionByName(latest).distinct()
     versions = changes.join(objects, list(OBJECT_KEY)).select(*REPLICA_ORIGIN_KEY, *cnset.alone())
     return cnset.canonical(versions.unionByName(questions.select(*REPLICA_KEY, F.inline("numbers"))), REPLICA_ORIGIN_KEY)
@@ -134,20 +133,20 @@ def resolve_folder_refs(edits: DataFrame, *, changes: DataFrame) -> DataFrame:
     return with_folder_ids(edits, object_ids=intake.referenced_ids(changes, edits=edits))
 
 
-@rule(like="edits", adds="reason string, refused timestamp", needs=("edits", "refusals"))
+@rule(like="edits", adds="reason string, refused_at timestamp", needs=("edits", "refusals"))
 def refused_edits(edits: DataFrame, *, refusals: DataFrame, questions: DataFrame) -> DataFrame:
     """Return the refused edits that a question names, in any folder."""
-    named_edits = intake.well_formed(edits).withColumn("called", F.explode(F.array("name", edit_reference())))
-    wanted = named_edits.join(questions.select("org", F.col("item").alias("called")), ["org", "called"], "left_semi")
-    return wanted.drop("called").join(refusals.select(*EDIT_KEY, "reason", F.col("at").alias("refused")), list(EDIT_KEY))
+    named_edits = intake.well_formed(edits).withColumn("edit_name", F.explode(F.array("name", edit_reference())))
+    wanted = named_edits.join(questions.select("org", F.col("item").alias("edit_name")), ["org", "edit_name"], "left_semi")
+    return wanted.drop("edit_name").join(refusals.select(*EDIT_KEY, "reason", F.col("at").alias("refused_at")), list(EDIT_KEY))
 
 
 @rule(UNNUMBERED, needs=("edits", "questions"), inline=True)
 def matching_edits(edits: DataFrame, *, questions: DataFrame) -> DataFrame:
     """Pair pending or refused edits with the `why` questions that refer to them."""
     if "reason" not in edits.columns:
-        edits = edits.withColumns({"reason": F.lit(None).cast("string"), "refused": F.lit(None).cast("timestamp")})
-    candidates = edits.select(*FOLDER_KEY, "edit_id", F.col("store").alias("made_by"), "name", "at", "reason", "refused")
+        edits = edits.withColumns({"reason": F.lit(None).cast("string"), "refused_at": F.lit(None).cast("timestamp")})
+    candidates = edits.select(*FOLDER_KEY, "edit_id", F.col("store").alias("edit_store"), "name", "at", "reason", "refused_at")
     matches = F.col("item").isNull() | (F.col("item") == F.col("name")) | (F.col("item") == edit_reference())
     return candidates.join(questions.select(*REPLICA_KEY, "item"), list(FOLDER_KEY)).where(matches).drop("item")
 
@@ -155,5 +154,5 @@ def matching_edits(edits: DataFrame, *, questions: DataFrame) -> DataFrame:
 @rule(UNNUMBERED)
 def distinct_edits(edits: DataFrame) -> DataFrame:
     """Keep one row per replica and edit ID: its latest refusal, or else its latest submission."""
-    latest = F.max(F.struct("refused", "at", "reason", "made_by", "name")).alias("latest")
+    latest = F.max(F.struct("refused_at", "at", "reason", "edit_store", "name")).alias("latest")
     return edits.groupBy(*REPLICA_KEY, "edit_id").agg(latest).select(*REPLICA_KEY, "edit_id", "latest.*")

@@ -106,26 +106,27 @@ def send_hops(numbers: DataFrame, messages: DataFrame, backfill_events: DataFram
 
     A request also has its attempt. An unsolicited message has the time when it began to wait and the cycle that it waited for.
     """
-    deliveries = messages.withColumn("to", F.explode("recipients")).where(~F.array_contains("flags", Flag.COPY))
-    recipient_columns = (F.col("to.store").alias("peer"), F.col("to.due").alias("until"))
+    deliveries = messages.withColumn("recipient", F.explode("recipients")).where(~F.array_contains("flags", Flag.COPY))
+    recipient_columns = (F.col("recipient.store").alias("peer"), F.col("recipient.due").alias("until"))
     rows = _message_ranges(numbers, deliveries, "at", "store", "type", "round", *recipient_columns)
     hop_kind = F.when(F.col("type").isin(*RESPONSE_TYPES), Hop.ANSWERED).otherwise(Hop.SENT)
     is_request = F.col("type") == MessageType.BACKFILL_REQUEST
     attempts = requests_with_source(backfill_events).select(
-        *REPLICA_ORIGIN_KEY, "at", F.col("of").alias("peer"), "attempt", F.col("due").alias("again"),
+        *REPLICA_ORIGIN_KEY, "at", F.col("of").alias("peer"), "attempt", F.col("due").alias("retry_at"),
         F.col("cn_min").alias("low"), F.col("cn_max").alias("high"),
     )  # fmt: skip
     requests = rows.where(is_request).join(attempts, [*ORIGIN_KEY, "store", "at", "peer"], "left")
     bounds = {"cn_min": F.greatest("cn_min", "low"), "cn_max": F.least("cn_max", "high")}  # both ignore nulls
     overlapping = requests.where("low is null or (low <= cn_max and cn_min <= high)")
-    clipped = overlapping.withColumns({**bounds, "until": F.coalesce("again", "until")})
+    clipped = overlapping.withColumns({**bounds, "until": F.coalesce("retry_at", "until")})
     request_hops = cnset.join_up(clipped, (*ORIGIN_KEY, "store", "at", "peer", "message_id"), ["attempt", "until", "type"])
     updates = rows.where(~is_request)
     key = list(REPLICA_KEY)
-    tasks = agenda.where(F.col("why") == TaskKind.SEND).select(*key, "since", "due", F.col("round").alias("noted"))
-    earlier_tasks = updates.select(*key, "round").distinct().join(tasks, key).where("noted < round")
-    waited = earlier_tasks.groupBy(*key, "round").agg(F.max_by(F.struct("since", "due"), "noted").alias("entry"))
-    with_waits = updates.join(waited.select(*key, "round", "entry.*").where("due is not null"), [*key, "round"], "left")
+    tasks = agenda.where(F.col("why") == TaskKind.SEND).select(*key, "since", "due", F.col("round").alias("task_round"))
+    # The wait of a message is recorded in the last send task that was written before its round.
+    earlier_tasks = updates.select(*key, "round").distinct().join(tasks, key).where("task_round < round")
+    waited = earlier_tasks.groupBy(*key, "round").agg(F.max_by(F.struct("since", "due"), "task_round").alias("task"))
+    with_waits = updates.join(waited.select(*key, "round", "task.*").where("due is not null"), [*key, "round"], "left")
     return _hop(with_waits, hop_kind).unionByName(_hop(request_hops, Hop.ASKED))
 
 
@@ -171,25 +172,36 @@ def supersede_hops(numbers: DataFrame, changes: DataFrame, own_state: DataFrame)
     """Return when each store first held a version derived from the numbers (F27). `reason` is that version's number."""
     item_key = list(OBJECT_KEY)
     traced_versions = cnset.within(changes, numbers, ORIGIN_KEY).select(*item_key, "origin", "cn")
-    later = changes.select(*item_key, F.col("origin").alias("by"), F.col("cn").alias("by_cn"), F.inline("predecessors"))
-    successors = later.withColumnRenamed("cn", "high").join(traced_versions, [*item_key, "origin"]).where("cn <= high")
-    held = own_state.where(F.col("entry") == Entry.APPLIED).withColumnRenamed("origin", "by")
-    at_stores = successors.join(held.select(*FOLDER_KEY, "by", "store", "at", "cn_min", "cn_max"), [*FOLDER_KEY, "by"])
-    version = cnset.number_of("by", "by_cn").alias("reason")
+    later = changes.select(
+        *item_key, F.col("origin").alias("later_origin"), F.col("cn").alias("later_cn"), F.inline("predecessors")
+    )
+    successors = (
+        later.withColumnRenamed("cn", "predecessor_cn").join(traced_versions, [*item_key, "origin"]).where("cn <= predecessor_cn")
+    )
+    held = own_state.where(F.col("entry") == Entry.APPLIED).withColumnRenamed("origin", "later_origin")
+    at_stores = successors.join(
+        held.select(*FOLDER_KEY, "later_origin", "store", "at", "cn_min", "cn_max"), [*FOLDER_KEY, "later_origin"]
+    )
+    version = cnset.number_of("later_origin", "later_cn").alias("reason")
     first = F.min(F.struct("at", version)).alias("first")
-    first_held = at_stores.where("by_cn between cn_min and cn_max").groupBy(*ORIGIN_KEY, "cn", "store").agg(first)
+    first_held = at_stores.where("later_cn between cn_min and cn_max").groupBy(*ORIGIN_KEY, "cn", "store").agg(first)
     return _hop(first_held.select(*ORIGIN_KEY, *cnset.alone(), "store", "first.*"), Hop.SUPERSEDED)
 
 
 def rollback_hops(numbers: DataFrame, state: DataFrame, restores: DataFrame) -> DataFrame:
     """Return when a restore reset a store to a point before it had the numbers (F8)."""
     by_restore = Window.partitionBy(*STORE_KEY).orderBy("restored")
-    resets = restores.select(*STORE_KEY, "to", "restored", F.inline("turns").alias("of", "now")).where("of = org").drop("of")
-    resets = resets.withColumn("since", F.coalesce(F.lag("restored").over(by_restore), F.lit(0)))
+    resets = (
+        restores.select(*STORE_KEY, "to", "restored", F.inline("turns").alias("turn_org", "now"))
+        .where("turn_org = org")
+        .drop("turn_org")
+    )
+    resets = resets.withColumn("previous_restore", F.coalesce(F.lag("restored").over(by_restore), F.lit(0)))
     rows = _intersect(numbers, own_entries(state).where(F.col("entry") == Entry.APPLIED), "store", "round").join(
         resets, list(STORE_KEY)
     )
-    undone = rows.where("round > to and round >= since and round < restored")
+    # A restore undoes the rows written after its target round (`to`), except for the ranges that it writes again itself.
+    undone = rows.where("round > to and round >= previous_restore and round < restored")
     lost = cnset.subtract(undone, rows.where("round = restored"), [*ORIGIN_KEY, "store", "restored", "now"])
     return _hop(lost.withColumns({"at": F.col("now"), "round": F.col("restored")}), Hop.FORGOTTEN)
 

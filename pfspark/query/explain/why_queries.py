@@ -148,17 +148,19 @@ def application_log(state: DataFrame) -> DataFrame:
     return own_entries(state).select(*REPLICA_RANGE_KEY, "entry", "at")
 
 
-@rule("ranges", adds="of string, at timestamp")
+@rule("ranges", adds="other_store string, at timestamp")
 def backfill_requests(backfill_events: DataFrame) -> DataFrame:
     """Return the backfill requests with their sources."""
-    return requests_with_source(backfill_events).select(*REPLICA_RANGE_KEY, "of", "at")
+    return requests_with_source(backfill_events).select(*REPLICA_RANGE_KEY, F.col("of").alias("other_store"), "at")
 
 
-@rule("ranges", adds="of string, reason string, message_id string, at timestamp", needs=("receipts", "messages"))
+@rule("ranges", adds="other_store string, reason string, message_id string, at timestamp", needs=("receipts", "messages"))
 def refused_ranges(receipts: DataFrame, messages: DataFrame) -> DataFrame:
     """Return the ranges that refused messages carried."""
     refused = receipts.where(F.col("outcome") == Outcome.REFUSED).select(*REPLICA_KEY, "message_id", "reason", "at")
-    return refused.join(messages.select(*MESSAGE_KEY, F.col("store").alias("of"), F.inline("carries")), list(MESSAGE_KEY))
+    return refused.join(
+        messages.select(*MESSAGE_KEY, F.col("store").alias("other_store"), F.inline("carries")), list(MESSAGE_KEY)
+    )
 
 
 @rule(like="receipts")

@@ -92,7 +92,7 @@ def first_notices(
     state = ReplicationState(spark, tables)
     notices = pending_deletions.deletion_notices(Relation.of(replicas, INTERMEDIATE_SCHEMAS["keys"].ddl).node, state, grid.node)
     rows = state.evaluator.collect(notices).to_pylist()
-    assert {row["heard_by"] for row in rows} <= {by}
+    assert {row["notice_table"] for row in rows} <= {by}
     return {(row["org"], row["store"], row["folder"]): row["due"] for row in rows}
 
 
@@ -173,12 +173,14 @@ def test_earlier_notice_preempts_next_step(
     spark: SparkSession, hours: int | None, action: str, peer: str, preempted: bool
 ) -> None:
     """The notice must be at the acting store: the one that lacks the change, or the origin that will send it."""
-    notice = {"org": "main", "store": "B", "folder": "F", "due": NOW + 3 * HOUR, "heard_by": "edits"}
+    notice = {"org": "main", "store": "B", "folder": "F", "due": NOW + 3 * HOUR, "notice_table": "edits"}
     store = "C" if action == "send" else "B"
-    row = {"org": "main", "store": store, "folder": "F", "next_what": action, "next_of": peer}
+    row = {"org": "main", "store": store, "folder": "F", "next_action": action, "next_store": peer}
     at, late = None if hours is None else NOW + hours * HOUR, NOW + 9 * HOUR
     rows = Relation.of([{**row, "next_at": at}, {**row, "folder": "E", "next_at": late}], INTERMEDIATE_SCHEMAS["explained"].ddl)
     found = pending_deletions.preempt(rows.node, notices=Relation.of([notice], pending_deletions.NOTICES).node)
-    other, deleted = ((each["next_at"], each["hearer"], each["heard_by"]) for each in Evaluator(spark).records(found, ["folder"]))
+    other, deleted = (
+        (each["next_at"], each["notified_store"], each["notice_table"]) for each in Evaluator(spark).records(found, ["folder"])
+    )
     assert deleted == ((None, "B", "edits") if preempted else (at, None, None))
     assert other == (late, None, None)

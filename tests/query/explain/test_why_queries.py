@@ -41,4 +41,4 @@ def test_refused_edit_is_reported_once_in_its_resolved_folder(state: Replication
     refused = subjects.refused_edits(edits.node, refusals=refusals.node, questions=questions)
     matching = subjects.matching_edits(subjects.resolve_folder_refs(refused, changes=state.node("changes")), questions=questions)
     [row] = state.evaluator.collect(subjects.distinct_edits(matching)).to_pylist()
-    assert (row["store"], row["folder"], row["made_by"], row["reason"]) == ("A", "A:1", "B", "no_replica_here")
+    assert (row["store"], row["folder"], row["edit_store"], row["reason"]) == ("A", "A:1", "B", "no_replica_here")
