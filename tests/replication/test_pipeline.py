@@ -29,6 +29,7 @@ from pfspark.model.round_data import RoundOutputs
 from pfspark.replication.advance import advance
 from pfspark.replication.pipeline import graph
 from pfspark.replication.state import SCHEMAS, ReplicationState
+from pfspark.sim import player
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario, parse
 from pfspark.spark import limits
@@ -126,7 +127,7 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
     one runs idle rounds too.
     """
     later: list[dict[str, Any]] = []
-    original_play, next_round = ReplicationState.play, ScenarioRun.next_round
+    next_round = ScenarioRun.next_round
 
     def due(state: ReplicationState, org: str, clocks: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
         in_flight = of_org(state.tables["mail"], org).to_pylist()
@@ -148,7 +149,7 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
         if busy:
             RUN.inputs = {name: of_org(table) for name, table in state.tables.items()}
             RUN.clocks = [{"org": PLAIN, **clocks[PLAIN]}]
-        outputs = original_play(state, clocks)
+        outputs = advance(state, clocks)
         if busy:
             RUN.outputs = {each.name: of_org(outputs[each.name]) for each in fields(RoundOutputs)}
         keep = [kind != "look" for kind in state.tables["agenda"]["why"].to_pylist()]
@@ -159,7 +160,7 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
         return next_round(run_state, run_state.scenario.start if run_state.scenario.name == EVERY_ROUND else due)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ReplicationState, "play", play)
+        patch.setattr(player, "advance", play)
         patch.setattr(ScenarioRun, "next_round", grid)
         yield
 
