@@ -32,7 +32,7 @@ Simulate an outage without modifying the lake:
     outage = [{"at": "0m", "down": ["PFS2"]}, {"at": "1h", "post": post}, {"at": "12h", "up": ["PFS2"]}]
     lake.whatif({"steps": outage}, until=timedelta(days=2)).show()
 
-See `pfspark.lake.Lake` for the API, `pfspark --help` for the commands, and `pfspark docs` for the manual.
+See `pfspark docs python-api` and `pfspark.lake.Lake` for the API, and `pfspark --help` for the commands.
 """
 
 from typing import TYPE_CHECKING

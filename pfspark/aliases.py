@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from abc import ABCMeta
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
@@ -230,6 +231,42 @@ ALIASES: dict[str, str] = {
     "lake.outlook": "lake.whatif_baseline",
     "lake.portrait": "lake.display",
     "lake.questions": "lake.queries lake.record_queries lake.snapshots",
+    "lake:Lake.accepted": "lake.edits:check_accepted",
+    "lake:Lake.ahead": "lake.rounds:clocks_ahead",
+    "lake:Lake.answers": "lake.former_members:answers",
+    "lake:Lake.behind": "lake.rounds:time_before_last_round",
+    "lake:Lake.carry_out": "lake.organizations:commit_plan made=plan",
+    "lake:Lake.declared": "lake.organizations:export_declaration",
+    "lake:Lake.declared_line": "lake.organizations:declaration_record",
+    "lake:Lake.event_logs": "lake.diagnostics:event_logs",
+    "lake:Lake.examine": "lake.former_members:examine",
+    "lake:Lake.expect": "lake.snapshots:check_exists",
+    "lake:Lake.folder_lines": "lake.organizations:folder_records",
+    "lake:Lake.folder_recover": "lake.folders:recover_folder",
+    "lake:Lake.last_edits": "lake.record_queries:latest_edits most=limit",
+    "lake:Lake.links": "lake.former_members:links",
+    "lake:Lake.listers": "lake.whatif:editing_stores",
+    "lake:Lake.maintain": "lake.maintenance:run_maintenance told=progress",
+    "lake:Lake.mend": "lake.maintenance:apply_repairs",
+    "lake:Lake.needed": "lake.organizations:retirement_blocker",
+    "lake:Lake.options": "lake.former_members:options",
+    "lake:Lake.organizations": "lake.context:LakeContext.organizations",
+    "lake:Lake.plan": "lake.organizations:plan_declaration called=label said=document",
+    "lake:Lake.refer": "lake.record_queries:referral_records",
+    "lake:Lake.remedies": "lake.maintenance:plan_repairs",
+    "lake:Lake.replica_move": "lake.replicas:relocate_replica",
+    "lake:Lake.resolve": "lake.items:resolve_conflict",
+    "lake:Lake.said": "lake.rounds:round_records played=result",
+    "lake:Lake.set_options": "lake.organizations:update_options",
+    "lake:Lake.status_lines": "lake.record_queries:status_records",
+    "lake:Lake.stores_by_name": "lake.context:LakeContext.all_stores",
+    "lake:Lake.suspend": "lake.directory:set_suspended",
+    "lake:Lake.unfit": "lake.context:LakeContext.config_errors",
+    "lake:Lake.unlink": "lake.directory:remove_link",
+    "lake:Lake.unlinked": "lake.organizations:unlinked_sites",
+    "lake:Lake.version": "lake.context:LakeContext.version",
+    "lake:Lake.whatif_lines": "lake.whatif:whatif_records called=label",
+    "lake:Lake.where": "lake.context:LakeContext.where",
     "materializer": "spark.checkpoint",
     "merging": "replication.tree_rebuild",
     "naming": "rules.edit_refs",
@@ -318,6 +355,7 @@ ALIASES: dict[str, str] = {
 
 A module maps to one or more modules, separated by spaces, which are searched in order. An entry for a name takes precedence.
 A member maps to a method, a property or a function that takes the instance first. Its class must extend `WithAliases`.
+The targets of `Lake` take its context instead, and are followed by their renamed parameters as `released=current`.
 """
 
 
@@ -326,31 +364,40 @@ def renamed(module: str, name: str) -> object:
     target = ALIASES.get(f"{module.removeprefix('pfspark.')}:{name}")
     if target is None:
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
-    path, _, attribute = target.partition(":")
+    path, _, attribute = target.split()[0].partition(":")
     return attrgetter(attribute)(import_module(f"pfspark.{path}"))
 
 
-def _former_member(owner: type, name: str) -> Any:
+def _former_member(owner: type[WithAliases], name: str) -> Any:
+    """Return the descriptor of a former member."""
     for base in owner.__mro__:
-        if f"{base.__module__.removeprefix('pfspark.')}:{base.__name__}.{name}" in ALIASES:
-            return renamed(base.__module__, f"{base.__name__}.{name}")
+        if entry := ALIASES.get(f"{base.__module__.removeprefix('pfspark.')}:{base.__name__}.{name}"):
+            keywords = dict(pair.split("=") for pair in entry.split()[1:])
+            return owner._as_member(name, renamed(base.__module__, f"{base.__name__}.{name}"), keywords)
     raise AttributeError(f"{owner.__name__!r} has no attribute {name!r}")
 
 
-class _AliasType(type):
+class _AliasType(ABCMeta):  # so that a subclass can also extend an abstract class
     if not TYPE_CHECKING:  # so that type checkers still report unknown attributes
-        __getattr__ = _former_member
+
+        def __getattr__(cls, name: str) -> object:
+            return _former_member(cls, name).__get__(None, cls)
 
 
 class WithAliases(metaclass=_AliasType):
     """A class whose former members stay callable, although `dir` and `help` no longer list them."""
+
+    @staticmethod
+    def _as_member(name: str, target: Any, keywords: Mapping[str, str]) -> Any:
+        """Return the descriptor for a former member's target. Override this if the targets need an adapter."""
+        return target
 
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> object:
             if any(name in vars(base) for base in type(self).__mro__):  # a property raised AttributeError: do not mask it
                 return object.__getattribute__(self, name)
-            return _former_member(type(self), name).__get__(self)
+            return _former_member(type(self), name).__get__(self, type(self))
 
 
 class _AliasModule(ModuleType):

@@ -1,15 +1,18 @@
-"""Public docstrings match their signatures. No test here starts Spark."""
+"""Public docstrings match their signatures, and the manual lists the members of `Lake`. No test here starts Spark."""
 
 from __future__ import annotations
 
 import inspect
+import pydoc
 import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from pfspark import Lake, cnset, cntext
+from pfspark.aliases import WithAliases
 
 PUBLIC = {
     f"{owner.__name__}.{name}": function
@@ -17,6 +20,8 @@ PUBLIC = {
     for name, function in inspect.getmembers(owner, inspect.isroutine)
     if not name.startswith("_") and function.__module__.startswith("pfspark.") and name in getattr(owner, "__all__", [name])
 }
+MEMBERS = {name for name in dir(Lake) if not name.startswith("_")}
+PAGE = Path(__file__).parents[1] / "pfspark" / "docs" / "python-api.md"
 
 
 @pytest.mark.parametrize("name", PUBLIC)
@@ -27,6 +32,24 @@ def test_parameters_and_result_are_documented(name: str) -> None:
     assert summary.endswith(".")
     assert re.findall(r"^    \**(\w+): \S", args, re.MULTILINE) == [each for each in signature.parameters if each != "self"]
     assert any(section.startswith("Returns:\n") for section in sections) == (signature.return_annotation != "None")
+
+
+def test_lake_has_at_most_60_public_members() -> None:
+    assert len(MEMBERS) <= 60
+    assert {*re.findall(r"^ \|  ([a-z]\w*)\(", pydoc.plain(pydoc.render_doc(Lake)), re.MULTILINE)} == MEMBERS
+
+
+def test_manual_lists_each_member_once_with_its_parameters() -> None:
+    rows = re.findall(r"^\| `(?:Lake\.)?(\w+)\((.*?)\)` \|", PAGE.read_text(), re.MULTILINE)
+    assert sorted(name for name, _ in rows) == sorted(MEMBERS)
+    for name, arguments in rows:
+        assert {*re.findall(r"\w+", arguments)} <= {*inspect.signature(getattr(Lake, name)).parameters}, name
+
+
+def test_parts_of_lake_are_flat_and_share_only_the_context() -> None:
+    parts = [part for part in Lake.__bases__ if not issubclass(part, WithAliases)]
+    assert {part.__bases__ for part in parts} == {(object,)}
+    assert [name for part in parts for name in vars(part) if re.match("_[a-z]", name)] == []
 
 
 def test_package_import_does_not_load_pyspark() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pkgutil
+from abc import ABC
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
@@ -15,6 +16,7 @@ import pfspark
 from pfspark.aliases import ALIASES
 from pfspark.cli import run
 from pfspark.config.resources import conf_folder
+from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState
@@ -46,7 +48,9 @@ def test_alias_resolves_to_its_target(alias: str, target: str) -> None:
 
 def test_every_alias_has_an_existing_target() -> None:
     for alias, targets in ALIASES.items():
-        if ":" in alias:
+        if alias.startswith("lake:Lake."):  # adapted, so not the same object
+            assert resolve(f"pfspark.{alias}").__doc__ == resolve(f"pfspark.{targets.split()[0]}").__doc__ is not None
+        elif ":" in alias:
             assert resolve(f"pfspark.{alias}") is resolve(f"pfspark.{targets}")
         else:
             names = {name for target in targets.split() for name in getattr(import_module(f"pfspark.{target}"), "__all__", ())}
@@ -77,6 +81,58 @@ def test_former_method_is_callable_but_not_listed(monkeypatch: pytest.MonkeyPatc
     assert {"lookup", "play"}.isdisjoint(dir(state))
     with pytest.raises(AttributeError, match="'ReplicationState' has no attribute 'missing'"):
         _ = state.missing
+
+
+FORMER_MEMBERS = {alias.removeprefix("lake:Lake.") for alias in ALIASES if alias.startswith("lake:Lake.")}
+
+
+@pytest.fixture
+def lake(tmp_path: Path) -> Lake:
+    """A lake with one store, which fails the test if it needs Spark."""
+    lake = Lake.create(tmp_path, lambda: pytest.fail("Spark is not needed"))
+    lake.organization(profile="modern")
+    lake.store("PFS1", "Redmond")
+    return lake
+
+
+def test_released_lake_members_resolve_on_instances(lake: Lake) -> None:
+    """`test_recorded_api_is_still_supported` checks them on the class."""
+    entries = [(name.removeprefix("pfspark:Lake."), entry) for name, entry in recorded() if name.startswith("pfspark:Lake.")]
+    assert len(FORMER_MEMBERS) > 30 and {name for name, _ in entries} > FORMER_MEMBERS
+    assert {name: [*incompatibilities(entry, describe(getattr(lake, name)))] for name, entry in entries if "named" in entry} == {
+        name: [] for name, entry in entries if "named" in entry
+    }
+    assert FORMER_MEMBERS.isdisjoint(dir(lake))
+
+
+def test_former_lake_properties_are_read(lake: Lake, tmp_path: Path) -> None:
+    assert (lake.where, lake.organizations, lake.unfit) == (str(tmp_path), ["main"], {})
+    assert Lake.where.fget(lake) == lake.where
+
+
+def test_former_lake_methods_take_their_released_keywords(lake: Lake) -> None:
+    plan = lake.plan(said={"stores": {"PFS2": {"site": "Paris"}}}, called="settings")
+    Lake.carry_out(lake, made=plan)
+    assert lake.stores_by_name() == Lake.stores_by_name(lake) == [("main", "PFS1"), ("main", "PFS2")]
+    with pytest.raises(TypeError, match="'made'"):
+        lake.carry_out(plan=plan)
+
+
+def test_former_lake_methods_check_argument_types(lake: Lake) -> None:
+    with pytest.raises(UsageError, match=r"Invalid value '5' for Lake.last_edits\(most=…\). Use an integer."):
+        lake.last_edits("5")
+    with pytest.raises(UsageError, match=r"Invalid value 1 for Lake.accepted\(edits=…\). Use a string."):
+        Lake.accepted(lake, "post:1", 1)
+
+
+def test_former_lake_members_work_in_a_subclass(lake: Lake) -> None:
+    class Custom(Lake, ABC):
+        def suspend(self) -> str:
+            Lake.suspend(self)
+            return "suspended"
+
+    for opened in (Custom.examine(lake.where), Custom.open(lake.where).examine(where=lake.where)):
+        assert type(opened) is Custom and opened.suspend() == "suspended"
 
 
 def test_link_defaults_to_the_set_subcommand(tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ def stores(context: typer.Context) -> list[str]:
     """Return the store names in the lake."""
     names: list[str] = []
     with suppress(*IGNORED_ERRORS), _lake(context) as lake:
-        names = sorted({store for _, store in lake.stores_by_name()})
+        names = sorted({store for _, store in lake._context.all_stores()})
     return names
 
 
@@ -39,10 +39,9 @@ def folders(context: typer.Context) -> list[str]:
 
     paths: list[str] = []
     with suppress(*IGNORED_ERRORS), _lake(context) as lake:
-        lookup, chosen = lake._current(), context.params.get("store")
-        viewers = (
-            (org, store) for org in lake.organizations for store in folder_refs.stores_of(lookup, org) if chosen in (None, store)
-        )
+        lookup, chosen = lake._context.current(), context.params.get("store")
+        orgs = lake._context.organizations
+        viewers = ((org, store) for org in orgs for store in folder_refs.stores_of(lookup, org) if chosen in (None, store))
         paths = sorted({path for org, store in viewers for path in folder_refs.all_paths(lookup, org, store)})
     return paths
 

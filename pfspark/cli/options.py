@@ -102,10 +102,16 @@ def open_lake(lake: str | None, activity: str = "reading", *, examine: bool = Fa
     where = require_lake(lake)
     with progress.activity(activity), printing_warnings():
         from pfspark.lake import Lake
+        from pfspark.lake.maintenance import tables_for_audit
 
         start = functools.partial(start_session, where)
-        with Lake.examine(where, start) if examine else Lake.open(where, start, ahead=ALLOW_AHEAD.get()) as instance:
+        with Lake(tables_for_audit(where, start)) if examine else Lake.open(where, start, ahead=ALLOW_AHEAD.get()) as instance:
             yield instance
+
+
+def selects_several_orgs(lake: Lake, org: str | None) -> bool:
+    """Return whether a query covers several organizations, so that its output needs a heading for each."""
+    return org is None and len(lake._context.organizations) > 1
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from pfspark.cli.output.narrator import Narrator
 from pfspark.config.resources import conf_folder
 from pfspark.errors import LakeError, UsageError, ViolationError
 from pfspark.lake import Lake
+from pfspark.lake.rounds import round_records
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.storage import locations
 
@@ -176,7 +177,8 @@ class _Walkthrough:
     def _round(self, host: str) -> set[str]:
         """Run a round at a host, print the messages that its store sent, and return their recipients."""
         lake = self._lakes[host]
-        sent = [each for each in lake.said(lake.round(self._now)) if each["kind"] == "message" and each["from"] == STORES[host]]
+        records = round_records(lake._context, lake.round(self._now))
+        sent = [each for each in records if each["kind"] == "message" and each["from"] == STORES[host]]
         self._narrator.print_transfers(sent)
         return {store for message in sent for store in message["to"]}
 

@@ -22,12 +22,22 @@ from types import TracebackType
 
 from pfspark.errors import PfsparkError
 from pfspark.lake import display
+from pfspark.lake.context import LakeContext
 from pfspark.lake.diagnostics import Diagnostics
+from pfspark.lake.directory import Directory
 from pfspark.lake.exports import Exports
+from pfspark.lake.folders import Folders
+from pfspark.lake.former_members import WithFormerMembers
+from pfspark.lake.hosts import HostQueries
 from pfspark.lake.imports import Imports
 from pfspark.lake.items import Items
 from pfspark.lake.maintenance import Maintenance
 from pfspark.lake.organizations import Organizations
+from pfspark.lake.queries import DataFrameQueries
+from pfspark.lake.record_queries import RecordQueries, status_records
+from pfspark.lake.replicas import Replicas
+from pfspark.lake.restores import Restores
+from pfspark.lake.rounds import Rounds
 from pfspark.lake.sql import Sql
 from pfspark.lake.type_checks import type_checked
 from pfspark.lake.whatif import WhatIf
@@ -48,16 +58,28 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 
 
 @type_checked
-class Lake(Organizations, Items, Imports, Exports, WhatIf, Diagnostics, Maintenance, Sql):
+class Lake(
+    Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
+    HostQueries, Diagnostics, WhatIf, Maintenance, Restores, WithFormerMembers,
+):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 
     Get an instance from `create` or `open`, and use it as a context manager or call `close`. Edits such as `post` stay
     pending until `round` or `run` ingests them. Until then, refer to a new folder or item by its path or name, or as
-    `@EDIT_ID`. Times are datetimes or ISO 8601 strings.
+    `@EDIT_ID`. Times are datetimes or ISO 8601 strings. `pfspark docs python-api` lists the methods by task.
 
     In addition to the errors listed for each method, instance methods raise `UsageError` for an argument of the wrong type.
     Methods that return an iterator may raise their errors during iteration.
     """
+
+    def __init__(self, tables: Tables, *, ahead: bool = False) -> None:
+        """Wrap open tables. Applications should call `Lake.create` or `Lake.open` instead.
+
+        Args:
+            tables: The tables of the lake.
+            ahead: Allow timestamps more than one day in the future.
+        """
+        self._context = LakeContext(tables, ahead=ahead)
 
     @classmethod
     def create(
@@ -112,40 +134,29 @@ class Lake(Organizations, Items, Imports, Exports, WhatIf, Diagnostics, Maintena
         Tables.require_lake(where)
         return cls(Tables.open(spark or (lambda: open_session(lasting=backlog.is_large(where))), where, hook), ahead=ahead)
 
-    @classmethod
-    def examine(cls, where: str | os.PathLike[str], spark: Session | None = None) -> Lake:
-        """Open a lake for auditing, even if it is damaged.
-
-        Args:
-            where: Directory or `catalog.schema` that contains the tables.
-            spark: A SparkSession or a function that creates one. Defaults to the active session or a new one.
-
-        Returns:
-            The opened lake.
-
-        Raises:
-            LakeError: If the location does not contain a lake.
-        """
-        Tables.require_lake(where, needs_ledger=False)
-        return cls(Tables(spark or open_session, where))
+    def close(self) -> None:
+        """Drop the cached state and release the writer lock. The instance remains usable."""
+        self._context.close()
 
     def __repr__(self) -> str:
+        context, tables = self._context, self._context.tables
         try:
             # Debuggers and shells call this implicitly, so it must not start Spark, query a large lake or wait for a peer.
-            is_quick = not callable(self._tables.session) and self._tables.uses_delta_rs
-            if is_quick and not any(map(self._hosts, self.organizations)) and scan(self._tables.snapshot(), "changes").is_cached:
-                return display.as_text(self.where, self._tables.snapshot().row.round, list(self.status_lines()))
-            if self._tables.ledger() is not None:
-                return f"Lake({self.where!r}) after round {self._tables.last_round()}"
+            is_quick = not callable(tables.session) and tables.uses_delta_rs
+            if is_quick and not any(map(context.hosts, context.organizations)) and scan(tables.snapshot(), "changes").is_cached:
+                return display.as_text(tables.where, tables.snapshot().row.round, list(status_records(context)))
+            if tables.ledger() is not None:
+                return f"Lake({tables.where!r}) after round {tables.last_round()}"
         except _STATUS_ERRORS as error:
-            logger.info("Could not read the status of %r for display: %r", self.where, error)
-        return f"Lake({self.where!r})"
+            logger.info("Could not read the status of %r for display: %r", tables.where, error)
+        return f"Lake({tables.where!r})"
 
     def _repr_html_(self) -> str:
+        context, tables = self._context, self._context.tables
         try:
-            return display.as_html(self.where, self._tables.snapshot().row.round, list(self.status_lines()))
+            return display.as_html(tables.where, tables.snapshot().row.round, list(status_records(context)))
         except _STATUS_ERRORS as error:
-            logger.info("Could not read the status of %r for display: %r", self.where, error)
+            logger.info("Could not read the status of %r for display: %r", tables.where, error)
         return f"<code>{html.escape(repr(self))}</code>"
 
     def __enter__(self) -> Lake:
@@ -155,4 +166,4 @@ class Lake(Organizations, Items, Imports, Exports, WhatIf, Diagnostics, Maintena
         if kind is None:
             self.close()
         else:
-            self._runner.close()
+            self._context.runner.close()

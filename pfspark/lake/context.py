@@ -1,10 +1,11 @@
-"""The state that all `Lake` methods share: open tables, the directory, replication state and name resolution.
+"""The state that the parts of `Lake` share: open tables, the directory, replication state and name resolution.
 
 The directory is the configuration stored in the `organizations`, `stores` and `links` tables.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
@@ -34,18 +35,16 @@ When = datetime | str | int | None
 
 
 class LakeContext:
-    """The base class of the `Lake` mixins, which holds the tables, the runner and the caches."""
+    """An open lake: its tables, its runner and its caches.
+
+    A `Lake` holds one as `_context`. Operations that are not part of the public API are functions that take it first.
+    """
 
     def __init__(self, tables: Tables, *, ahead: bool = False) -> None:
-        """Wrap open tables. Applications should call `Lake.create` or `Lake.open` instead.
-
-        Args:
-            tables: The tables of the lake.
-            ahead: Allow timestamps more than one day in the future.
-        """
-        self._tables = tables
-        self._ahead = ahead
-        self._runner = Runner(tables)
+        """Wrap open tables. `ahead` allows timestamps more than one day in the future."""
+        self.tables = tables
+        self.allow_ahead = ahead
+        self.runner = Runner(tables)
         self._past: tuple[str, ReplicationState] | None = None
         """The most recently queried past state, cached with the digest of its round."""
         self._latest: Lookup | None = None
@@ -54,55 +53,52 @@ class LakeContext:
     def close(self) -> None:
         """Drop the cached state and release the writer lock. The instance remains usable."""
         self._latest = None
-        self._runner.close()
+        self.runner.close()
 
     @property
     def where(self) -> str:
         """The directory or `catalog.schema` that contains the tables."""
-        return self._tables.where
+        return self.tables.where
 
     @property
     def organizations(self) -> list[str]:
         """The sorted names of the organizations."""
-        return sorted(name for (name,) in self._directory("organizations"))
+        return sorted(name for (name,) in self.directory("organizations"))
+
+    @property
+    def config_errors(self) -> Mapping[str, str]:
+        """The organizations skipped because of invalid directory entries, each mapped to the reason."""
+        return self.runner.config_errors
 
     def version(self) -> tuple[int, ...]:
-        """Return a token that changes with every round, edit or directory update.
+        """Return a token that changes with every round, edit or directory update: the versions of their tables."""
+        return tuple(self.tables.version(name) for name in ("rounds", "edits", *DIRECTORY))
 
-        Returns:
-            The Delta versions of the ledger, edits and directory tables.
-        """
-        return tuple(self._tables.version(name) for name in ("rounds", "edits", *DIRECTORY))
+    def all_stores(self) -> list[tuple[str, str]]:
+        """Return the sorted `(organization, store)` pairs of all stores, including retired ones."""
+        return sorted((str(org), str(store)) for org, store in self.directory("stores"))
 
-    def stores_by_name(self) -> list[tuple[str, str]]:
-        """List all stores, including retired ones.
-
-        Returns:
-            Sorted `(organization, store)` pairs.
-        """
-        return sorted((str(org), str(store)) for org, store in self._directory("stores"))
-
-    def _state(self, as_of: When = None, org: str | None = None) -> ReplicationState:
+    def state(self, as_of: When = None, org: str | None = None) -> ReplicationState:
         """Return the replication state, now or as of a round or an organization's time. Tables are read on first use."""
         if as_of is None:
-            return self._runner.head().state.copy()
-        snapshot = self._tables.snapshot(round_or_time(as_of), org)
+            return self.runner.head().state.copy()
+        snapshot = self.tables.snapshot(round_or_time(as_of), org)
         if self._past is None or self._past[0] != snapshot.row.digest:
-            self._past = snapshot.row.digest, load_state(snapshot, self._runner.materializer)
+            self._past = snapshot.row.digest, load_state(snapshot, self.runner.materializer)
         return self._past[1].copy()
 
-    def _current(self) -> Lookup:
+    def current(self) -> Lookup:
         """Return a `Lookup` for the current state. The same instance is returned until the lake changes."""
-        head = self._runner.head()
+        head = self.runner.head()
         if self._latest is None or self._latest.evaluator is not head.state.evaluator or self._latest.snapshot != head.snapshot:
             self._latest = Lookup(head.state.copy(), head)
         return self._latest
 
-    def _as_of(self, as_of: When, org: str | None) -> Lookup:
+    def lookup(self, as_of: When, org: str | None) -> Lookup:
         """Return a `Lookup` for the state as of a round or time, or for the current state if `as_of` is None."""
-        return self._current() if as_of is None else Lookup(self._state(as_of, org))
+        return self.current() if as_of is None else Lookup(self.state(as_of, org))
 
-    def _default_time(
+    def default_time(
         self,
         org: str,
         store: str,
@@ -119,7 +115,7 @@ class LakeContext:
         that object, in case the system clock was set back. Changes that were explicitly dated ahead, or that are more than a day
         ahead, are ignored.
         """
-        lookup, now = self._current(), datetime.now(UTC)
+        lookup, now = self.current(), datetime.now(UTC)
         subjects = [each for each in (folder, item, parent) if each]
         creating = [each[1:] for each in subjects if each.startswith("@")]
         earlier = list(lookup.records("edits", "at", org=org, store=store, edit_id=creating))
@@ -135,17 +131,17 @@ class LakeContext:
         last: datetime | None = max((row["at"] for row in earlier if row["at"]), default=None)
         return now if last is None or last + TICK > MAX_TIME else max(now, last + TICK)
 
-    def _directory(self, name: str, snapshot: Snapshot | None = None) -> dict[tuple[str, ...], JsonRecord]:
+    def directory(self, name: str, snapshot: Snapshot | None = None) -> dict[tuple[str, ...], JsonRecord]:
         """Return the current rows of a directory table by key."""
-        version = snapshot.people[name] if snapshot and name in snapshot.people else self._tables.version(name)
+        version = snapshot.people[name] if snapshot and name in snapshot.people else self.tables.version(name)
         if name not in self._entries or self._entries[name][0] != version:
-            rows = latest(snapshot or self._tables.snapshot(), [name])[name].to_pylist()
+            rows = latest(snapshot or self.tables.snapshot(), [name])[name].to_pylist()
             self._entries[name] = version, {tuple(row[key] for key in DIRECTORY[name]): row for row in rows}
         return self._entries[name][1]
 
-    def _organization(self, org: str | None) -> JsonRecord:
+    def organization_entry(self, org: str | None) -> JsonRecord:
         """Return the directory row of the named organization, or of the only one if `org` is None."""
-        orgs = self._directory("organizations")
+        orgs = self.directory("organizations")
         names = sorted(name for (name,) in orgs)
         if not orgs:
             raise UsageError(f"The lake at {self.where} has no organization yet. Create one with Lake.organization().")
@@ -155,17 +151,17 @@ class LakeContext:
             raise unknown_name("the organization", org, names)
         return orgs[org or names[0],]
 
-    def _org(self, org: str | None, *stores: str | None) -> str:
+    def resolve_org(self, org: str | None, *stores: str | None) -> str:
         """Resolve an organization name and check that the stores belong to it. Stores that are None are skipped."""
-        name = str(self._organization(org)["org"])
-        members = [store for owner, store in self._directory("stores") if owner == name]
+        name = str(self.organization_entry(org)["org"])
+        members = [store for owner, store in self.directory("stores") if owner == name]
         for store in stores:
             if store is not None and store not in members:
                 hint = did_you_mean(store, members) or " Add it with `pfspark store add` or Lake.store()."
                 raise UsageError(f"Unknown store {store!r} in organization {name!r}.{hint}")
         return name
 
-    def _write_directory(self, name: str, *rows: JsonRecord) -> None:
+    def write_directory(self, name: str, *rows: JsonRecord) -> None:
         """Append rows to a directory table, timestamped so that each becomes current even if the system clock was set back.
 
         Raises:
@@ -177,40 +173,40 @@ class LakeContext:
             if name == "stores" or (name == "links" and row["cost"] is not None):  # a removed link has no values to validate
                 for problem in entry_errors(name, row):
                     raise UsageError(problem)
-        existing, now = self._directory(name), datetime.now(UTC)
+        existing, now = self.directory(name), datetime.now(UTC)
         previous = [existing.get(tuple(row[key] for key in DIRECTORY[name])) for row in rows]
         at = (max(now, each["at"] + TICK) if each else now for each in previous)
         table = rows_of(name, [{**row, "at": when} for row, when in zip(rows, at, strict=True)])
 
         def check_unchanged() -> None:
-            current = self._directory(name)
+            current = self.directory(name)
             for row in rows:
                 key = tuple(row[column] for column in DIRECTORY[name])
                 if "at" in row and row["at"] != current[key]["at"]:
                     subject = f"The {name.removesuffix('s')} {' to '.join(key[1:] or key)!r}"
                     raise RefusedError(f"{subject} was changed by another writer. Review it and try again.")
 
-        self._tables.append(name, table, precondition=check_unchanged)
+        self.tables.append(name, table, precondition=check_unchanged)
         version, entries = self._entries[name]
-        if self._tables.version(name) == version + 1:  # no concurrent write, so the cache can be updated
+        if self.tables.version(name) == version + 1:  # no concurrent write, so the cache can be updated
             written = {tuple(row[key] for key in DIRECTORY[name]): row for row in table.to_pylist()}
             self._entries[name] = version + 1, {**entries, **written}
 
-    def _check_not_retired(self, org: str, *stores: str) -> None:
+    def check_not_retired(self, org: str, *stores: str) -> None:
         """Raise RefusedError if one of the stores is retired."""
         for store in stores:
-            if self._directory("stores")[org, store]["retired"]:
+            if self.directory("stores")[org, store]["retired"]:
                 command = f"`pfspark store set {store} --not-retired`"
                 raise RefusedError(f"Store {store} is retired. Use another store, or reactivate it with {command}.")
 
-    def _hosts(self, org: str) -> Hosts | None:
+    def hosts(self, org: str) -> Hosts | None:
         """Return the hosts of an organization, or None if it runs in one lake or does not exist."""
-        entry = self._directory("organizations").get((org,))
-        return hosts_of(entry, self._directory("stores").values()) if entry else None
+        entry = self.directory("organizations").get((org,))
+        return hosts_of(entry, self.directory("stores").values()) if entry else None
 
-    def _check_local(self, org: str, store: str) -> None:
+    def check_local(self, org: str, store: str) -> None:
         """Raise RefusedError if another host runs the store, so that this lake has neither its data nor its edits."""
-        hosts = self._hosts(org)
+        hosts = self.hosts(org)
         if hosts and (host := hosts.stores.get(store, hosts.local)) != hosts.local:
             local = ", ".join(hosts.stores_of(hosts.local)) or "none"
             raise RefusedError(
@@ -218,15 +214,15 @@ class LakeContext:
                 f"{hosts.lakes[host]}, or a local store ({local})."
             )
 
-    def _checked_time(self, value: When) -> datetime | None:
+    def checked_time(self, value: When) -> datetime | None:
         """Parse a time argument, and reject one in the far future unless the lake was opened with `ahead`."""
         at = time_of(value)
-        return at and check_not_ahead(at, ahead=self._ahead)
+        return at and check_not_ahead(at, ahead=self.allow_ahead)
 
-    def _folder(self, org: str, store: str, folder: str) -> str:
+    def resolve_folder(self, org: str, store: str, folder: str) -> str:
         """Resolve a folder path at a store (R149) to its ID, or to `@EDIT_ID` if its creation is pending."""
-        self._check_local(org, store)
-        [found] = folder_refs.resolve_folders(self._current(), org, store, folder)
+        self.check_local(org, store)
+        [found] = folder_refs.resolve_folders(self.current(), org, store, folder)
         return found
 
 

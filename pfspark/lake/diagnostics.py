@@ -12,7 +12,10 @@ from pyspark.sql import functions as F
 
 from pfspark import cntext
 from pfspark.errors import LakeError, UsageError
-from pfspark.lake.context import When
+from pfspark.lake.context import LakeContext, When
+from pfspark.lake.queries import to_dataframe
+from pfspark.lake.record_queries import check_if_empty
+from pfspark.lake.snapshots import check_org_exists, check_queryable, open_reader
 from pfspark.model.constants import HIERARCHY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.model.units import unknown_name
@@ -27,32 +30,14 @@ from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 if TYPE_CHECKING:
     from pfspark.query.event_log import EventLog
     from pfspark.query.reporting.html_report import Page
-from pfspark.lake.queries import DataFrameQueries
-from pfspark.lake.snapshots import check_org_exists
 
 logger = logging.getLogger(__name__)
 
 
-class Diagnostics(DataFrameQueries):
-    """Explanations: why a change is missing, how it travelled, and what changed between rounds."""
+class Diagnostics:
+    """The `Lake` methods that explain the state of replication."""
 
-    def event_logs(self, as_of: When = None, *, org: str | None = None) -> Iterator[EventLog]:
-        """Build Exchange-style replication event logs.
-
-        Args:
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Limit the result to this organization.
-
-        Returns:
-            One log per organization.
-
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        from pfspark.query import event_source
-
-        return event_source.logs(self.answers(as_of, org))
+    _context: LakeContext
 
     def why(
         self,
@@ -84,7 +69,7 @@ class Diagnostics(DataFrameQueries):
         """
         from pfspark.query.explain.reasons import SORT
 
-        return _sorted_plan("why", SORT, *self._why(item, folder, store, as_of, org))
+        return _sorted_plan("why", SORT, *_why(self._context, item, folder, store, as_of, org))
 
     def why_lines(
         self,
@@ -114,21 +99,7 @@ class Diagnostics(DataFrameQueries):
         """
         from pfspark.query.explain import lake_queries
 
-        return lake_queries.why_records(*self._why(item, folder, store, as_of, org))
-
-    def _why(
-        self, item: str | None, folder: str | None, store: str | None, as_of: When, org: str | None
-    ) -> tuple[SnapshotReader, DataFrame]:
-        from pfspark.query.explain import lake_queries
-
-        if item is not None and folder is None:
-            raise UsageError(f"Item {item!r} requires a folder. Specify it with --folder (folder= in Python).")
-        if {store, folder} != {None}:
-            org = self._org(org, store)
-        reader = self.answers(as_of, org)
-        if org is not None:
-            check_org_exists(reader, org)
-        return reader, lake_queries.why(reader, org, store, folder, item)
+        return lake_queries.why_records(*_why(self._context, item, folder, store, as_of, org))
 
     def trace(self, item: str, *, folder: str, store: str | None = None, as_of: When = None, org: str | None = None) -> DataFrame:
         """Trace an item's changes as they are numbered, sent, delivered, lost, requested and applied.
@@ -149,7 +120,7 @@ class Diagnostics(DataFrameQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._frame("hop", self.trace_lines(item, folder=folder, store=store, as_of=as_of, org=org))
+        return to_dataframe(self._context, "hop", self.trace_lines(item, folder=folder, store=store, as_of=as_of, org=org))
 
     def trace_lines(
         self, item: str, *, folder: str, store: str | None = None, as_of: When = None, org: str | None = None
@@ -173,21 +144,12 @@ class Diagnostics(DataFrameQueries):
         from pfspark.query.explain import lake_queries
         from pfspark.query.explain.hops import involves_store
 
-        org = self._org(org, store)
-        found = lake_queries.trace_item(self.answers(as_of, org), org, folder, item, partial(self._candidate_sources, org))
+        context = self._context
+        org = context.resolve_org(org, store)
+        found = lake_queries.trace_item(
+            open_reader(context, as_of, org), org, folder, item, partial(_candidate_sources, context, org)
+        )
         return (record for record in found if involves_store(record, store))
-
-    def _candidate_sources(self, org: str, number: int, requests: Sequence[JsonRecord]) -> list[JsonRecord]:
-        """Return the sources considered for a round's backfill requests, or none if maintenance removed that round's state."""
-        from pfspark.query.explain import lake_queries
-
-        try:
-            return lake_queries.candidate_sources(self.answers(number, org), requests)
-        except (LakeError, *SPARK_ERRORS) as error:
-            if isinstance(error, LakeError) or as_damage_error(error):
-                logger.info("The state of round %d is no longer available: %r", number, error)
-                return []
-            raise
 
     def report(self, as_of: When = None, *, org: str | None = None) -> Page:
         """Build an offline HTML report of replica state, gaps and activity.
@@ -205,8 +167,8 @@ class Diagnostics(DataFrameQueries):
         """
         from pfspark.query.reporting.html_report import page
 
-        org = self._org(org)
-        return page(check_org_exists(self.answers(as_of, org), org), org)
+        org = self._context.resolve_org(org)
+        return page(check_org_exists(open_reader(self._context, as_of, org), org), org)
 
     def diff(self, before: When, after: When = None, *, org: str | None = None) -> DataFrame:
         """Compare hierarchies, replica lists, replica status, applied changes and gaps between two rounds.
@@ -225,7 +187,7 @@ class Diagnostics(DataFrameQueries):
         """
         from pfspark.query.diff import SORT
 
-        return _sorted_plan("diff", SORT, *self._diff(before, after, None, None, org))
+        return _sorted_plan("diff", SORT, *_diff(self._context, before, after, None, None, org))
 
     def diff_lines(
         self, before: When, after: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -248,32 +210,66 @@ class Diagnostics(DataFrameQueries):
         """
         from pfspark.query import diff
 
-        reader, described = self._diff(before, after, store, folder, org)
-        return self._check_if_empty(
-            map(diff.record, reader.replication.evaluator.records(described, diff.SORT)), store, after, org
+        reader, described = _diff(self._context, before, after, store, folder, org)
+        return check_if_empty(
+            self._context, map(diff.record, reader.replication.evaluator.records(described, diff.SORT)), store, after, org
         )
 
-    def _diff(
-        self, before: When, after: When, store: str | None, folder: str | None, org: str | None
-    ) -> tuple[SnapshotReader, DataFrame]:
-        from pfspark.query import diff
-        from pfspark.query.paths import folder_paths
 
-        self._check_queryable(store, org)
-        old, new = self.answers(before, org), self.answers(after, org)
-        at, evaluator = {**old.at, **new.at}, new.replication.evaluator
-        earlier, later = (reader.replication.restricted(organizations(at)) for reader in (old, new))
-        if folder is None:
-            found = evaluator.run(diff.changed(earlier, later))
-        else:
-            named = Relation.of(({"folder": each} for each in _matching_folders((new, old), folder)), "folder string")
-            # `restricted` does not filter the `stores` table, from which the hierarchy's replica list is derived.
-            found = evaluator.matching(evaluator.run(diff.changed(earlier.restricted(named), later.restricted(named))), named)
-        if store is not None:
-            found = evaluator.matching(found, Relation.of([{"store": store}], "store string"))
-        return new, diff.describe(
-            found.node, paths=folder_paths(later), earlier_paths=folder_paths(earlier), times=times(at).node
-        )
+def event_logs(context: LakeContext, as_of: When = None, *, org: str | None = None) -> Iterator[EventLog]:
+    """Return an Exchange-style replication event log for each organization."""
+    from pfspark.query import event_source
+
+    return event_source.logs(open_reader(context, as_of, org))
+
+
+def _why(
+    context: LakeContext, item: str | None, folder: str | None, store: str | None, as_of: When, org: str | None
+) -> tuple[SnapshotReader, DataFrame]:
+    from pfspark.query.explain import lake_queries
+
+    if item is not None and folder is None:
+        raise UsageError(f"Item {item!r} requires a folder. Specify it with --folder (folder= in Python).")
+    if {store, folder} != {None}:
+        org = context.resolve_org(org, store)
+    reader = open_reader(context, as_of, org)
+    if org is not None:
+        check_org_exists(reader, org)
+    return reader, lake_queries.why(reader, org, store, folder, item)
+
+
+def _candidate_sources(context: LakeContext, org: str, number: int, requests: Sequence[JsonRecord]) -> list[JsonRecord]:
+    """Return the sources considered for a round's backfill requests, or none if maintenance removed that round's state."""
+    from pfspark.query.explain import lake_queries
+
+    try:
+        return lake_queries.candidate_sources(open_reader(context, number, org), requests)
+    except (LakeError, *SPARK_ERRORS) as error:
+        if isinstance(error, LakeError) or as_damage_error(error):
+            logger.info("The state of round %d is no longer available: %r", number, error)
+            return []
+        raise
+
+
+def _diff(
+    context: LakeContext, before: When, after: When, store: str | None, folder: str | None, org: str | None
+) -> tuple[SnapshotReader, DataFrame]:
+    from pfspark.query import diff
+    from pfspark.query.paths import folder_paths
+
+    check_queryable(context, store, org)
+    old, new = open_reader(context, before, org), open_reader(context, after, org)
+    at, evaluator = {**old.at, **new.at}, new.replication.evaluator
+    earlier, later = (reader.replication.restricted(organizations(at)) for reader in (old, new))
+    if folder is None:
+        found = evaluator.run(diff.changed(earlier, later))
+    else:
+        named = Relation.of(({"folder": each} for each in _matching_folders((new, old), folder)), "folder string")
+        # `restricted` does not filter the `stores` table, from which the hierarchy's replica list is derived.
+        found = evaluator.matching(evaluator.run(diff.changed(earlier.restricted(named), later.restricted(named))), named)
+    if store is not None:
+        found = evaluator.matching(found, Relation.of([{"store": store}], "store string"))
+    return new, diff.describe(found.node, paths=folder_paths(later), earlier_paths=folder_paths(earlier), times=times(at).node)
 
 
 def _sorted_plan(kind: str, order: Sequence[str], reader: SnapshotReader, described: DataFrame) -> DataFrame:

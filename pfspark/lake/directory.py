@@ -19,8 +19,10 @@ from pfspark.model.schemas import ADDED_COLUMNS
 from pfspark.model.units import did_you_mean, parse_size, parse_wait
 
 
-class Directory(LakeContext):
+class Directory:
     """The `Lake` methods that update the directory: the `organizations`, `stores` and `links` tables."""
+
+    _context: LakeContext
 
     def organization(
         self,
@@ -32,7 +34,7 @@ class Directory(LakeContext):
     ) -> None:
         """Create an organization, or replace its profile, options and suspension state.
 
-        To change a single setting, use `set_options` or `suspend`.
+        To change a single option, use `apply`.
 
         Args:
             org: Organization name.
@@ -47,31 +49,17 @@ class Directory(LakeContext):
         """
         defaults = load_profile(profile, conf_folder())
         policy = override(defaults, options or {})
-        existing = self._directory("organizations").get((org,))
+        existing = self._context.directory("organizations").get((org,))
         if existing is None:
             values.organization(org)
         now = datetime.now(UTC)
         start_time = time_of(start) or (existing and existing["start"]) or now.replace(hour=0, minute=0, second=0, microsecond=0)
         options_text = differences_text(policy, defaults)
         hosting = {name: existing[name] for name in ADDED_COLUMNS["organizations"]} if existing else {}
-        self._write_directory(
+        self._context.write_directory(
             "organizations",
             {**hosting, "org": org, "profile": profile, "options": options_text, "start": start_time, "suspended": suspended},
         )
-
-    def suspend(self, org: str | None = None, suspended: bool = True) -> None:
-        """Suspend or resume content replication for an organization (F69).
-
-        Args:
-            org: Organization name. Optional if the lake has only one.
-            suspended: Whether content replication is suspended.
-
-        Raises:
-            UsageError: If a name is unknown or a value is invalid.
-            RefusedError: If another writer changed the entry concurrently.
-        """
-        existing = self._organization(org)
-        self._write_directory("organizations", {**existing, "suspended": suspended})
 
     def store(
         self,
@@ -100,14 +88,15 @@ class Directory(LakeContext):
             interval: Replication interval, such as `"15m"`.
             size_limit: Replication message size limit, in bytes or as a string with a unit.
             schedule: Replication schedule, in the syntax of scenario files.
-            retired: Whether the store is out of service. Check `needed` before retiring it.
+            retired: Whether the store is out of service. Check `drain` before retiring it.
             host: Host that runs the store. Required for a new store if the organization has hosts, and cannot be changed.
 
         Raises:
             UsageError: If a name is unknown or a value is invalid.
             RefusedError: If another writer changed the entry concurrently.
         """
-        org = self._org(org)
+        context = self._context
+        org = context.resolve_org(org)
         if not cntext.is_store_name(name):
             raise UsageError(
                 f"Invalid store name {name!r}. Use up to 64 letters, digits and . _ -, starting with a letter or digit."
@@ -126,16 +115,16 @@ class Directory(LakeContext):
             "retired": retired,
             "host": host,
         }
-        existing = self._directory("stores").get((org, name))
-        host_planning.check_store(name, host, self._hosts(org), is_new=existing is None)
+        existing = context.directory("stores").get((org, name))
+        host_planning.check_store(name, host, context.hosts(org), is_new=existing is None)
         if existing is None and site is None:
             raise UsageError(f"New store {name!r} has no site. Specify its site.")
         before = existing or {**STORE_DEFAULTS, "retired": False}
         row = {**before, **{key: value for key, value in updates.items() if value is not None}, "org": org, "store": name}
         if schedule is not None:
             row["schedule"] = encode_schedule(schedule)
-        name_warnings.check_stores([row], (each for each in self._directory("stores").values() if each["org"] == org))
-        self._write_directory("stores", row)
+        name_warnings.check_stores([row], (each for each in context.directory("stores").values() if each["org"] == org))
+        context.write_directory("stores", row)
 
     def link(
         self,
@@ -160,8 +149,9 @@ class Directory(LakeContext):
         Raises:
             UsageError: If a site is unknown, both sites are the same, or the cost or delay is invalid.
         """
-        org = self._org(org)
-        sites = sorted({row["site"] for row in self._directory("stores").values() if row["org"] == org})
+        context = self._context
+        org = context.resolve_org(org)
+        sites = sorted({row["site"] for row in context.directory("stores").values() if row["org"] == org})
         if a == b:
             raise UsageError(f"Cannot link site {a!r} to itself. Specify two different sites.")
         for site in (a, b):
@@ -171,29 +161,48 @@ class Directory(LakeContext):
             raise UsageError(f"Invalid link cost {cost}. Use a non-negative integer.")
         row = {"org": org, "cost": cost, "delay_s": int(parse_wait(delay).total_seconds())}
         pairs = [(a, b), (b, a)] if both else [(a, b)]
-        self._write_directory("links", *({**row, "from_site": one, "to_site": other} for one, other in pairs))
+        context.write_directory("links", *({**row, "from_site": one, "to_site": other} for one, other in pairs))
 
-    def unlink(self, a: str, b: str, *, org: str | None = None, both: bool = True) -> None:
-        """Remove a configured link, so that the default cost and delay apply.
 
-        Args:
-            a: Source site.
-            b: Destination site.
-            org: Organization name. Optional if the lake has only one.
-            both: Also apply to the reverse direction.
+def set_suspended(context: LakeContext, org: str | None = None, suspended: bool = True) -> None:
+    """Suspend or resume content replication for an organization (F69).
 
-        Raises:
-            UsageError: If the link does not exist.
-            RefusedError: If another writer changed the link concurrently.
-        """
-        org = self._org(org)
-        existing = self._links(org)
-        pairs = [pair for pair in ([(a, b), (b, a)] if both else [(a, b)]) if pair in existing]
-        if not pairs:
-            raise UsageError(f"There is no link from {a!r} to {b!r}.{did_you_mean(f'{a} {b}', map(' '.join, existing))}")
-        self._write_directory("links", *({**existing[pair], "cost": None, "delay_s": None} for pair in pairs))
+    Args:
+        context: The open lake.
+        org: Organization name. Optional if the lake has only one.
+        suspended: Whether content replication is suspended.
 
-    def _links(self, org: str) -> dict[tuple[str, str], JsonRecord]:
-        """Return an organization's links by site pair, without removed links."""
-        rows = {(one, other): row for (owner, one, other), row in sorted(self._directory("links").items()) if owner == org}
-        return {pair: row for pair, row in rows.items() if (row["cost"], row["delay_s"]) != (None, None)}
+    Raises:
+        UsageError: If a name is unknown or a value is invalid.
+        RefusedError: If another writer changed the entry concurrently.
+    """
+    existing = context.organization_entry(org)
+    context.write_directory("organizations", {**existing, "suspended": suspended})
+
+
+def remove_link(context: LakeContext, a: str, b: str, *, org: str | None = None, both: bool = True) -> None:
+    """Remove a configured link, so that the default cost and delay apply.
+
+    Args:
+        context: The open lake.
+        a: Source site.
+        b: Destination site.
+        org: Organization name. Optional if the lake has only one.
+        both: Also apply to the reverse direction.
+
+    Raises:
+        UsageError: If the link does not exist.
+        RefusedError: If another writer changed the link concurrently.
+    """
+    org = context.resolve_org(org)
+    existing = links_of(context, org)
+    pairs = [pair for pair in ([(a, b), (b, a)] if both else [(a, b)]) if pair in existing]
+    if not pairs:
+        raise UsageError(f"There is no link from {a!r} to {b!r}.{did_you_mean(f'{a} {b}', map(' '.join, existing))}")
+    context.write_directory("links", *({**existing[pair], "cost": None, "delay_s": None} for pair in pairs))
+
+
+def links_of(context: LakeContext, org: str) -> dict[tuple[str, str], JsonRecord]:
+    """Return an organization's links by site pair, without removed links."""
+    rows = {(one, other): row for (owner, one, other), row in sorted(context.directory("links").items()) if owner == org}
+    return {pair: row for pair, row in rows.items() if (row["cost"], row["delay_s"]) != (None, None)}

@@ -14,9 +14,9 @@ from pyspark.sql import DataFrame
 
 from pfspark.errors import RefusedError
 from pfspark.lake import edit_validation
-from pfspark.lake.context import When
+from pfspark.lake.context import LakeContext, When
 from pfspark.lake.folder_batch import FolderBatch
-from pfspark.lake.queries import DataFrameQueries
+from pfspark.lake.record_queries import referral_records
 from pfspark.maintenance.hosts.copies import lost_edits
 from pfspark.model import edit_ids
 from pfspark.model.constants import PARENT, ROOT, Action, Outcome, Reason
@@ -36,197 +36,196 @@ from pfspark.storage import cursors
 from pfspark.storage.snapshot import Snapshot
 
 
-class Edits(DataFrameQueries):
-    """The edit submission code that the folder, item and replica methods share."""
+def check_accepted(context: LakeContext, *edits: str, org: str | None = None) -> None:
+    """Raise RefusedError if a store refused one of these edits during a round. Pending edits pass the check."""
+    for row in _refusals(context, context.resolve_org(org), edits):
+        raise RefusedError(f"Store {row['store']} refused the edit {row['edit_id']} ({row['type']}): {row['reason']}")
 
-    def accepted(self, *edits: str, org: str | None = None) -> None:
-        """Check that none of the given edits was refused. Pending edits pass the check.
 
-        Args:
-            *edits: Edit IDs.
-            org: Organization name. Optional if the lake has only one.
+def _refusals(context: LakeContext, org: str, edit_id: Match) -> Iterator[JsonRecord]:
+    """Yield the receipts of refused edits. An ignored duplicate is not a refusal."""
+    lookup, columns = context.current(), ("store", "edit_id", "type", "reason")
+    receipts = lookup.history("receipts", *columns, org=org, outcome=Outcome.REFUSED, edit_id=edit_id)
+    return (row for row in lookup.records(receipts) if row["reason"] != Reason.ALREADY_TAKEN_IN)
 
-        Raises:
-            RefusedError: If a store refused one of the edits during a round.
-        """
-        for row in self._refusals(self._org(org), edits):
-            raise RefusedError(f"Store {row['store']} refused the edit {row['edit_id']} ({row['type']}): {row['reason']}")
 
-    def _refusals(self, org: str, edit_id: Match) -> Iterator[JsonRecord]:
-        """Yield the receipts of refused edits. An ignored duplicate is not a refusal."""
-        lookup, columns = self._current(), ("store", "edit_id", "type", "reason")
-        receipts = lookup.history("receipts", *columns, org=org, outcome=Outcome.REFUSED, edit_id=edit_id)
-        return (row for row in lookup.records(receipts) if row["reason"] != Reason.ALREADY_TAKEN_IN)
+def submit_edit(
+    context: LakeContext,
+    org: str | None,
+    store: str,
+    action: Action,
+    folder: str | None,
+    properties: Mapping[str, str],
+    at: When,
+    *,
+    body: bytes | None = None,
+    name: str | None = None,
+    item: str | None = None,
+    edit_id: str | None = None,
+) -> str:
+    """Resolve the names in an edit, validate it, append it with its body, and return its ID."""
+    org = context.resolve_org(org, store)
+    context.check_local(org, store)
+    if edit_id:
+        edit_ids.check_unreserved(edit_id)
+    target = None if folder is None else context.resolve_folder(org, store, folder)
+    item_id = item and resolve_item(context, org, store, str(target), item, label=folder or "")
+    written = datetime.now(UTC)
+    changes = action not in (Action.POST, Action.CREATE_FOLDER)
+    digest = None if body is None else hashlib.sha256(body).hexdigest()
+    row = {
+        "org": org,
+        "edit_id": edit_id or f"{action}:{uuid.uuid4().hex}",
+        "store": store,
+        "at": context.checked_time(at)
+        or context.default_time(org, store, target, item_id, properties.get(PARENT), changes=changes),
+        "place": time.time_ns(),
+        "action": str(action),
+        "folder": target,
+        "item": item_id,
+        "name": name,
+        "properties": list(properties.items()),
+        "size": len(body or b""),
+        "hash": digest,
+        "written": written,
+    }
+    check_edit(context, row, folder or "")
+    if edit_id:
+        row["edit_id"] = submission_id(context, org, edit_id)
+    edit = rows_of("edits", [row])
+    if body is not None:  # write the body first, so that no edit refers to a missing body
+        context.tables.append("content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": written}]))
+    context.tables.append("edits", edit)
+    return str(row["edit_id"])
 
-    def _edit(
-        self,
-        org: str | None,
-        store: str,
-        action: Action,
-        folder: str | None,
-        properties: Mapping[str, str],
-        at: When,
-        *,
-        body: bytes | None = None,
-        name: str | None = None,
-        item: str | None = None,
-        edit_id: str | None = None,
-    ) -> str:
-        org = self._org(org, store)
-        self._check_local(org, store)
-        if edit_id:
-            edit_ids.check_unreserved(edit_id)
-        target = None if folder is None else self._folder(org, store, folder)
-        item_id = item and self._item(org, store, str(target), item, label=folder or "")
-        written = datetime.now(UTC)
-        changes = action not in (Action.POST, Action.CREATE_FOLDER)
-        digest = None if body is None else hashlib.sha256(body).hexdigest()
-        row = {
-            "org": org,
-            "edit_id": edit_id or f"{action}:{uuid.uuid4().hex}",
-            "store": store,
-            "at": self._checked_time(at)
-            or self._default_time(org, store, target, item_id, properties.get(PARENT), changes=changes),
-            "place": time.time_ns(),
-            "action": str(action),
-            "folder": target,
-            "item": item_id,
-            "name": name,
-            "properties": list(properties.items()),
-            "size": len(body or b""),
-            "hash": digest,
-            "written": written,
-        }
-        self._check(row, folder or "")
-        if edit_id:
-            row["edit_id"] = self._submission_id(org, edit_id)
-        edit = rows_of("edits", [row])
-        if body is not None:  # write the body first, so that no edit refers to a missing body
-            self._tables.append("content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": written}]))
-        self._tables.append("edits", edit)
-        return str(row["edit_id"])
 
-    def _batch(self, org: str, store: str, roots: Sequence[str] = (ROOT,)) -> FolderBatch:
-        """Start a batch of edits in the subtrees of `roots`. Raise RefusedError if the store is retired or not local."""
-        self._check_local(org, store)
-        self._check_not_retired(org, store)
-        return FolderBatch(self._current(), org, store, roots)
+def start_batch(context: LakeContext, org: str, store: str, roots: Sequence[str] = (ROOT,)) -> FolderBatch:
+    """Start a batch of edits in the subtrees of `roots`. Raise RefusedError if the store is retired or not local."""
+    context.check_local(org, store)
+    context.check_not_retired(org, store)
+    return FolderBatch(context.current(), org, store, roots)
 
-    def _submit(self, batch: FolderBatch, at: When) -> None:
-        """Write a batch in one commit, by default dated after the pending edits on which it depends."""
-        when = self._checked_time(at)
-        if not batch.rows:
-            return
-        if when is None:
-            lookup = self._current()
-            needed = {row["folder"] or dict(row["properties"])[PARENT] for row in batch.rows}
-            edits = lookup.records(pending.hierarchy_edits(lookup, batch.org), "folder", "edit_id", store=batch.store)
-            edited = needed.intersection(row["folder"] or f"@{row['edit_id']}" for row in edits)
-            times = (self._default_time(batch.org, batch.store, folder, changes=True) for folder in edited)
-            when = max(times, default=datetime.now(UTC))
-        rows = rows_of("edits", [{**row, "at": when} for row in batch.rows])
-        self._tables.append("edits", rows, precondition=lambda: batch.revalidate(self._current()))
 
-    def _check(self, row: JsonRecord, label: str) -> None:
-        """Raise RefusedError if the store would refuse an edit in its current state (see `edit_validation`)."""
-        org, store, folder = str(row["org"]), str(row["store"]), row["folder"]
-        self._check_local(org, store)
-        self._check_not_retired(org, store)
+def submit_batch(context: LakeContext, batch: FolderBatch, at: When) -> None:
+    """Write a batch in one commit, by default dated after the pending edits on which it depends."""
+    when = context.checked_time(at)
+    if not batch.rows:
+        return
+    if when is None:
+        lookup = context.current()
+        needed = {row["folder"] or dict(row["properties"])[PARENT] for row in batch.rows}
+        edits = lookup.records(pending.hierarchy_edits(lookup, batch.org), "folder", "edit_id", store=batch.store)
+        edited = needed.intersection(row["folder"] or f"@{row['edit_id']}" for row in edits)
+        times = (context.default_time(batch.org, batch.store, folder, changes=True) for folder in edited)
+        when = max(times, default=datetime.now(UTC))
+    rows = rows_of("edits", [{**row, "at": when} for row in batch.rows])
+    context.tables.append("edits", rows, precondition=lambda: batch.revalidate(context.current()))
 
-        def nearest_store() -> str:
-            if folder.startswith("@"):
-                return ". Include the store in --replicas when you create the folder."
-            [nearby] = [record["stores"] for record in self.refer(store, folder, org=org)] or [[]]
-            return f". Use the nearest replica, at {nearby[0]}." if nearby else ". Add one with `pfspark replica add`."
 
-        edit_validation.check(self._current(), row, label, nearest_store)
+def check_edit(context: LakeContext, row: JsonRecord, label: str) -> None:
+    """Raise RefusedError if the store would refuse an edit in its current state (see `edit_validation`)."""
+    org, store, folder = str(row["org"]), str(row["store"]), row["folder"]
+    context.check_local(org, store)
+    context.check_not_retired(org, store)
 
-    def _submission_id(self, org: str, edit_id: str) -> str:
-        """Return the ID under which to submit an edit that has a caller-chosen `edit_id`.
+    def nearest_store() -> str:
+        if folder.startswith("@"):
+            return ". Include the store in --replicas when you create the folder."
+        [nearby] = [record["stores"] for record in referral_records(context, store, folder, org=org)] or [[]]
+        return f". Use the nearest replica, at {nearby[0]}." if nearby else ". Add one with `pfspark replica add`."
 
-        This is `edit_id` itself, so that a retry is ignored as a duplicate. If all earlier submissions were refused or lost in a
-        restore, it is a new ID derived from `edit_id` (see `edit_ids`).
-        """
-        for original, times, is_effective in self._submissions(org, edit_id):
-            if original == edit_id:
-                return edit_id if is_effective else edit_ids.next_id(edit_id, times)
-        return edit_id
+    edit_validation.check(context.current(), row, label, nearest_store)
 
-    def _submissions(self, org: str, part: str) -> Iterator[tuple[str, int, bool]]:
-        """Yield `(original ID, submission count, is_effective)` for the earlier edits whose IDs contain `part`.
 
-        An edit is effective if one of its submissions was neither refused nor lost in a restore. An effective edit may be yielded
-        several times. At a host, a change that was pulled from a peer counts as a submission.
-        """
-        lookup, ids = self._current(), Contains(part)
-        snapshot, state = lookup.snapshot, lookup.state
-        assert snapshot is not None
+def submission_id(context: LakeContext, org: str, edit_id: str) -> str:
+    """Return the ID under which to submit an edit that has a caller-chosen `edit_id`.
 
-        def matching(table: str, *columns: str) -> Relation:
-            if snapshot.is_at_hand(table):
-                return lookup.history(table, *columns, org=org, edit_id=ids)
-            return lookup.where(scan(snapshot, table), *columns, org=org, edit_id=ids)
+    This is `edit_id` itself, so that a retry is ignored as a duplicate. If all earlier submissions were refused or lost in a
+    restore, it is a new ID derived from `edit_id` (see `edit_ids`).
+    """
+    for original, times, is_effective in submissions(context, org, edit_id):
+        if original == edit_id:
+            return edit_id if is_effective else edit_ids.next_id(edit_id, times)
+    return edit_id
 
-        edits, is_restored = matching("edits", *EDIT_KEY), _was_restored(snapshot, org)
-        pulled = matching("changes", *CHANGE_KEY, "edit_id") if self._hosts(org) else None
-        edits = edits if pulled is None else edits.union(pulled)
-        if edits.is_empty:
-            return
-        if not is_restored and not any(self._refusals(org, ids)):  # all edits are effective, so Spark is not needed
-            yield from ((edit_ids.original_id(row["edit_id"]), 1, True) for row in lookup.records(edits, "edit_id"))
-            return
-        lost = Relation.empty(edits.columns).node
-        receipts = matching("receipts", *EDIT_KEY, "outcome", "reason")
-        outcomes = receipts.node
-        if pulled is not None:
-            # An edit that was refused here may have been ingested at another host.
-            outcomes = rollback.except_by(outcomes, others=pulled.node, key=EDIT_KEY)
-            lost = self._lost_at_all_hosts(org, pulled, receipts).node if is_restored else lost
-        elif is_restored:
-            changes = matching("changes", *CHANGE_KEY, "edit_id").node
-            lost = _lost(changes, table=state.node("state"), replicas=store_state.replicas(state), mail=state.node("mail"))
-        submissions = resubmission.attempts(edits.node, receipts=outcomes, lost=lost)
-        yield from ((row["first"], row["times"], row["counts"]) for row in lookup.evaluator.records(submissions, ["first"]))
 
-    def _lost_at_all_hosts(self, org: str, changes: Relation, receipts: Relation) -> Relation:
-        """Return the IDs of the ingested edits that a restore lost or a withdrawal undid, given their changes and receipts."""
-        head, lookup = self._runner.head(), self._current()
-        ingested = lookup.where(changes, *EDIT_KEY)
-        if cursors.key(cursors.WITHDRAWN, org) in head.snapshot.row.cursors:  # a withdrawal leaves only the receipt
-            ingested = ingested.union(lookup.where(receipts, *EDIT_KEY, outcome=Outcome.APPLIED))
-        return lost_edits(head, org, ingested, changes, partial(self._runner.exchange.peers, head))
+def submissions(context: LakeContext, org: str, part: str) -> Iterator[tuple[str, int, bool]]:
+    """Yield `(original ID, submission count, is_effective)` for the earlier edits whose IDs contain `part`.
 
-    def _item(self, org: str, store: str, folder: str, item: str, *, label: str) -> str:
-        """Resolve an item name or ID at a store to the item ID, or to `@EDIT_ID` if the post is pending.
+    An edit is effective if one of its submissions was neither refused nor lost in a restore. An effective edit may be yielded
+    several times. At a host, a change that was pulled from a peer counts as a submission.
+    """
+    lookup, ids = context.current(), Contains(part)
+    snapshot, state = lookup.snapshot, lookup.state
+    assert snapshot is not None
 
-        Raise RefusedError if the item is unknown, ambiguous or deleted, or the store has no replica of the folder. `label` is the
-        folder's name in error messages.
-        """
-        lookup = self._current()
-        items = ItemLookup(lookup, org, store, folder)
+    def matching(table: str, *columns: str) -> Relation:
+        if snapshot.is_at_hand(table):
+            return lookup.history(table, *columns, org=org, edit_id=ids)
+        return lookup.where(scan(snapshot, table), *columns, org=org, edit_id=ids)
 
-        def pending_edits(action: Action, **matches: Match) -> Relation:
-            return lookup.where(pending.edits(lookup, org, store=store, action=action, **matches), folder=folder)
+    edits, is_restored = matching("edits", *EDIT_KEY), _was_restored(snapshot, org)
+    pulled = matching("changes", *CHANGE_KEY, "edit_id") if context.hosts(org) else None
+    edits = edits if pulled is None else edits.union(pulled)
+    if edits.is_empty:
+        return
+    if not is_restored and not any(_refusals(context, org, ids)):  # all edits are effective, so Spark is not needed
+        yield from ((edit_ids.original_id(row["edit_id"]), 1, True) for row in lookup.records(edits, "edit_id"))
+        return
+    lost = Relation.empty(edits.columns).node
+    receipts = matching("receipts", *EDIT_KEY, "outcome", "reason")
+    outcomes = receipts.node
+    if pulled is not None:
+        # An edit that was refused here may have been ingested at another host.
+        outcomes = rollback.except_by(outcomes, others=pulled.node, key=EDIT_KEY)
+        lost = _lost_at_all_hosts(context, org, pulled, receipts).node if is_restored else lost
+    elif is_restored:
+        changes = matching("changes", *CHANGE_KEY, "edit_id").node
+        lost = _lost(changes, table=state.node("state"), replicas=store_state.replicas(state), mail=state.node("mail"))
+    submissions = resubmission.attempts(edits.node, receipts=outcomes, lost=lost)
+    yield from ((row["first"], row["times"], row["counts"]) for row in lookup.evaluator.records(submissions, ["first"]))
 
-        posts = pending_edits(Action.POST, edit_id=item[1:] if item.startswith("@") else ())
-        if not lookup.exists(posts):
-            item = pending.resolve(lookup, org, item) if item.startswith("@") else item
-            posts = pending_edits(Action.POST, name=item)
-        visible, deletions = items.find(item), pending_edits(Action.DELETE)
-        names = {row["object"]: row["name"] for row in visible} | _names_of_posts(lookup.table(posts, "edit_id", "name"))
-        deleted = {row["object"] for row in visible if row["deleted"]} | lookup.values(deletions, "item", item=names)
-        if item in deleted and item in names:
-            raise RefusedError(f"Item {item} is deleted at {store} and cannot be changed. Post a new item instead.")
-        candidates = [item] if item in names else [ref for ref, name in names.items() if name == item and ref not in deleted]
-        if len(candidates) > 1:
-            raise RefusedError(f"{len(candidates)} items are named {item!r}. Specify one by its ID ({_abbreviate(candidates)}).")
-        if not candidates:
-            self._check({"org": org, "store": store, "folder": folder, "action": Action.MODIFY, "properties": None}, label)
-            names = items.names() | _names_of_posts(lookup.first(SUGGESTED_NAMES, pending_edits(Action.POST), "edit_id", "name"))
-            deleted = lookup.values(deletions, "item", item=names)
-            suggestions = [name for ref, name in names.items() if name and ref not in deleted]
-            raise RefusedError(f"Unknown item {item!r} in this folder at {store}.{did_you_mean(item, suggestions)}")
-        return candidates[0]
+
+def _lost_at_all_hosts(context: LakeContext, org: str, changes: Relation, receipts: Relation) -> Relation:
+    """Return the IDs of the ingested edits that a restore lost or a withdrawal undid, given their changes and receipts."""
+    head, lookup = context.runner.head(), context.current()
+    ingested = lookup.where(changes, *EDIT_KEY)
+    if cursors.key(cursors.WITHDRAWN, org) in head.snapshot.row.cursors:  # a withdrawal leaves only the receipt
+        ingested = ingested.union(lookup.where(receipts, *EDIT_KEY, outcome=Outcome.APPLIED))
+    return lost_edits(head, org, ingested, changes, partial(context.runner.exchange.peers, head))
+
+
+def resolve_item(context: LakeContext, org: str, store: str, folder: str, item: str, *, label: str) -> str:
+    """Resolve an item name or ID at a store to the item ID, or to `@EDIT_ID` if the post is pending.
+
+    Raise RefusedError if the item is unknown, ambiguous or deleted, or the store has no replica of the folder. `label` is the
+    folder's name in error messages.
+    """
+    lookup = context.current()
+    items = ItemLookup(lookup, org, store, folder)
+
+    def pending_edits(action: Action, **matches: Match) -> Relation:
+        return lookup.where(pending.edits(lookup, org, store=store, action=action, **matches), folder=folder)
+
+    posts = pending_edits(Action.POST, edit_id=item[1:] if item.startswith("@") else ())
+    if not lookup.exists(posts):
+        item = pending.resolve(lookup, org, item) if item.startswith("@") else item
+        posts = pending_edits(Action.POST, name=item)
+    visible, deletions = items.find(item), pending_edits(Action.DELETE)
+    names = {row["object"]: row["name"] for row in visible} | _names_of_posts(lookup.table(posts, "edit_id", "name"))
+    deleted = {row["object"] for row in visible if row["deleted"]} | lookup.values(deletions, "item", item=names)
+    if item in deleted and item in names:
+        raise RefusedError(f"Item {item} is deleted at {store} and cannot be changed. Post a new item instead.")
+    candidates = [item] if item in names else [ref for ref, name in names.items() if name == item and ref not in deleted]
+    if len(candidates) > 1:
+        raise RefusedError(f"{len(candidates)} items are named {item!r}. Specify one by its ID ({_abbreviate(candidates)}).")
+    if not candidates:
+        check_edit(context, {"org": org, "store": store, "folder": folder, "action": Action.MODIFY, "properties": None}, label)
+        names = items.names() | _names_of_posts(lookup.first(SUGGESTED_NAMES, pending_edits(Action.POST), "edit_id", "name"))
+        deleted = lookup.values(deletions, "item", item=names)
+        suggestions = [name for ref, name in names.items() if name and ref not in deleted]
+        raise RefusedError(f"Unknown item {item!r} in this folder at {store}.{did_you_mean(item, suggestions)}")
+    return candidates[0]
 
 
 @rule(like="changes")

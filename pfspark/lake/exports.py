@@ -14,9 +14,9 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset, mail
 from pfspark.errors import LakeError, RefusedError, UsageError
-from pfspark.lake.context import When, round_or_time
-from pfspark.lake.edits import Edits
+from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.items import missing_body
+from pfspark.lake.queries import query_items
 from pfspark.model import paths
 from pfspark.model.constants import ROOT, ReplicaStatus
 from pfspark.query import folder_refs
@@ -33,8 +33,10 @@ if TYPE_CHECKING:
 LeftOut = Callable[[str, str], object]
 
 
-class Exports(Edits):
+class Exports:
     """The export methods of `Lake`."""
+
+    _context: LakeContext
 
     def export_mail(
         self,
@@ -75,12 +77,13 @@ class Exports(Edits):
             write_tree,  # Other commands need not load the mail modules.
         )
 
+        context = self._context
         if form not in ("mbox", "eml", "maildir"):
             raise UsageError(f"Invalid export format {form!r}. Use mbox, eml or maildir.")
         report = left_out or (lambda name, reason: None)
-        org = self._org(org, store)
-        self._check_local(org, store)
-        lookup = self._as_of(as_of, org)
+        org = context.resolve_org(org, store)
+        context.check_local(org, store)
+        lookup = context.lookup(as_of, org)
         [root] = [ROOT] if recursive and folder in ("/", "\\") else folder_refs.resolve_folders(lookup, org, store, folder)
         around = RelatedFolders(lookup, org, store)
         hierarchy = around.of_subtrees([root]) if recursive else around.of_folders([root], ["replicas"])
@@ -101,9 +104,9 @@ class Exports(Edits):
                 report(path, f"store {store} has no active replica of this folder")
 
         columns = ("folder", "name", "item", "version", "properties", "conflict", "hash", "size")
-        live = self.items(store, folder if len(tree) == 1 else None, as_of, org=org).where("not deleted")
+        live = query_items(context, store, folder if len(tree) == 1 else None, as_of, org=org).where("not deleted")
         items = lookup.where(Relation.lazy(live), *columns, folder=selected)
-        content = self._tables.read("content", round_or_time(as_of), org)
+        content = context.tables.read("content", round_or_time(as_of), org)
         # Persisted because the items are used twice: to select the bodies to read, and to order the result.
         with persisted(items.frame(live.sparkSession)) as visible:
             wanted = content.join(visible.select("hash").distinct(), "hash", "left_semi")
@@ -114,7 +117,7 @@ class Exports(Edits):
             partitions = 1 + min(count, max(count // PAGE_ROWS, (size or 0) // limits.MAX_BYTES))
             ranges = visible.join(bodies, "hash", "left").repartitionByRange(partitions, "folder", label, number)
             ordered = ranges.sortWithinPartitions("folder", label, number).toLocalIterator()
-            rows = _with_bodies(ordered, at_host=self._hosts(org) is not None)
+            rows = _with_bodies(ordered, at_host=context.hosts(org) is not None)
             if not recursive and form != "maildir":
                 return (mail.write_mbox if form == "mbox" else mail.write_eml)(_messages(rows, report), target)
             groups = groupby(rows, itemgetter("folder"))

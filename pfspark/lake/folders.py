@@ -15,9 +15,10 @@ from pfspark.config.files.properties import encode_properties
 from pfspark.config.files.values import path_segment
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying, name_warnings
-from pfspark.lake.context import When, round_or_time
-from pfspark.lake.edits import Edits
+from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.edits import check_edit, start_batch, submit_batch, submit_edit
 from pfspark.lake.planning import unique_folder
+from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
 from pfspark.model.paths import escape_name, slash_path, unescape_name
 from pfspark.model.units import did_you_mean
@@ -32,8 +33,10 @@ from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
 from pfspark.spark.relation import Relation
 
 
-class Folders(Edits):
+class Folders:
     """The `Lake` methods that edit folders."""
+
+    _context: LakeContext
 
     def folder_create(
         self,
@@ -63,14 +66,15 @@ class Folders(Edits):
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
+        context = self._context
         parent_path, _, name = slash_path(path).rstrip("/").rpartition("/")
         stores = list(replicas or [store])
-        org = self._org(org, store, *stores)
-        self._check_not_retired(org, *stores)
-        parent = self._folder(org, store, parent_path) if parent_path else ROOT
+        org = context.resolve_org(org, store, *stores)
+        context.check_not_retired(org, *stores)
+        parent = context.resolve_folder(org, store, parent_path) if parent_path else ROOT
         listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in stores}
         properties = {NAME: path_segment(name), PARENT: parent, **listed, **_properties(props)}
-        return self._edit(org, store, Action.CREATE_FOLDER, None, properties, at)
+        return submit_edit(context, org, store, Action.CREATE_FOLDER, None, properties, at)
 
     def folder_rename(self, store: str, folder: str, name: str, *, org: str | None = None, at: When = None) -> str:
         """Rename a folder.
@@ -89,7 +93,7 @@ class Folders(Edits):
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
-        return self._edit(org, store, Action.SET_FOLDER, folder, {NAME: path_segment(name)}, at)
+        return submit_edit(self._context, org, store, Action.SET_FOLDER, folder, {NAME: path_segment(name)}, at)
 
     def folder_move(self, store: str, folder: str, to: str, *, org: str | None = None, at: When = None) -> str:
         """Move a folder to another parent.
@@ -108,8 +112,9 @@ class Folders(Edits):
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
-        parent = self._folder(self._org(org, store), store, to) if slash_path(to).strip("/") else ROOT
-        return self._edit(org, store, Action.SET_FOLDER, folder, {PARENT: parent}, at)
+        context = self._context
+        parent = context.resolve_folder(context.resolve_org(org, store), store, to) if slash_path(to).strip("/") else ROOT
+        return submit_edit(context, org, store, Action.SET_FOLDER, folder, {PARENT: parent}, at)
 
     def folder_delete(self, store: str, folder: str, *, org: str | None = None, at: When = None) -> str:
         """Delete a folder and its subfolders. The deletion replicates to all stores.
@@ -127,114 +132,7 @@ class Folders(Edits):
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
-        return self._edit(org, store, Action.DELETE_FOLDER, folder, {}, at)
-
-    def folder_recover(
-        self,
-        store: str,
-        folder: str,
-        name: str | None = None,
-        as_of: When = None,
-        *,
-        org: str | None = None,
-        at: When = None,
-    ) -> str:
-        """Copy the items of a deleted folder into a new top-level folder (R141, R149, F59).
-
-        The copy includes the items that were visible at any store. Each conflicting version becomes a separate item.
-
-        Args:
-            store: Store that holds the only replica of the copy.
-            folder: ID or former path of the deleted folder.
-            name: Name of the copy. Defaults to the original name followed by "recovered".
-            as_of: Round or time to copy from. Defaults to the last round before the deletion, plus later changes at stores
-                that had not yet received the deletion.
-            org: Organization name. Optional if the lake has only one.
-            at: Time of the edit. Defaults to the system time.
-
-        Returns:
-            The ID of the edit that creates the copy.
-
-        Raises:
-            UsageError: If the store or deleted folder is unknown.
-            RefusedError: If the store cannot create the copy.
-            LakeError: If maintenance has removed the required history or bodies.
-        """
-        org = self._org(org, store)
-        target, earlier = self._find_deleted(org, folder) if as_of is None else (folder, round_or_time(as_of))
-        copied, path = self._recoverable_items(org, target, earlier, later=as_of is None)
-        rows = copying.recovery_edits(
-            copied,
-            org=org, store=store, name=path_segment(name or f"{path.rpartition('/')[2]} recovered"), parent=ROOT,
-            at=self._checked_time(at) or datetime.now(UTC),
-        )  # fmt: skip
-        creation, evaluator = next(rows), self._current().evaluator
-        self._check(creation, "")
-        edits = _spooled(evaluator, chain([creation], rows))
-        needed = edits.frame(evaluator.spark).where("hash is not null")
-        old_content, new_content = self._tables.read("content", earlier, org), self._tables.read("content")
-        bodies = old_content.unionByName(new_content).join(needed.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
-        missing = needed.join(bodies.select("hash"), "hash", "left_anti")
-        [(missing_count, example)] = missing.agg(F.count("hash"), F.min_by(F.coalesce("name", "edit_id"), "place")).collect()
-        if missing_count:
-            raise LakeError(
-                f"Cannot recover {folder}: maintenance removed the bodies of {missing_count} of its items, "
-                f"such as {example!r}. Nothing was recovered. Select an earlier round with as_of (--as-of)."
-            )
-        # Write all bodies again, even those that exist: maintenance keeps recent bodies, and the edits are not written yet.
-        self._tables.append("content", bodies.withColumn("at", F.lit(datetime.now(UTC))))
-        self._tables.append("edits", edits.frame(evaluator.spark) if edits.rows is None else edits.rows)
-        return str(creation["edit_id"])
-
-    def _recoverable_items(self, org: str, folder: str, as_of: When, *, later: bool) -> tuple[Iterator[dict[str, Any]], str]:
-        """Return the item versions that were visible at any replica of a folder as of `as_of`, and the folder's path.
-
-        If `later` is set, changes made after that round are included.
-        """
-        reader = self.answers(as_of, org)
-        folder_ids = sorted(folder_refs.resolve_folders(reader.replication, org, None, folder))
-        keys = Relation.of(({"org": org, "folder": each} for each in folder_ids), "org string, folder string")
-        state, names = reader.replication.restricted(keys), FolderNames(reader.replication, org)
-        evaluator = state.evaluator
-        since = evaluator.matching(scan(self._tables.snapshot(), "changes"), keys if later else Relation.empty(keys.columns))
-        after = Relation.of([{"after": reader.snapshot.row.round}], "after bigint")
-        versions = items.versions(deleted_folders.pooled(store_state.item_versions(state), since.node, after=after.node))
-        last_writer_stores = store_state.last_writer_only(
-            state, {name: policy.conflict for name, policy in reader.policies.items()}
-        )
-        winners_only = any(store in names.members for store in evaluator.collect(last_writer_stores)["store"].to_pylist())
-        replicas = evaluator.collect(store_state.replicas(state)).to_pylist()
-        paths = sorted(names.path(row["store"], row["folder"]) for row in replicas)
-        copies = evaluator.records(deleted_folders.copies(versions, winners_only=winners_only), ["nth"])
-        return copies, next((path for path in paths if path.startswith("/")), folder)
-
-    def _find_deleted(self, org: str, folder: str) -> tuple[str, int]:
-        """Return the ID of a deleted folder, given its ID or former path, and the last round before its deletion."""
-        lookup = self._current()
-        changes = lookup.where(scan(self._tables.snapshot(), "changes"), org=org, folder=HIERARCHY)
-        deletions = lookup.evaluator.run(deleted_folders.deletions(changes.node))
-        for row in lookup.records(deletions, object=folder):
-            return folder, row["round"] - 1
-        is_id = cntext.is_number(folder)
-        former_names = lookup.evaluator.run(
-            deleted_folders.former_names(changes.node, folders=lookup.where("folders", org=org).node)
-        )
-        is_plausible = is_id or lookup.exists(former_names, name=_basename(folder))
-        for row in lookup.evaluator.records(deletions, ["age", "object"]) if is_plausible else ():
-            before = self._as_of(row["round"] - 1, org)
-            names = FolderNames(before.state, org)
-            for viewer in names.members:
-                for each in [folder] if is_id else folder_refs.folders_at_path(before, org, viewer, folder):
-                    if row["object"] in names.ancestors(viewer, each):  # subfolders are deleted with their ancestor
-                        return each, row["round"] - 1
-        ids = {row["name"]: row["object"] for row in lookup.first(SUGGESTED_NAMES, former_names).to_pylist()}
-        detail = "" if is_plausible else " No deleted folder ever had that name."
-        hint = "".join(
-            f" Did you mean {each!r} (ID {ids[each]})?" for each in difflib.get_close_matches(_basename(folder), ids, 1)
-        )
-        raise UsageError(
-            f"No deleted folder has the path or ID {folder!r}.{detail}{hint} Run `pfspark log edits` to see deletions."
-        )
+        return submit_edit(self._context, org, store, Action.DELETE_FOLDER, folder, {}, at)
 
     def folder_set(self, store: str, folder: str, *, org: str | None = None, at: When = None, **props: Any) -> str:
         """Set folder properties (R16-R19).
@@ -254,53 +152,160 @@ class Folders(Edits):
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
-        return self._edit(org, store, Action.SET_FOLDER, folder, _properties(props), at)
+        return submit_edit(self._context, org, store, Action.SET_FOLDER, folder, _properties(props), at)
 
-    def _ensure_folders(
-        self, org: str, store: str, parent: str, relative: Sequence[tuple[str, ...]], at: When
-    ) -> dict[tuple[str, ...], str]:
-        """Create the missing folders of a tree in one commit. Each inherits its parent's replica list, without retired stores.
 
-        Args:
-            org: Organization name.
-            store: Store at which the edits are made.
-            parent: Path or ID of the folder that contains the tree. It may be pending.
-            relative: Paths below `parent`, as unescaped names. Missing ancestors are created too.
-            at: Time of the edits. Defaults to the system time.
+def recover_folder(
+    context: LakeContext,
+    store: str,
+    folder: str,
+    name: str | None = None,
+    as_of: When = None,
+    *,
+    org: str | None = None,
+    at: When = None,
+) -> str:
+    """Copy the items of a deleted folder into a new top-level folder (R141, R149, F59).
 
-        Returns:
-            The folder ID, or `@EDIT_ID` while it is pending, for `()`, each path and each ancestor.
+    The copy includes the items that were visible at any store. Each conflicting version becomes a separate item.
 
-        Raises:
-            RefusedError: If a path is ambiguous or too deep, or a new folder would have no replica at `store`.
-        """
-        refs: dict[tuple[str, ...], str] = {(): self._folder(org, store, parent)}
-        wanted = dict.fromkeys(path[: depth + 1] for path in relative for depth in range(len(path)))
-        if not wanted:
-            return refs
-        batch = self._batch(org, store, [refs[()]])
-        view, existing = batch.view, batch.view.paths()
-        if view.path(refs[()]) is None:
-            raise RefusedError(f"Folder {parent} is deleted or unknown at {store}. Choose another folder.")
-        active = {name for (owner, name), row in self._directory("stores").items() if owner == org and not row["retired"]}
-        created = []
-        for names in wanted:
-            parent_ref, name = refs[names[:-1]], escape_name(names[-1])
-            path = f"{view.path(parent_ref)}/{name}"
-            if matches := [ref for ref, folder in view.named(parent_ref, name).items() if not folder.dead]:
-                refs[names] = unique_folder(view, path, matches)
-                continue
-            replicas = sorted(view.folders[parent_ref].listed & active)
-            if store not in replicas:
-                raise RefusedError(f"{store} has no replica of {view.path(parent_ref)}. Add one with `pfspark replica add`.")
-            if unescape_name(name) != names[-1]:
-                name_warnings.warn(f"The folder name {names[-1]!r} is too long and was shortened to {name!r}.")
-            listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in replicas}
-            refs[names] = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent_ref, **listed})
-            created.append(path)
-        name_warnings.check_folders(created, existing)
-        self._submit(batch, at)
+    Args:
+        context: The open lake.
+        store: Store that holds the only replica of the copy.
+        folder: ID or former path of the deleted folder.
+        name: Name of the copy. Defaults to the original name followed by "recovered".
+        as_of: Round or time to copy from. Defaults to the last round before the deletion, plus later changes at stores
+            that had not yet received the deletion.
+        org: Organization name. Optional if the lake has only one.
+        at: Time of the edit. Defaults to the system time.
+
+    Returns:
+        The ID of the edit that creates the copy.
+
+    Raises:
+        UsageError: If the store or deleted folder is unknown.
+        RefusedError: If the store cannot create the copy.
+        LakeError: If maintenance has removed the required history or bodies.
+    """
+    org = context.resolve_org(org, store)
+    target, earlier = _find_deleted(context, org, folder) if as_of is None else (folder, round_or_time(as_of))
+    copied, path = _recoverable_items(context, org, target, earlier, later=as_of is None)
+    rows = copying.recovery_edits(
+        copied,
+        org=org, store=store, name=path_segment(name or f"{path.rpartition('/')[2]} recovered"), parent=ROOT,
+        at=context.checked_time(at) or datetime.now(UTC),
+    )  # fmt: skip
+    creation, evaluator = next(rows), context.current().evaluator
+    check_edit(context, creation, "")
+    edits = _spooled(evaluator, chain([creation], rows))
+    needed = edits.frame(evaluator.spark).where("hash is not null")
+    old_content, new_content = context.tables.read("content", earlier, org), context.tables.read("content")
+    bodies = old_content.unionByName(new_content).join(needed.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
+    missing = needed.join(bodies.select("hash"), "hash", "left_anti")
+    [(missing_count, example)] = missing.agg(F.count("hash"), F.min_by(F.coalesce("name", "edit_id"), "place")).collect()
+    if missing_count:
+        raise LakeError(
+            f"Cannot recover {folder}: maintenance removed the bodies of {missing_count} of its items, "
+            f"such as {example!r}. Nothing was recovered. Select an earlier round with as_of (--as-of)."
+        )
+    # Write all bodies again, even those that exist: maintenance keeps recent bodies, and the edits are not written yet.
+    context.tables.append("content", bodies.withColumn("at", F.lit(datetime.now(UTC))))
+    context.tables.append("edits", edits.frame(evaluator.spark) if edits.rows is None else edits.rows)
+    return str(creation["edit_id"])
+
+
+def _recoverable_items(
+    context: LakeContext, org: str, folder: str, as_of: When, *, later: bool
+) -> tuple[Iterator[dict[str, Any]], str]:
+    """Return the item versions that were visible at any replica of a folder as of `as_of`, and the folder's path.
+
+    If `later` is set, changes made after that round are included.
+    """
+    reader = open_reader(context, as_of, org)
+    folder_ids = sorted(folder_refs.resolve_folders(reader.replication, org, None, folder))
+    keys = Relation.of(({"org": org, "folder": each} for each in folder_ids), "org string, folder string")
+    state, names = reader.replication.restricted(keys), FolderNames(reader.replication, org)
+    evaluator = state.evaluator
+    since = evaluator.matching(scan(context.tables.snapshot(), "changes"), keys if later else Relation.empty(keys.columns))
+    after = Relation.of([{"after": reader.snapshot.row.round}], "after bigint")
+    versions = items.versions(deleted_folders.pooled(store_state.item_versions(state), since.node, after=after.node))
+    last_writer_stores = store_state.last_writer_only(state, {name: policy.conflict for name, policy in reader.policies.items()})
+    winners_only = any(store in names.members for store in evaluator.collect(last_writer_stores)["store"].to_pylist())
+    replicas = evaluator.collect(store_state.replicas(state)).to_pylist()
+    paths = sorted(names.path(row["store"], row["folder"]) for row in replicas)
+    copies = evaluator.records(deleted_folders.copies(versions, winners_only=winners_only), ["nth"])
+    return copies, next((path for path in paths if path.startswith("/")), folder)
+
+
+def _find_deleted(context: LakeContext, org: str, folder: str) -> tuple[str, int]:
+    """Return the ID of a deleted folder, given its ID or former path, and the last round before its deletion."""
+    lookup = context.current()
+    changes = lookup.where(scan(context.tables.snapshot(), "changes"), org=org, folder=HIERARCHY)
+    deletions = lookup.evaluator.run(deleted_folders.deletions(changes.node))
+    for row in lookup.records(deletions, object=folder):
+        return folder, row["round"] - 1
+    is_id = cntext.is_number(folder)
+    former_names = lookup.evaluator.run(deleted_folders.former_names(changes.node, folders=lookup.where("folders", org=org).node))
+    is_plausible = is_id or lookup.exists(former_names, name=_basename(folder))
+    for row in lookup.evaluator.records(deletions, ["age", "object"]) if is_plausible else ():
+        before = context.lookup(row["round"] - 1, org)
+        names = FolderNames(before.state, org)
+        for viewer in names.members:
+            for each in [folder] if is_id else folder_refs.folders_at_path(before, org, viewer, folder):
+                if row["object"] in names.ancestors(viewer, each):  # subfolders are deleted with their ancestor
+                    return each, row["round"] - 1
+    ids = {row["name"]: row["object"] for row in lookup.first(SUGGESTED_NAMES, former_names).to_pylist()}
+    detail = "" if is_plausible else " No deleted folder ever had that name."
+    hint = "".join(f" Did you mean {each!r} (ID {ids[each]})?" for each in difflib.get_close_matches(_basename(folder), ids, 1))
+    raise UsageError(f"No deleted folder has the path or ID {folder!r}.{detail}{hint} Run `pfspark log edits` to see deletions.")
+
+
+def ensure_folders(
+    context: LakeContext, org: str, store: str, parent: str, relative: Sequence[tuple[str, ...]], at: When
+) -> dict[tuple[str, ...], str]:
+    """Create the missing folders of a tree in one commit. Each inherits its parent's replica list, without retired stores.
+
+    Args:
+        context: The open lake.
+        org: Organization name.
+        store: Store at which the edits are made.
+        parent: Path or ID of the folder that contains the tree. It may be pending.
+        relative: Paths below `parent`, as unescaped names. Missing ancestors are created too.
+        at: Time of the edits. Defaults to the system time.
+
+    Returns:
+        The folder ID, or `@EDIT_ID` while it is pending, for `()`, each path and each ancestor.
+
+    Raises:
+        RefusedError: If a path is ambiguous or too deep, or a new folder would have no replica at `store`.
+    """
+    refs: dict[tuple[str, ...], str] = {(): context.resolve_folder(org, store, parent)}
+    wanted = dict.fromkeys(path[: depth + 1] for path in relative for depth in range(len(path)))
+    if not wanted:
         return refs
+    batch = start_batch(context, org, store, [refs[()]])
+    view, existing = batch.view, batch.view.paths()
+    if view.path(refs[()]) is None:
+        raise RefusedError(f"Folder {parent} is deleted or unknown at {store}. Choose another folder.")
+    active = {name for (owner, name), row in context.directory("stores").items() if owner == org and not row["retired"]}
+    created = []
+    for names in wanted:
+        parent_ref, name = refs[names[:-1]], escape_name(names[-1])
+        path = f"{view.path(parent_ref)}/{name}"
+        if matches := [ref for ref, folder in view.named(parent_ref, name).items() if not folder.dead]:
+            refs[names] = unique_folder(view, path, matches)
+            continue
+        replicas = sorted(view.folders[parent_ref].listed & active)
+        if store not in replicas:
+            raise RefusedError(f"{store} has no replica of {view.path(parent_ref)}. Add one with `pfspark replica add`.")
+        if unescape_name(name) != names[-1]:
+            name_warnings.warn(f"The folder name {names[-1]!r} is too long and was shortened to {name!r}.")
+        listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in replicas}
+        refs[names] = "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent_ref, **listed})
+        created.append(path)
+    name_warnings.check_folders(created, existing)
+    submit_batch(context, batch, at)
+    return refs
 
 
 def _spooled(evaluator: Evaluator, rows: Iterator[dict[str, Any]]) -> Relation:

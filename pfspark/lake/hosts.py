@@ -6,8 +6,9 @@ import logging
 from dataclasses import replace
 
 from pfspark.errors import RefusedError
+from pfspark.lake.context import LakeContext
 from pfspark.lake.host_planning import Hosting
-from pfspark.lake.queries import DataFrameQueries
+from pfspark.lake.snapshots import open_reader
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import hosts as host_queries
 from pfspark.replication.hosts.peers import READ_ERRORS, Peer
@@ -16,8 +17,10 @@ from pfspark.storage.failures import short_cause
 logger = logging.getLogger(__name__)
 
 
-class HostQueries(DataFrameQueries):
-    """The `Lake` methods that read the lakes of other hosts."""
+class HostQueries:
+    """The `Lake` method that reads the lakes of other hosts."""
+
+    _context: LakeContext
 
     def hosts(self, *, org: str | None = None) -> list[JsonRecord]:
         """List the hosts of each organization, reading the ledger of every peer.
@@ -32,44 +35,48 @@ class HostQueries(DataFrameQueries):
         Raises:
             UsageError: If the organization is unknown.
         """
-        return list(self.answers(org=org).host_records())
+        return list(open_reader(self._context, org=org).host_records())
 
-    def _read_peers(self, org: str, hosting: Hosting) -> list[Peer]:
-        return self._runner.exchange.reader.read({org: hosting.hosts}, {}) if hosting.hosts else []
 
-    def _check_peers(self, org: str, hosting: Hosting, *, is_new: bool) -> Hosting:
-        """Check a new host against the reachable peers. If they already have folders, it creates none.
+def _read_peers(context: LakeContext, org: str, hosting: Hosting) -> list[Peer]:
+    return context.runner.exchange.reader.read({org: hosting.hosts}, {}) if hosting.hosts else []
 
-        Raises:
-            RefusedError: If a peer knows another lake under this host's name, and this one does not rejoin.
-        """
-        if not is_new or hosting.hosts is None or hosting.hosts.rejoined:
-            return hosting
-        peers = self._read_peers(org, hosting)
-        for peer in peers:
-            if peer.knows_another_lake:
-                raise RefusedError(peer.error)
-        if not hosting.skips_folders and (peer_name := self._peer_with_unknown_folders(org, peers)):
-            return replace(hosting, skips_folders=f"host {peer_name} already has folders, which arrive by replication")
+
+def check_peers(context: LakeContext, org: str, hosting: Hosting, *, is_new: bool) -> Hosting:
+    """Check a new host against the reachable peers. If they already have folders, it creates none.
+
+    Raises:
+        RefusedError: If a peer knows another lake under this host's name, and this one does not rejoin.
+    """
+    if not is_new or hosting.hosts is None or hosting.hosts.rejoined:
         return hosting
+    peers = _read_peers(context, org, hosting)
+    for peer in peers:
+        if peer.knows_another_lake:
+            raise RefusedError(peer.error)
+    if not hosting.skips_folders and (peer_name := _peer_with_unknown_folders(context, org, peers)):
+        return replace(hosting, skips_folders=f"host {peer_name} already has folders, which arrive by replication")
+    return hosting
 
-    def _check_hierarchy_is_current(self, org: str, hosting: Hosting) -> None:
-        """Raise RefusedError if creating or pruning folders could duplicate or delete folders that have not arrived yet."""
-        peers = self._read_peers(org, hosting)
-        name = self._peer_with_unknown_folders(org, peers)
-        has_rejoined = hosting.hosts is not None and hosting.hosts.rejoined
-        if name is None and has_rejoined and not self._current().exists(self._current().where("folders", org=org)):
-            name = next((peer.host for peer in peers if peer.snapshot is None), None)
-        if name is not None:
-            raise RefusedError(
-                f"Host {name} may have folders that have not reached this lake. Run rounds at both hosts, then apply again."
-            )
 
-    def _peer_with_unknown_folders(self, org: str, peers: list[Peer]) -> str | None:
-        for peer in peers:
-            try:
-                if peer.snapshot is not None and host_queries.has_unknown_folders(self._state(), peer.snapshot, org):
-                    return peer.host
-            except READ_ERRORS as error:
-                logger.warning("Cannot compare folders with host %s: %s", peer.host, short_cause(error))
-        return None
+def check_hierarchy_is_current(context: LakeContext, org: str, hosting: Hosting) -> None:
+    """Raise RefusedError if creating or pruning folders could duplicate or delete folders that have not arrived yet."""
+    peers = _read_peers(context, org, hosting)
+    name = _peer_with_unknown_folders(context, org, peers)
+    has_rejoined = hosting.hosts is not None and hosting.hosts.rejoined
+    if name is None and has_rejoined and not context.current().exists(context.current().where("folders", org=org)):
+        name = next((peer.host for peer in peers if peer.snapshot is None), None)
+    if name is not None:
+        raise RefusedError(
+            f"Host {name} may have folders that have not reached this lake. Run rounds at both hosts, then apply again."
+        )
+
+
+def _peer_with_unknown_folders(context: LakeContext, org: str, peers: list[Peer]) -> str | None:
+    for peer in peers:
+        try:
+            if peer.snapshot is not None and host_queries.has_unknown_folders(context.state(), peer.snapshot, org):
+                return peer.host
+        except READ_ERRORS as error:
+            logger.warning("Cannot compare folders with host %s: %s", peer.host, short_cause(error))
+    return None

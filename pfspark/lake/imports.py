@@ -20,9 +20,10 @@ from pyspark.sql import functions as F
 from pfspark import mail
 from pfspark.errors import MailError
 from pfspark.lake import edit_validation
-from pfspark.lake.context import When
-from pfspark.lake.folders import Folders
-from pfspark.lake.import_history import ImportHistory
+from pfspark.lake.context import LakeContext, When
+from pfspark.lake.edits import check_edit, start_batch, submissions
+from pfspark.lake.folders import ensure_folders
+from pfspark.lake.import_history import legacy_identities, stable_names
 from pfspark.model.constants import Action
 from pfspark.model.paths import escape_name, slash_path
 from pfspark.spark.conversion import schema_of
@@ -36,8 +37,10 @@ Progress = Callable[[int, int], object]
 LeftOut = Callable[[str, str], object]
 
 
-class Imports(Folders, ImportHistory):
+class Imports:
     """The import methods of `Lake`."""
+
+    _context: LakeContext
 
     def import_mail(
         self,
@@ -86,31 +89,32 @@ class Imports(Folders, ImportHistory):
         from pfspark.mail.register import Register
         from pfspark.mail.selection import Selection
 
+        context = self._context
         found = discover([paths] if isinstance(paths, str | os.PathLike) else paths)
-        org, when = self._org(org, store), self._checked_time(at)
+        org, when = context.resolve_org(org, store), context.checked_time(at)
         folders = list(dict.fromkeys([(), *found.folders]))
         used = list(dict.fromkeys(source.folder for source in found.sources))
-        targets = self._existing_targets(org, store, folder, used)
+        targets = _existing_targets(context, org, store, folder, used)
         posting = None
         if not dry_run:
             if folders[1:]:
-                targets = self._ensure_folders(org, store, folder, folders[1:], at)
-            timed = {each: (targets[each], when or self._default_time(org, store, targets[each])) for each in used}
+                targets = ensure_folders(context, org, store, folder, folders[1:], at)
+            timed = {each: (targets[each], when or context.default_time(org, store, targets[each])) for each in used}
             offsets = tuple(accumulate((extent(source) + 1 for source in found.sources), initial=time.time_ns()))
             posting = mail.Import(org, store, tuple(timed[source.folder] for source in found.sources), offsets, datetime.now(UTC))
-        stable = self._stable_names(org, targets.values())
+        stable = stable_names(context, org, targets.values())
         names = {each: stable[targets[each]] if each in targets else _path(folder, each) for each in used}
         report = left_out or (lambda file, reason: None)
         for file, reason in found.unreadable:
             report(file, reason)
-        run = self._import_locally if self._tables.uses_delta_rs else self._import_with_spark
+        run = _import_locally if context.tables.uses_delta_rs else _import_with_spark
         try:
             with closing(Register(names.values())) as register:
-                register.load(self._submissions(org, f"mail:{names[used[0]]}:" if len(used) == 1 else "mail:"))
+                register.load(submissions(context, org, f"mail:{names[used[0]]}:" if len(used) == 1 else "mail:"))
                 selection = Selection(
-                    found.sources, names, register, partial(self._legacy_identities, org), include_deleted, report
+                    found.sources, names, register, partial(legacy_identities, context, org), include_deleted, report
                 )
-                run(selection, posting, progress or (lambda done, total: None))
+                run(context, selection, posting, progress or (lambda done, total: None))
         except sqlite3.OperationalError as error:
             raise MailError(
                 f"Cannot write the import's temporary index: {error}. Set TMPDIR to a directory with free space and run the "
@@ -121,55 +125,61 @@ class Imports(Folders, ImportHistory):
                 per_folder(_path(folder, each), _result(selection.counts[each]))
         return _result(sum(selection.counts.values(), Counter(unkept=len(found.unreadable))))
 
-    def _existing_targets(self, org: str, store: str, parent: str, used: Sequence[tuple[str, ...]]) -> dict[tuple[str, ...], str]:
-        """Resolve the destination folders that exist, and check that they accept posts before anything is written."""
-        root = self._folder(org, store, parent)
-        post = {"org": org, "store": store, "folder": root, "action": Action.POST, "properties": None}
-        self._check(post, parent)
-        targets: dict[tuple[str, ...], str] = {(): root}
-        if not any(used):
-            return targets
-        view = self._batch(org, store, [root]).view
-        for relative in used:
-            matches = [root]
-            for name in map(escape_name, relative):
-                matches = [ref for above in matches for ref, child in view.named(above, name).items() if not child.dead]
-            for target in matches:
-                edit_validation.validate(
-                    view, {**post, "folder": target}, _path(parent, relative), lambda: ". Add one with `pfspark replica add`."
-                )
-                targets[relative] = target
+
+def _existing_targets(
+    context: LakeContext, org: str, store: str, parent: str, used: Sequence[tuple[str, ...]]
+) -> dict[tuple[str, ...], str]:
+    """Resolve the destination folders that exist, and check that they accept posts before anything is written."""
+    root = context.resolve_folder(org, store, parent)
+    post = {"org": org, "store": store, "folder": root, "action": Action.POST, "properties": None}
+    check_edit(context, post, parent)
+    targets: dict[tuple[str, ...], str] = {(): root}
+    if not any(used):
         return targets
+    view = start_batch(context, org, store, [root]).view
+    for relative in used:
+        matches = [root]
+        for name in map(escape_name, relative):
+            matches = [ref for above in matches for ref, child in view.named(above, name).items() if not child.dead]
+        for target in matches:
+            edit_validation.validate(
+                view, {**post, "folder": target}, _path(parent, relative), lambda: ". Add one with `pfspark replica add`."
+            )
+            targets[relative] = target
+    return targets
 
-    def _import_locally(self, selection: Selection, posting: mail.Import | None, progress: Progress) -> None:
-        """Parse in local processes and write without Spark. `posting` is None for a dry run."""
-        for mails in mail.read_locally(selection.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
-            new = selection.select(mails)
-            if posting and new.num_rows:  # bodies first, so that no edit refers to a missing body
-                self._tables.append("content", mail.bodies(new, datetime.now(UTC)))
-                self._tables.append("edits", pa.Table.from_batches(mail.edits(new.to_batches(), posting)))
-            del mails, new  # free this batch before the next one is read
 
-    def _import_with_spark(self, selection: Selection, posting: mail.Import | None, progress: Progress) -> None:
-        """Parse and write on the executors. The driver receives the hashes and two headers of one batch at a time."""
-        from pfspark.mail.selection import COLUMNS, HEADERS
+def _import_locally(context: LakeContext, selection: Selection, posting: mail.Import | None, progress: Progress) -> None:
+    """Parse in local processes and write without Spark. `posting` is None for a dry run."""
+    for mails in mail.read_locally(selection.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
+        new = selection.select(mails)
+        if posting and new.num_rows:  # bodies first, so that no edit refers to a missing body
+            context.tables.append("content", mail.bodies(new, datetime.now(UTC)))
+            context.tables.append("edits", pa.Table.from_batches(mail.edits(new.to_batches(), posting)))
+        del mails, new  # free this batch before the next one is read
 
-        spark, key = self._tables.spark, ["no", "position"]
-        for mails in mail.read_batches(spark, selection.sources, progress=progress):
-            with persisted(mails) as batch:
-                new = selection.select(batch.select(*COLUMNS, *HEADERS).toArrow().sort_by([(name, "ascending") for name in key]))
-                if posting and new.num_rows:
-                    chosen = spark.createDataFrame(new.select([*key, "edit_id", "is_first"]).combine_chunks())
-                    self._write_mails(batch.where("raw is not null").join(F.broadcast(chosen), key), posting)
 
-    def _write_mails(self, mails: DataFrame, posting: mail.Import) -> None:
-        at = F.lit(datetime.now(UTC))
-        bodies = mails.where("is_first").select(
-            F.col("sha256").alias("hash"), F.col("raw").alias("body"), "envelope", "size", at.alias("at")
-        )
-        self._tables.append("content", bodies)
-        edits = mails.drop("raw").mapInArrow(partial(mail.edits, context=posting), schema_of("edits"))
-        self._tables.append("edits", edits)
+def _import_with_spark(context: LakeContext, selection: Selection, posting: mail.Import | None, progress: Progress) -> None:
+    """Parse and write on the executors. The driver receives the hashes and two headers of one batch at a time."""
+    from pfspark.mail.selection import COLUMNS, HEADERS
+
+    spark, key = context.tables.spark, ["no", "position"]
+    for mails in mail.read_batches(spark, selection.sources, progress=progress):
+        with persisted(mails) as batch:
+            new = selection.select(batch.select(*COLUMNS, *HEADERS).toArrow().sort_by([(name, "ascending") for name in key]))
+            if posting and new.num_rows:
+                chosen = spark.createDataFrame(new.select([*key, "edit_id", "is_first"]).combine_chunks())
+                _write_mails(context, batch.where("raw is not null").join(F.broadcast(chosen), key), posting)
+
+
+def _write_mails(context: LakeContext, mails: DataFrame, posting: mail.Import) -> None:
+    at = F.lit(datetime.now(UTC))
+    bodies = mails.where("is_first").select(
+        F.col("sha256").alias("hash"), F.col("raw").alias("body"), "envelope", "size", at.alias("at")
+    )
+    context.tables.append("content", bodies)
+    edits = mails.drop("raw").mapInArrow(partial(mail.edits, context=posting), schema_of("edits"))
+    context.tables.append("edits", edits)
 
 
 def _path(parent: str, relative: tuple[str, ...]) -> str:

@@ -11,8 +11,8 @@ from pyspark.sql import functions as F
 from pfspark import cntext
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying
-from pfspark.lake.context import When, round_or_time
-from pfspark.lake.edits import Edits
+from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.edits import resolve_item, submission_id, submit_edit
 from pfspark.model.constants import Action, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
@@ -25,8 +25,10 @@ from pfspark.spark.relation import Relation
 from pfspark.storage.snapshot import Snapshot
 
 
-class Items(Edits):
+class Items:
     """The `Lake` methods for single items."""
+
+    _context: LakeContext
 
     def post(
         self,
@@ -59,7 +61,9 @@ class Items(Edits):
             UsageError: If the organization, store or folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or has no replica of the folder.
         """
-        return self._edit(org, store, Action.POST, folder, properties or {}, at, body=_body(body), name=name, edit_id=edit_id)
+        return submit_edit(
+            self._context, org, store, Action.POST, folder, properties or {}, at, body=_body(body), name=name, edit_id=edit_id
+        )
 
     def read(self, store: str, folder: str, item: str, *, org: str | None = None, as_of: When = None) -> bytes:
         """Return the body of the version of an item that a store shows.
@@ -82,14 +86,15 @@ class Items(Edits):
                 ambiguous, deleted or has no body.
             LakeError: If the requested round is not available, or the body is missing or does not match its hash.
         """
-        org = self._org(org, store)
-        self._check_local(org, store)
-        lookup = self._as_of(as_of, org)
-        snapshot = self._tables.snapshot(round_or_time(as_of), org)
+        context = self._context
+        org = context.resolve_org(org, store)
+        context.check_local(org, store)
+        lookup = context.lookup(as_of, org)
+        snapshot = context.tables.snapshot(round_or_time(as_of), org)
         [folder_id] = folder_refs.resolve_folders(lookup, org, store, folder)
         if item.startswith("@"):
             item = pending.resolve(lookup, org, item)
-        hosts = self._hosts(org)
+        hosts = context.hosts(org)
         try:
             winner = _visible_item(lookup, org, store, folder_id, item, path=folder)
         except RefusedError:
@@ -135,38 +140,9 @@ class Items(Edits):
             RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
         """
         raw = _body(body)
-        return self._edit(org, store, Action.MODIFY, folder, properties or {}, at, body=raw, item=item, edit_id=edit_id)
-
-    def resolve(self, store: str, folder: str, item: str, keep: str, *, org: str | None = None, at: When = None) -> list[str]:
-        """Resolve a conflict between versions of an item (F34).
-
-        Repeating the same resolution of the same versions produces the same edits.
-
-        Args:
-            store: Store at which the edit is made.
-            folder: Folder path or ID.
-            item: Item name, item ID or `@EDIT_ID`.
-            keep: Change number of the version to keep, or `"all"` to keep each version as a separate item.
-            org: Organization name. Optional if the lake has only one.
-            at: Time of the edit. Defaults to the system time.
-
-        Returns:
-            The edit IDs.
-
-        Raises:
-            UsageError: If the organization, store or folder is unknown, or a value is invalid.
-            RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
-        """
-        org = self._org(org, store)
-        self._check_not_retired(org, store)
-        target = self._folder(org, store, folder)
-        item_id = self._item(org, store, target, item, label=folder)
-        versions = ItemLookup(self._current(), org, store, target).conflicting(item_id)
-        when = self._checked_time(at) or self._default_time(org, store, target, item_id, changes=True)
-        edit = self._submission_id(org, copying.resolution_id(versions, keep, store=store, folder=target, item=item_id))
-        rows = copying.resolution_edits(versions, keep, edit, org=org, store=store, folder=target, item=item_id, at=when)
-        self._tables.append("edits", rows_of("edits", rows))
-        return [str(row["edit_id"]) for row in rows]
+        return submit_edit(
+            self._context, org, store, Action.MODIFY, folder, properties or {}, at, body=raw, item=item, edit_id=edit_id
+        )
 
     def delete(self, store: str, folder: str, item: str, *, org: str | None = None, at: When = None) -> str:
         """Delete an item.
@@ -185,7 +161,42 @@ class Items(Edits):
             UsageError: If the organization, store or folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
         """
-        return self._edit(org, store, Action.DELETE, folder, {}, at, item=item)
+        return submit_edit(self._context, org, store, Action.DELETE, folder, {}, at, item=item)
+
+
+def resolve_conflict(
+    context: LakeContext, store: str, folder: str, item: str, keep: str, *, org: str | None = None, at: When = None
+) -> list[str]:
+    """Resolve a conflict between versions of an item (F34).
+
+    Repeating the same resolution of the same versions produces the same edits.
+
+    Args:
+        context: The open lake.
+        store: Store at which the edit is made.
+        folder: Folder path or ID.
+        item: Item name, item ID or `@EDIT_ID`.
+        keep: Change number of the version to keep, or `"all"` to keep each version as a separate item.
+        org: Organization name. Optional if the lake has only one.
+        at: Time of the edit. Defaults to the system time.
+
+    Returns:
+        The edit IDs.
+
+    Raises:
+        UsageError: If the organization, store or folder is unknown, or a value is invalid.
+        RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
+    """
+    org = context.resolve_org(org, store)
+    context.check_not_retired(org, store)
+    target = context.resolve_folder(org, store, folder)
+    item_id = resolve_item(context, org, store, target, item, label=folder)
+    versions = ItemLookup(context.current(), org, store, target).conflicting(item_id)
+    when = context.checked_time(at) or context.default_time(org, store, target, item_id, changes=True)
+    edit = submission_id(context, org, copying.resolution_id(versions, keep, store=store, folder=target, item=item_id))
+    rows = copying.resolution_edits(versions, keep, edit, org=org, store=store, folder=target, item=item_id, at=when)
+    context.tables.append("edits", rows_of("edits", rows))
+    return [str(row["edit_id"]) for row in rows]
 
 
 def _visible_item(lookup: Lookup, org: str, store: str, folder: str, item: str, *, path: str) -> JsonRecord:

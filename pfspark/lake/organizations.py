@@ -20,12 +20,12 @@ from pfspark.config.policy import DEFAULT_ORG, differences, differences_text, ex
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import host_planning, name_warnings, planning
-from pfspark.lake.context import When
-from pfspark.lake.directory import Directory
-from pfspark.lake.folders import Folders
-from pfspark.lake.hosts import HostQueries
+from pfspark.lake.context import LakeContext, When
+from pfspark.lake.directory import links_of
+from pfspark.lake.hosts import check_hierarchy_is_current, check_peers
 from pfspark.lake.planning import OrganizationState, Plan
-from pfspark.lake.replicas import Replicas
+from pfspark.lake.record_queries import query_records
+from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, Action, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, unknown_name
@@ -41,8 +41,10 @@ from pfspark.spark.conversion import rows_of
 from pfspark.spark.dag import rule
 
 
-class Organizations(Directory, Folders, Replicas, HostQueries):
-    """The `Lake` methods that manage an organization through a declaration: an organization file or equivalent mapping."""
+class Organizations:
+    """The `Lake` method that applies a declaration: an organization file or equivalent mapping."""
+
+    _context: LakeContext
 
     def apply(
         self,
@@ -55,7 +57,7 @@ class Organizations(Directory, Folders, Replicas, HostQueries):
         host: str | None = None,
         rejoin: bool = False,
     ) -> Plan:
-        """Update an organization to match a declaration. Equivalent to `plan` followed by `carry_out`.
+        """Update an organization to match a declaration.
 
         Args:
             said: Path of an organization file, or a mapping with the same structure.
@@ -76,312 +78,260 @@ class Organizations(Directory, Folders, Replicas, HostQueries):
             UsageError: If `store` is unknown, or `prune` is set and no stores are declared.
             RefusedError: If the store would refuse a change.
         """
-        plan = self.plan(said, store=store, prune=prune, org=org, at=at, host=host, rejoin=rejoin)
-        self.carry_out(plan)
+        plan = plan_declaration(self._context, said, store=store, prune=prune, org=org, at=at, host=host, rejoin=rejoin)
+        commit_plan(self._context, plan)
         return plan
 
-    def plan(
-        self,
-        said: Document,
-        *,
-        called: str = "declaration",
-        store: str | None = None,
-        prune: bool = False,
-        org: str | None = None,
-        at: When = None,
-        host: str | None = None,
-        rejoin: bool = False,
-    ) -> Plan:
-        """Compare an organization's profile, policy, hosts, stores, links and folders with a declaration.
 
-        Args:
-            said: Path of an organization file, or a mapping with the same structure.
-            called: Name used in error messages when the input is a mapping.
-            store: Store at which folders are edited. Defaults to the first declared store that has the hierarchy.
-            prune: Remove entries that the declaration omits.
-            org: Organization to create or update. Defaults to the declared `name`, then to the only organization, or to
-                `main` in an empty lake.
-            at: Time of the edit. Defaults to the system time.
-            host: Which of the declared hosts this lake is. Defaults to the name that it already has, then to the host whose
-                `lake` is this location.
-            rejoin: Replace the lost lake of that host. No folders are created; the replicas fill by backfill.
+def plan_declaration(
+    context: LakeContext,
+    document: Document,
+    *,
+    label: str = "declaration",
+    store: str | None = None,
+    prune: bool = False,
+    org: str | None = None,
+    at: When = None,
+    host: str | None = None,
+    rejoin: bool = False,
+) -> Plan:
+    """Return the changes that make an organization match a declaration, for `commit_plan`.
 
-        Returns:
-            The required changes. Pass them to `carry_out` to apply them.
+    `label` names a mapping in error messages. `Lake.apply` describes the other arguments and the errors.
+    """
+    from pfspark.config.files import organization
 
-        Raises:
-            ScenarioError: If the declaration is invalid.
-            UsageError: If `store` is unknown, or `prune` is set and no stores are declared.
-            RefusedError: If the store would refuse a change.
-        """
-        from pfspark.config.files import organization
+    content, file = organization_document(document, label)
+    if org is None:
+        name = content.get("name") or (DEFAULT_ORG if not context.organizations else context.resolve_org(None))
+    else:
+        name = values.organization(org)
+    existing = _stores(context, name)
+    stores = {} if prune else {each: row["site"] for each, row in existing.items() if not row["retired"]}
+    declaration = organization.read(content, file, stores)
+    if prune and not declaration.stores:
+        raise UsageError(f"{file}: No stores are declared, so pruning would remove them all. Add a [stores.NAME] table.")
+    retiring, retired = ({each for each, row in rows.items() if row.get("retired")} for rows in (declaration.stores, existing))
+    entry = context.directory("organizations").get((name,))
+    hosting = host_planning.plan(
+        declaration,
+        entry,
+        existing,
+        where=context.where,
+        directory=host_planning.directory_of(document, file),
+        host=host,
+        rejoin=rejoin,
+        prune=prune,
+    )
+    candidates = [*(each for each in declaration.stores if each not in retiring | retired), *stores]
+    hosting = check_peers(context, name, hosting.editing_at(store, candidates), is_new=entry is None)
+    editor = _editing_store(context.current(), name, store, [each for each in candidates if hosting.is_local(each)])
+    versions = _edit_versions(context)
+    plan = planning.plan(
+        declaration,
+        replace(_organization_state(context, name, editor, prune=prune), hosting=hosting),
+        prune=prune,
+        at=context.checked_time(at) or datetime.now(UTC),
+        place=time.time_ns(),
+    )
+    if entry is not None and any(row["action"] != Action.SET_FOLDER for row in plan.rows["edits"]):
+        check_hierarchy_is_current(context, name, hosting)
+    name_warnings.check_stores(plan.rows["stores"], existing.values())
+    # Also compare with folders that will be pruned: a misspelled path would replace a folder with an empty one.
+    name_warnings.check_folders(declaration.folders, plan.paths)
+    return replace(plan, made_of=versions)
 
-        content, file = organization_document(said, called)
-        if org is None:
-            name = content.get("name") or (DEFAULT_ORG if not self.organizations else self._org(None))
-        else:
-            name = values.organization(org)
-        existing = self._stores(name)
-        stores = {} if prune else {each: row["site"] for each, row in existing.items() if not row["retired"]}
-        declaration = organization.read(content, file, stores)
-        if prune and not declaration.stores:
-            raise UsageError(f"{file}: No stores are declared, so pruning would remove them all. Add a [stores.NAME] table.")
-        retiring, retired = (
-            {each for each, row in rows.items() if row.get("retired")} for rows in (declaration.stores, existing)
-        )
-        entry = self._directory("organizations").get((name,))
-        hosting = host_planning.plan(
-            declaration,
-            entry,
-            existing,
-            where=self.where,
-            directory=host_planning.directory_of(said, file),
-            host=host,
-            rejoin=rejoin,
-            prune=prune,
-        )
-        candidates = [*(each for each in declaration.stores if each not in retiring | retired), *stores]
-        hosting = self._check_peers(name, hosting.editing_at(store, candidates), is_new=entry is None)
-        editor = _editing_store(self._current(), name, store, [each for each in candidates if hosting.is_local(each)])
-        versions = self._edit_versions()
-        plan = planning.plan(
-            declaration,
-            replace(self._organization_state(name, editor, prune=prune), hosting=hosting),
-            prune=prune,
-            at=self._checked_time(at) or datetime.now(UTC),
-            place=time.time_ns(),
-        )
-        if entry is not None and any(row["action"] != Action.SET_FOLDER for row in plan.rows["edits"]):
-            self._check_hierarchy_is_current(name, hosting)
-        name_warnings.check_stores(plan.rows["stores"], existing.values())
-        # Also compare with folders that will be pruned: a misspelled path would replace a folder with an empty one.
-        name_warnings.check_folders(declaration.folders, plan.paths)
-        return replace(plan, made_of=versions)
 
-    def _edit_versions(self) -> tuple[int, ...]:
-        """Return the table versions that change with every round and every edit."""
-        return tuple(self._tables.version(name) for name in ("rounds", "edits"))
+def _edit_versions(context: LakeContext) -> tuple[int, ...]:
+    """Return the table versions that change with every round and every edit."""
+    return tuple(context.tables.version(name) for name in ("rounds", "edits"))
 
-    def carry_out(self, made: Plan) -> None:
-        """Apply a plan.
 
-        Args:
-            made: Result of `plan`.
+def commit_plan(context: LakeContext, plan: Plan) -> None:
+    """Write a plan. Raise RefusedError if folder paths or affected directory entries have changed since it was created."""
 
-        Raises:
-            RefusedError: If folder paths or affected directory entries have changed since the plan was made.
-        """
+    def check_unchanged() -> None:
+        if plan.made_of == _edit_versions(context):
+            return
+        if {*_view(context.current(), plan.org, plan.store).paths()} != {*plan.paths}:
+            raise RefusedError("The folders were changed by another writer. Review them and apply again.")
 
-        def check_unchanged() -> None:
-            if made.made_of == self._edit_versions():
-                return
-            if {*_view(self._current(), made.org, made.store).paths()} != {*made.paths}:
-                raise RefusedError("The folders were changed by another writer. Review them and apply again.")
+    if plan.rows["edits"]:
+        check_unchanged()  # check before the first write, and again when the edits are committed
+    for table, rows in plan.rows.items():  # edits come last, after the stores that they refer to
+        if rows and table == "edits":
+            context.tables.append(table, rows_of(table, rows), precondition=check_unchanged)
+        elif rows:
+            context.write_directory(table, *rows)
 
-        if made.rows["edits"]:
-            check_unchanged()  # check before the first write, and again when the edits are committed
-        for table, rows in made.rows.items():  # edits come last, after the stores that they refer to
-            if rows and table == "edits":
-                self._tables.append(table, rows_of(table, rows), precondition=check_unchanged)
-            elif rows:
-                self._write_directory(table, *rows)
 
-    def declared(self, *, store: str | None = None, as_of: When = None, org: str | None = None) -> dict[str, Any]:
-        """Export the configuration of an organization.
+def export_declaration(
+    context: LakeContext, *, store: str | None = None, as_of: When = None, org: str | None = None
+) -> dict[str, Any]:
+    """Export the configuration of an organization.
 
-        Args:
-            store: Store whose hierarchy is used. Defaults to the first store that has it.
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Organization name. Optional if the lake has only one.
+    Args:
+        context: The open lake.
+        store: Store whose hierarchy is used. Defaults to the first store that has it.
+        as_of: Round number or time to query. Defaults to the current state.
+        org: Organization name. Optional if the lake has only one.
 
-        Returns:
-            A declaration in the format that `apply` accepts.
+    Returns:
+        A declaration in the format that `apply` accepts.
 
-        Raises:
-            UsageError: If a name is unknown, or the organization did not exist yet or cannot run.
-            RefusedError: If the store has no hierarchy yet or has two folders with the same path.
-        """
-        return self._declaration(store, as_of, org)[1]
+    Raises:
+        UsageError: If a name is unknown, or the organization did not exist yet or cannot run.
+        RefusedError: If the store has no hierarchy yet or has two folders with the same path.
+    """
+    return _declaration(context, store, as_of, org)[1]
 
-    def declared_line(self, *, store: str | None = None, as_of: When = None, org: str | None = None) -> JsonRecord:
-        """Return the result of `declared` as a JSON record.
 
-        Args:
-            store: Store whose hierarchy is used. Defaults to the first store that has it.
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Organization name. Optional if the lake has only one.
+def declaration_record(
+    context: LakeContext, *, store: str | None = None, as_of: When = None, org: str | None = None
+) -> JsonRecord:
+    """Return the result of `export_declaration` as an `organization` record, with settings formatted as strings."""
+    at, declaration, editor = _declaration(context, store, as_of, org)
+    formatted = {
+        name: {each: planning.as_strings(row) for each, row in declaration[name].items()} for name in ("stores", "folders")
+    }
+    return {
+        "org": declaration["name"],
+        "at": format_time(at),
+        "kind": "organization",
+        "store": editor,
+        "profile": declaration["profile"],
+        "start": format_time(declaration["start"]),
+        "suspended": bool(declaration.get("suspended")),
+        "options": planning.as_strings(declaration["policy"]),
+        **formatted,
+        **({"hosts": {name: each["lake"] for name, each in declaration["hosts"].items()}} if "hosts" in declaration else {}),
+        "links": [planning.as_strings(each) for each in declaration["links"]],
+    }
 
-        Returns:
-            An `organization` record with settings formatted as strings.
 
-        Raises:
-            UsageError: If a name is unknown, or the organization did not exist yet or cannot run.
-            RefusedError: If the store has no hierarchy yet or has two folders with the same path.
-        """
-        at, declaration, editor = self._declaration(store, as_of, org)
-        formatted = {
-            name: {each: planning.as_strings(row) for each, row in declaration[name].items()} for name in ("stores", "folders")
-        }
-        return {
-            "org": declaration["name"],
-            "at": format_time(at),
-            "kind": "organization",
-            "store": editor,
-            "profile": declaration["profile"],
-            "start": format_time(declaration["start"]),
-            "suspended": bool(declaration.get("suspended")),
-            "options": planning.as_strings(declaration["policy"]),
-            **formatted,
-            **({"hosts": {name: each["lake"] for name, each in declaration["hosts"].items()}} if "hosts" in declaration else {}),
-            "links": [planning.as_strings(each) for each in declaration["links"]],
-        }
+def update_options(
+    context: LakeContext, options: Mapping[str, Any] | None = None, profile: str | None = None, *, org: str | None = None
+) -> None:
+    """Change the options or profile of an organization, keeping its other overrides.
 
-    def set_options(
-        self, options: Mapping[str, Any] | None = None, profile: str | None = None, *, org: str | None = None
-    ) -> None:
-        """Change the options or profile of an organization, keeping its other overrides.
+    Args:
+        context: The open lake.
+        options: New option values by name.
+        profile: New profile. Defaults to the current one.
+        org: Organization name. Optional if the lake has only one.
 
-        Args:
-            options: New option values by name.
-            profile: New profile. Defaults to the current one.
-            org: Organization name. Optional if the lake has only one.
+    Raises:
+        UsageError: If the organization, profile or an option is invalid.
+        RefusedError: If another writer changed the organization concurrently.
+    """
+    entry = context.organization_entry(org)
+    overrides: dict[str, Any] = json.loads(
+        entry["options"] or "{}"
+    )  # not validated yet, so that an invalid option can be replaced
+    merged = dict(expand_groups(overrides)) | dict(expand_groups(options or {}))
+    defaults = load_profile(entry["profile"] if profile is None else profile, conf_folder())
+    options_text = differences_text(override(defaults, merged), defaults)
+    context.write_directory("organizations", {**entry, "profile": defaults.profile, "options": options_text})
 
-        Raises:
-            UsageError: If the organization, profile or an option is invalid.
-            RefusedError: If another writer changed the organization concurrently.
-        """
-        entry = self._organization(org)
-        overrides: dict[str, Any] = json.loads(
-            entry["options"] or "{}"
-        )  # not validated yet, so that an invalid option can be replaced
-        merged = dict(expand_groups(overrides)) | dict(expand_groups(options or {}))
-        defaults = load_profile(entry["profile"] if profile is None else profile, conf_folder())
-        options_text = differences_text(override(defaults, merged), defaults)
-        self._write_directory("organizations", {**entry, "profile": defaults.profile, "options": options_text})
 
-    def needed(self, store: str, *, org: str | None = None) -> str | None:
-        """Check whether a store is still needed before retiring it.
+def retirement_blocker(context: LakeContext, store: str, *, org: str | None = None) -> str | None:
+    """Describe a store's replicas, pending edits and incoming folders, or return None if it has none and can be retired.
 
-        Args:
-            store: Store name.
-            org: Organization name. Optional if the lake has only one.
+    A store of another host is checked in that host's lake, and is blocked if the lake cannot be read.
+    """
+    return _blockers(context, context.current(), context.resolve_org(org, store)).get(store)
 
-        Returns:
-            A description of its replicas, pending edits and incoming folders, or None if it has none. A store of another host
-            is checked in that host's lake, and counts as needed if the lake cannot be read.
 
-        Raises:
-            UsageError: If the organization or store is unknown.
-        """
-        return self._blockers(self._current(), self._org(org, store)).get(store)
+def _blockers(context: LakeContext, lookup: Lookup, org: str, pruning: str | None = None) -> dict[str, str]:
+    """Return the `_retirement_blockers` of the stores at all hosts."""
+    head = context.runner.head()
+    if (hosts := head.hosts.get(org)) is None:
+        return _retirement_blockers(lookup, org, pruning)
+    # A host is not normally read once its last store is retired, but that store may still have replicas.
+    peers = context.runner.exchange.reader.read({org: replace(hosts, retired=frozenset())}, head.snapshot.row.cursors)
+    state = host_queries.with_peers(lookup.state, peers, host_queries.PLACEMENT, organizations([org]))
+    remote = hosts.stores.keys() - {*hosts.stores_of(hosts.local)}
+    return _retirement_blockers(Lookup(state), org, pruning, remote) | {
+        store: f"its host, {host}, cannot be read, so its replicas and waiting edits are unknown; "
+        f"run `pfspark drain {store}` to see what it last reported"
+        for store, host in host_queries.unread_stores(state, org).items()
+    }
 
-    def _blockers(self, lookup: Lookup, org: str, pruning: str | None = None) -> dict[str, str]:
-        """Return the `_retirement_blockers` of the stores at all hosts."""
-        head = self._runner.head()
-        if (hosts := head.hosts.get(org)) is None:
-            return _retirement_blockers(lookup, org, pruning)
-        # A host is not normally read once its last store is retired, but that store may still have replicas.
-        peers = self._runner.exchange.reader.read({org: replace(hosts, retired=frozenset())}, head.snapshot.row.cursors)
-        state = host_queries.with_peers(lookup.state, peers, host_queries.PLACEMENT, organizations([org]))
-        remote = hosts.stores.keys() - {*hosts.stores_of(hosts.local)}
-        return _retirement_blockers(Lookup(state), org, pruning, remote) | {
-            store: f"its host, {host}, cannot be read, so its replicas and waiting edits are unknown; "
-            f"run `pfspark drain {store}` to see what it last reported"
-            for store, host in host_queries.unread_stores(state, org).items()
-        }
 
-    def unlinked(self, *, org: str | None = None) -> tuple[str, ...]:
-        """List the sites of a multi-site organization that have no link.
+def unlinked_sites(context: LakeContext, *, org: str | None = None) -> tuple[str, ...]:
+    """Return the sites of a multi-site organization that have no link. Messages to them have no cost or delay."""
+    name = context.resolve_org(org)
+    return planning.unlinked(_stores(context, name).values(), links_of(context, name))
 
-        Args:
-            org: Organization name. Optional if the lake has only one.
 
-        Returns:
-            Site names. Messages to these sites have no cost or delay.
+def folder_records(
+    context: LakeContext, folder: str, *, store: str | None = None, as_of: When = None, org: str | None = None
+) -> Iterator[JsonRecord]:
+    """Yield one record per store that knows a folder, with its replica list and properties."""
+    lookup = context.lookup(as_of, org)
+    found = list(query_records(context, "folders", as_of, org=org, store=store, folder=folder))
+    values_by_folder: dict[tuple[str, str, str], dict[str, str]] = defaultdict(dict)
+    for row in lookup.records("tree", org={record["org"] for record in found}, folder={record["id"] for record in found}):
+        values_by_folder[row["org"], row["store"], row["folder"]][row["property"]] = row["value"]
+    for record in found:
+        properties = properties_of(values_by_folder[record["org"], record["store"], record["id"]])
+        yield {**record, "properties": planning.as_strings(planning.format_properties(properties))}
 
-        Raises:
-            UsageError: If the organization is unknown.
-        """
-        name = self._org(org)
-        return planning.unlinked(self._stores(name).values(), self._links(name))
 
-    def folder_lines(
-        self, folder: str, *, store: str | None = None, as_of: When = None, org: str | None = None
-    ) -> Iterator[JsonRecord]:
-        """Describe a folder as it appears at each store.
+def _declaration(
+    context: LakeContext, store: str | None, as_of: When, org: str | None
+) -> tuple[datetime, dict[str, Any], str | None]:
+    """Return an organization's time, its declaration, and the store whose hierarchy the declaration describes."""
+    org = context.resolve_org(org, store)
+    reader = open_reader(context, as_of, org)
+    if org not in reader.policies:
+        raise UsageError(f"Organization {org!r} did not exist yet or cannot run. Run `pfspark status` for details.")
+    lookup = context.lookup(as_of, org)
+    row, policy = reader.organizations[org], reader.policies[org]
+    stores, links = (
+        {tuple(each[key] for key in keys): each for each in lookup.records(name, org=org)}
+        for name, keys in (("stores", ("store",)), ("links", ("from_site", "to_site")))
+    )
+    hosts = hosts_of(row, stores.values())
+    stores = {key: {**each, "host": hosts and hosts.stores[each["store"]]} for key, each in stores.items()}
+    local = hosts.stores_of(hosts.local) if hosts else [name for (name,) in sorted(stores)]
+    names = [name for name in local if not stores[name,]["retired"]]
+    sites = {each["site"] for each in stores.values()}  # links to sites without stores are omitted
+    editor = _editing_store(lookup, org, store, names)
+    view = _view(lookup, org, editor)
+    declaration = {
+        "name": org,
+        "profile": row["profile"],
+        "start": row["start"].astimezone(UTC),
+        **({"suspended": True} if row["suspended"] else {}),
+        "policy": differences(policy, load_profile(row["profile"], conf_folder())),
+        **({"hosts": {name: {"lake": lake} for name, lake in hosts.lakes.items()}} if hosts else {}),
+        "stores": {name: planning.format_store(each) for (name,), each in sorted(stores.items())},
+        "links": planning.format_links({pair: row for pair, row in links.items() if {*pair} <= sites}),
+        "folders": {
+            path: planning.format_folder(view.folders[planning.unique_folder(view, path, refs)])
+            for path, refs in sorted(view.paths().items())
+        },
+    }
+    return reader.at[org], declaration, editor
 
-        Args:
-            folder: Folder path or ID.
-            store: Limit the result to this store.
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Limit the result to this organization.
 
-        Returns:
-            One record per store that knows the folder, with its replica list and properties.
+def _organization_state(context: LakeContext, org: str, editor: str | None, *, prune: bool) -> OrganizationState:
+    lookup = context.current()
+    return OrganizationState(
+        name=org,
+        entry=context.directory("organizations").get((org,)),
+        stores=_stores(context, org),
+        links=links_of(context, org),
+        view=_view(lookup, org, editor),
+        needed=cache(partial(_blockers, context, lookup, org, editor if prune else None)),
+        converged_view=partial(converged_view, lookup, org, folder_refs.stores_of(lookup, org)),
+    )
 
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        lookup = self._as_of(as_of, org)
-        found = list(self.lines("folders", as_of, org=org, store=store, folder=folder))
-        values_by_folder: dict[tuple[str, str, str], dict[str, str]] = defaultdict(dict)
-        for row in lookup.records("tree", org={record["org"] for record in found}, folder={record["id"] for record in found}):
-            values_by_folder[row["org"], row["store"], row["folder"]][row["property"]] = row["value"]
-        for record in found:
-            properties = properties_of(values_by_folder[record["org"], record["store"], record["id"]])
-            yield {**record, "properties": planning.as_strings(planning.format_properties(properties))}
 
-    def _declaration(self, store: str | None, as_of: When, org: str | None) -> tuple[datetime, dict[str, Any], str | None]:
-        """Return an organization's time, its declaration, and the store whose hierarchy the declaration describes."""
-        org = self._org(org, store)
-        reader = self.answers(as_of, org)
-        if org not in reader.policies:
-            raise UsageError(f"Organization {org!r} did not exist yet or cannot run. Run `pfspark status` for details.")
-        lookup = self._as_of(as_of, org)
-        row, policy = reader.organizations[org], reader.policies[org]
-        stores, links = (
-            {tuple(each[key] for key in keys): each for each in lookup.records(name, org=org)}
-            for name, keys in (("stores", ("store",)), ("links", ("from_site", "to_site")))
-        )
-        hosts = hosts_of(row, stores.values())
-        stores = {key: {**each, "host": hosts and hosts.stores[each["store"]]} for key, each in stores.items()}
-        local = hosts.stores_of(hosts.local) if hosts else [name for (name,) in sorted(stores)]
-        names = [name for name in local if not stores[name,]["retired"]]
-        sites = {each["site"] for each in stores.values()}  # links to sites without stores are omitted
-        editor = _editing_store(lookup, org, store, names)
-        view = _view(lookup, org, editor)
-        declaration = {
-            "name": org,
-            "profile": row["profile"],
-            "start": row["start"].astimezone(UTC),
-            **({"suspended": True} if row["suspended"] else {}),
-            "policy": differences(policy, load_profile(row["profile"], conf_folder())),
-            **({"hosts": {name: {"lake": lake} for name, lake in hosts.lakes.items()}} if hosts else {}),
-            "stores": {name: planning.format_store(each) for (name,), each in sorted(stores.items())},
-            "links": planning.format_links({pair: row for pair, row in links.items() if {*pair} <= sites}),
-            "folders": {
-                path: planning.format_folder(view.folders[planning.unique_folder(view, path, refs)])
-                for path, refs in sorted(view.paths().items())
-            },
-        }
-        return reader.at[org], declaration, editor
-
-    def _organization_state(self, org: str, editor: str | None, *, prune: bool) -> OrganizationState:
-        lookup = self._current()
-        return OrganizationState(
-            name=org,
-            entry=self._directory("organizations").get((org,)),
-            stores=self._stores(org),
-            links=self._links(org),
-            view=_view(lookup, org, editor),
-            needed=cache(partial(self._blockers, lookup, org, editor if prune else None)),
-            converged_view=partial(converged_view, lookup, org, folder_refs.stores_of(lookup, org)),
-        )
-
-    def _stores(self, org: str) -> dict[str, JsonRecord]:
-        """Return an organization's stores by name, including retired ones."""
-        return {store: row for (owner, store), row in sorted(self._directory("stores").items()) if owner == org}
+def _stores(context: LakeContext, org: str) -> dict[str, JsonRecord]:
+    """Return an organization's stores by name, including retired ones."""
+    return {store: row for (owner, store), row in sorted(context.directory("stores").items()) if owner == org}
 
 
 def _view(lookup: Lookup, org: str, store: str | None) -> StoreView:

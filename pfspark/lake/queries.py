@@ -2,27 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import islice
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import UsageError
-from pfspark.lake.context import When, round_or_time
-from pfspark.lake.record_queries import RecordQueries
+from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.record_queries import query_records
+from pfspark.lake.snapshots import check_exists, check_queryable, open_reader, record_filter
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
-from pfspark.model.units import did_you_mean
 from pfspark.query import folder_refs, records
-from pfspark.query.json_records import RecordFilter
 from pfspark.query.reader import SnapshotReader
 from pfspark.spark.conversion import records_to_arrow, struct
 from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
 from pfspark.spark.relation import Relation
 
 
-class DataFrameQueries(RecordQueries):
-    """Queries that return DataFrames."""
+class DataFrameQueries:
+    """The `Lake` methods that return DataFrames."""
+
+    _context: LakeContext
 
     def table(self, name: str, as_of: When = None, *, org: str | None = None) -> DataFrame:
         """Read the committed rows of a table.
@@ -43,7 +44,7 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._tables.read(name, round_or_time(as_of), org)
+        return self._context.tables.read(name, round_or_time(as_of), org)
 
     def state(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -63,7 +64,7 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._query(records.cnsets, self.answers(as_of, org), store, folder, as_of, org)
+        return _filtered(self._context, records.cnsets, open_reader(self._context, as_of, org), store, folder, as_of, org)
 
     def ranges(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -84,7 +85,7 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._query(records.ranges, self.answers(as_of, org), store, folder, as_of, org)
+        return _filtered(self._context, records.ranges, open_reader(self._context, as_of, org), store, folder, as_of, org)
 
     def replicas(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -104,7 +105,7 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._query(records.replicas, self.answers(as_of, org), store, folder, as_of, org)
+        return _filtered(self._context, records.replicas, open_reader(self._context, as_of, org), store, folder, as_of, org)
 
     def folders(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -124,7 +125,7 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._query(records.folders, self.answers(as_of, org), store, folder, as_of, org)
+        return _filtered(self._context, records.folders, open_reader(self._context, as_of, org), store, folder, as_of, org)
 
     def stores(self, as_of: When = None, *, store: str | None = None, org: str | None = None) -> DataFrame:
         """List the stores in the directory.
@@ -141,39 +142,7 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._frame("store", self.lines("stores", as_of, org=org, store=store))
-
-    def links(self, as_of: When = None, *, org: str | None = None) -> DataFrame:
-        """List the links between sites.
-
-        Args:
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Limit the result to this organization.
-
-        Returns:
-            A DataFrame with one row per directed link.
-
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        return self._frame("link", self.lines("links", as_of, org=org))
-
-    def options(self, as_of: When = None, *, org: str | None = None) -> DataFrame:
-        """List policy options.
-
-        Args:
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Limit the result to this organization.
-
-        Returns:
-            A DataFrame with one row per organization and option, with its value, profile default and description.
-
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        return self._frame("option", self.lines("options", as_of, org=org))
+        return to_dataframe(self._context, "store", query_records(self._context, "stores", as_of, org=org, store=store))
 
     def gaps(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -193,8 +162,8 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        reader = self.answers(as_of, org)
-        return self._query(reader.gap_query, reader, store, folder, as_of, org)
+        reader = open_reader(self._context, as_of, org)
+        return _filtered(self._context, reader.gap_query, reader, store, folder, as_of, org)
 
     def referrals(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -214,7 +183,7 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._query(records.referrals, self.answers(as_of, org), store, folder, as_of, org)
+        return _filtered(self._context, records.referrals, open_reader(self._context, as_of, org), store, folder, as_of, org)
 
     def events(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -234,7 +203,9 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._frame("event", self.lines("events", as_of, org=org, store=store, folder=folder))
+        return to_dataframe(
+            self._context, "event", query_records(self._context, "events", as_of, org=org, store=store, folder=folder)
+        )
 
     def items(
         self, store: str | None = None, folder: str | None = None, as_of: When = None, *, org: str | None = None
@@ -255,12 +226,7 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        if {org, store, folder} != {None}:
-            org = self._org(org, store)
-        self._check_queryable(store, org)
-        reader = self.answers(as_of, org)
-        folder_ids = None if folder is None else folder_refs.resolve_query_folders(reader.replication, str(org), store, folder)
-        return records.winning_changes(reader.selection_by_id(store, folder_ids), reader.conflict_methods).dataframe()
+        return query_items(self._context, store, folder, as_of, org=org)
 
     def messages(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -281,59 +247,16 @@ class DataFrameQueries(RecordQueries):
             LakeError: If the requested round is not available.
         """
         if {org, store, folder} != {None}:
-            org = self._org(org, store)
+            org = self._context.resolve_org(org, store)
         found = self.table("messages", as_of, org=org)
         if org is not None:
             found = found.where(F.col("org") == org)
         if store is not None:
             found = found.where((F.col("store") == store) | F.exists("recipients", lambda to: to["store"] == store))
         if folder is not None:
-            ids = folder_refs.resolve_query_folders(self._state(as_of, org), str(org), None, folder)
+            ids = folder_refs.resolve_query_folders(self._context.state(as_of, org), str(org), None, folder)
             found = found.where(F.col("folder").isin(*sorted(ids)))
         return found
-
-    def refer(
-        self,
-        store: str | None = None,
-        folder: str | None = None,
-        as_of: When = None,
-        *,
-        site: str | None = None,
-        org: str | None = None,
-    ) -> Iterator[JsonRecord]:
-        """Find the replicas to which stores refer clients.
-
-        Args:
-            store: Limit the result to this store.
-            folder: Limit the result to this folder path or ID.
-            as_of: Round number or time to query. Defaults to the current state.
-            site: Limit the result to the stores in this site.
-            org: Limit the result to this organization. Required with other filters if the lake has several.
-
-        Returns:
-            One referral record per store and folder.
-
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        if {store, folder, site} != {None}:
-            org = self._org(org, store)
-        self._check_queryable(store, org)
-        reader = self.answers(as_of, org)
-        sites = {(row["org"], row["store"]): row["site"] for row in reader.stores()}
-        if site is not None and site not in sites.values():
-            raise UsageError(f"Unknown site {site!r}.{did_you_mean(site, sorted(set(sites.values())))}")
-        if hosts := reader.hosts.get(str(org)):
-            selected = sorted(name for (_, name), each in sites.items() if each == site)
-            if selected and not {*selected} & {*hosts.stores_of(hosts.local)}:
-                self._check_local(str(org), selected[0])
-        folder_ids = (
-            folder_refs.resolve_query_folders(reader.replication, str(org), store, folder) if folder is not None else None
-        )
-        for record in reader.referrals(folder_ids, asked=RecordFilter(store)):
-            if site in (None, sites[record["org"], record["store"]]):
-                yield record
 
     def rounds(self, as_of: When = None, *, org: str | None = None) -> DataFrame:
         """Read the ledger.
@@ -349,36 +272,50 @@ class DataFrameQueries(RecordQueries):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        name = None if org is None else self._org(org)
+        name = None if org is None else self._context.resolve_org(org)
         found = self.table("rounds", as_of, org=name)
         if name is None:
             return found
         return found.where(F.exists("turns", lambda turn: turn["org"] == name))
 
-    def _query(
-        self, query: Callable[[records.Selection], records.Query], reader: SnapshotReader, store: str | None, folder: str | None,
-        as_of: When, org: str | None,
-    ) -> DataFrame:  # fmt: skip
-        """Run a query filtered by store and folder.
 
-        Raise UsageError if the store or folder does not exist and the result is empty, and RefusedError if another host runs the
-        store.
-        """
-        self._check_queryable(store, org)
-        rows = query(reader.selection(self._record_filter(reader, store, folder))).dataframe()
-        try:
-            self.expect(store, folder, as_of, org=org)
-        except UsageError:
-            if rows.isEmpty():
-                raise
-        return rows
+def query_items(
+    context: LakeContext, store: str | None = None, folder: str | None = None, as_of: When = None, *, org: str | None = None
+) -> DataFrame:
+    """Return the winning change of each item at each store; see `Lake.items`."""
+    if {org, store, folder} != {None}:
+        org = context.resolve_org(org, store)
+    check_queryable(context, store, org)
+    reader = open_reader(context, as_of, org)
+    folder_ids = None if folder is None else folder_refs.resolve_query_folders(reader.replication, str(org), store, folder)
+    return records.winning_changes(reader.selection_by_id(store, folder_ids), reader.conflict_methods).dataframe()
 
-    def _frame(self, kind: str, rows: Iterable[JsonRecord]) -> DataFrame:
-        """Turn JSON records into a DataFrame. Each full page moves to the executors before the next one is read."""
-        evaluator, remaining = Evaluator(self._tables.session, self._runner.materializer), iter(rows)
-        pages = Relation.empty(struct(RECORD_SCHEMAS[kind].ddl.replace("timestamp", "string")))
-        while page := records_to_arrow(kind, islice(remaining, PAGE_ROWS)):
-            added = Relation.of(page, pages.columns)
-            pages = pages.union(evaluator.spilled(added) if page.num_rows == PAGE_ROWS else added)
-        texts = evaluator.dataframe(pages)
-        return texts.select(*[F.col(column.name).cast(column.dataType) for column in struct(RECORD_SCHEMAS[kind].ddl)])
+
+def _filtered(
+    context: LakeContext, query: Callable[[records.Selection], records.Query], reader: SnapshotReader,
+    store: str | None, folder: str | None, as_of: When, org: str | None,
+) -> DataFrame:  # fmt: skip
+    """Run a query filtered by store and folder.
+
+    Raise UsageError if the store or folder does not exist and the result is empty, and RefusedError if another host runs the
+    store.
+    """
+    check_queryable(context, store, org)
+    rows = query(reader.selection(record_filter(reader, store, folder))).dataframe()
+    try:
+        check_exists(context, store, folder, as_of, org=org)
+    except UsageError:
+        if rows.isEmpty():
+            raise
+    return rows
+
+
+def to_dataframe(context: LakeContext, kind: str, rows: Iterable[JsonRecord]) -> DataFrame:
+    """Turn JSON records into a DataFrame. Each full page moves to the executors before the next one is read."""
+    evaluator, remaining = Evaluator(context.tables.session, context.runner.materializer), iter(rows)
+    pages = Relation.empty(struct(RECORD_SCHEMAS[kind].ddl.replace("timestamp", "string")))
+    while page := records_to_arrow(kind, islice(remaining, PAGE_ROWS)):
+        added = Relation.of(page, pages.columns)
+        pages = pages.union(evaluator.spilled(added) if page.num_rows == PAGE_ROWS else added)
+    texts = evaluator.dataframe(pages)
+    return texts.select(*[F.col(column.name).cast(column.dataType) for column in struct(RECORD_SCHEMAS[kind].ddl)])

@@ -8,10 +8,11 @@ from itertools import chain
 from typing import Any
 
 from pfspark.errors import UsageError
-from pfspark.lake.context import When
-from pfspark.lake.snapshots import Snapshots
+from pfspark.lake.context import LakeContext, When
+from pfspark.lake.snapshots import check_exists, check_queryable, open_reader, record_filter
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
+from pfspark.query import folder_refs
 from pfspark.query.json_records import RecordFilter
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.directory import directory, policies_of
@@ -52,24 +53,10 @@ LOCAL_KINDS = (*FILTERED_QUERIES, "events")
 """The record kinds that a lake has only for the stores that it runs."""
 
 
-class RecordQueries(Snapshots):
-    """Queries that return JSON records."""
+class RecordQueries:
+    """The `Lake` methods that return JSON records and overdue work."""
 
-    def status_lines(self, as_of: When = None, *, org: str | None = None) -> Iterator[JsonRecord]:
-        """Report convergence and pending work.
-
-        Args:
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Limit the result to this organization.
-
-        Returns:
-            One record per organization. An organization is not `equal` before its first round.
-
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        return self.answers(as_of, org).status(None if as_of is not None else datetime.now(UTC))
+    _context: LakeContext
 
     def overdue(self, age: timedelta = timedelta(0), *, as_of: When = None, org: str | None = None) -> list[str]:
         """List overdue work and organizations that cannot run.
@@ -87,7 +74,7 @@ class RecordQueries(Snapshots):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        reader = self.answers(as_of, org)
+        reader = open_reader(self._context, as_of, org)
         _, invalid = policies_of(**directory(reader.snapshot))
         return [reason for name, reason in sorted(invalid.items()) if org in (None, name)] + list(
             reader.overdue(age, None if as_of is not None else datetime.now(UTC))
@@ -114,55 +101,86 @@ class RecordQueries(Snapshots):
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        if kind not in RECORD_QUERIES:
-            raise UsageError(
-                f"Unknown record kind {kind!r}. Valid values: {', '.join(RECORD_QUERIES)}.{did_you_mean(kind, RECORD_QUERIES)}"
-            )
-        if kind in LOCAL_KINDS:
-            self._check_queryable(store, org)
-        reader = self.answers(as_of, org)
-        selector = self._record_filter(reader, store, folder)
-        if kind in FILTERED_QUERIES and (store, folder) != (None, None):
-            return self._check_if_empty(FILTERED_QUERIES[kind](reader, selector), store, as_of, org, folder)
-        found: Iterable[JsonRecord] = RECORD_QUERIES[kind](reader)
-        if kind == "rounds" and org is not None:
-            found = (record for record in found if org in record["turns"])
-        return self._check_if_empty(filter(selector.matches, found), store, as_of, org, folder, local=kind == "edits")
+        return query_records(self._context, kind, as_of, org=org, store=store, folder=folder)
 
-    def last_edits(
-        self, most: int, as_of: When = None, *, org: str | None = None, store: str | None = None, folder: str | None = None,
-        outcome: str | None = None,
-    ) -> Iterator[JsonRecord]:  # fmt: skip
-        """List the most recent edits.
 
-        Args:
-            most: Maximum number of edits per organization.
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Limit the result to this organization.
-            store: Limit the result to this store.
-            folder: Limit the result to this folder path or ID.
-            outcome: Limit the result to this outcome, such as `"refused"`.
+def status_records(context: LakeContext, as_of: When = None, *, org: str | None = None) -> Iterator[JsonRecord]:
+    """Return one `status` record per organization. An organization is not `equal` before its first round."""
+    return open_reader(context, as_of, org).status(None if as_of is not None else datetime.now(UTC))
 
-        Returns:
-            One record per edit.
 
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        reader = self.answers(as_of, org)
-        selector = self._record_filter(reader, store, folder)
-        found = reader.last_edits(lambda record: selector.matches(record) and outcome in (None, record["outcome"]), most)
-        return self._check_if_empty(found, store, as_of, org, folder, local=True)
+def query_records(
+    context: LakeContext,
+    kind: str,
+    as_of: When = None,
+    *,
+    org: str | None = None,
+    store: str | None = None,
+    folder: str | None = None,
+) -> Iterator[JsonRecord]:
+    """Return the JSON records of one kind; see `Lake.lines`."""
+    if kind not in RECORD_QUERIES:
+        raise UsageError(
+            f"Unknown record kind {kind!r}. Valid values: {', '.join(RECORD_QUERIES)}.{did_you_mean(kind, RECORD_QUERIES)}"
+        )
+    if kind in LOCAL_KINDS:
+        check_queryable(context, store, org)
+    reader = open_reader(context, as_of, org)
+    selector = record_filter(reader, store, folder)
+    if kind in FILTERED_QUERIES and (store, folder) != (None, None):
+        return check_if_empty(context, FILTERED_QUERIES[kind](reader, selector), store, as_of, org, folder)
+    found: Iterable[JsonRecord] = RECORD_QUERIES[kind](reader)
+    if kind == "rounds" and org is not None:
+        found = (record for record in found if org in record["turns"])
+    return check_if_empty(context, filter(selector.matches, found), store, as_of, org, folder, local=kind == "edits")
 
-    def _check_if_empty(
-        self, records: Iterator[JsonRecord], store: str | None, as_of: When, org: str | None, folder: str | None = None, *,
-        local: bool = False,
-    ) -> Iterator[JsonRecord]:  # fmt: skip
-        """Return the records. If there are none, first check the store and folder; see `expect`."""
-        if (nonempty := _nonempty(records)) is None:
-            self.expect(store, folder, as_of, org=org, local=local)
-        return nonempty or iter(())
+
+def latest_edits(
+    context: LakeContext, limit: int, as_of: When = None, *, org: str | None = None, store: str | None = None,
+    folder: str | None = None, outcome: str | None = None,
+) -> Iterator[JsonRecord]:  # fmt: skip
+    """Return the records of the last `limit` edits of each organization, optionally with one `outcome`, such as `"refused"`."""
+    reader = open_reader(context, as_of, org)
+    selector = record_filter(reader, store, folder)
+    found = reader.last_edits(lambda record: selector.matches(record) and outcome in (None, record["outcome"]), limit)
+    return check_if_empty(context, found, store, as_of, org, folder, local=True)
+
+
+def referral_records(
+    context: LakeContext,
+    store: str | None = None,
+    folder: str | None = None,
+    as_of: When = None,
+    *,
+    site: str | None = None,
+    org: str | None = None,
+) -> Iterator[JsonRecord]:
+    """Yield the replicas to which each store refers clients, by folder. `site` selects the stores in one site."""
+    if {store, folder, site} != {None}:
+        org = context.resolve_org(org, store)
+    check_queryable(context, store, org)
+    reader = open_reader(context, as_of, org)
+    sites = {(row["org"], row["store"]): row["site"] for row in reader.stores()}
+    if site is not None and site not in sites.values():
+        raise UsageError(f"Unknown site {site!r}.{did_you_mean(site, sorted(set(sites.values())))}")
+    if hosts := reader.hosts.get(str(org)):
+        selected = sorted(name for (_, name), each in sites.items() if each == site)
+        if selected and not {*selected} & {*hosts.stores_of(hosts.local)}:
+            context.check_local(str(org), selected[0])
+    folder_ids = folder_refs.resolve_query_folders(reader.replication, str(org), store, folder) if folder is not None else None
+    for record in reader.referrals(folder_ids, asked=RecordFilter(store)):
+        if site in (None, sites[record["org"], record["store"]]):
+            yield record
+
+
+def check_if_empty(
+    context: LakeContext, records: Iterator[JsonRecord], store: str | None, as_of: When, org: str | None,
+    folder: str | None = None, *, local: bool = False,
+) -> Iterator[JsonRecord]:  # fmt: skip
+    """Return the records. If there are none, first check the store and folder; see `check_exists`."""
+    if (nonempty := _nonempty(records)) is None:
+        check_exists(context, store, folder, as_of, org=org, local=local)
+    return nonempty or iter(())
 
 
 def _nonempty(records: Iterator[JsonRecord]) -> Iterator[JsonRecord] | None:

@@ -11,9 +11,10 @@ from pyspark.sql import DataFrame
 
 from pfspark import cnset, cntext
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake.context import When
-from pfspark.lake.edits import Edits
+from pfspark.lake.context import LakeContext, When
+from pfspark.lake.edits import check_accepted, start_batch, submit_batch, submit_edit
 from pfspark.lake.folder_batch import FolderBatch
+from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import REPLICA_PREFIX, ROOT, Action, Listing
 from pfspark.model.keys import ORIGIN_KEY
 from pfspark.model.paths import slash_path
@@ -42,8 +43,10 @@ class ReplicaChanges:
     unchanged: Mapping[str, str]
 
 
-class Replicas(Edits):
+class Replicas:
     """The `Lake` methods that edit replica lists."""
+
+    _context: LakeContext
 
     @overload
     def replica_add(
@@ -84,74 +87,11 @@ class Replicas(Edits):
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
-        self._check_not_retired(self._org(org, replica), replica)
+        context = self._context
+        context.check_not_retired(context.resolve_org(org, replica), replica)
         if recursive:
-            return self._set_subtree(self._org(org, store), store, folder, replica, Listing.LISTED, at)
-        return self._edit(org, store, Action.SET_FOLDER, folder, {f"{REPLICA_PREFIX}{replica}": str(Listing.LISTED)}, at)
-
-    @overload
-    def replica_move(
-        self, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], *,
-        org: str | None = None, at: When = None, recursive: Literal[False] = False,
-    ) -> str: ...  # fmt: skip
-
-    @overload
-    def replica_move(
-        self, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], *,
-        org: str | None = None, at: When = None, recursive: Literal[True],
-    ) -> ReplicaChanges: ...  # fmt: skip
-
-    @overload
-    def replica_move(
-        self, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], *,
-        org: str | None = None, at: When = None, recursive: bool,
-    ) -> str | ReplicaChanges: ...  # fmt: skip
-
-    def replica_move(
-        self, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], *,
-        org: str | None = None, at: When = None, recursive: bool = False,
-    ) -> str | ReplicaChanges:  # fmt: skip
-        """Move a replica to another store (R142).
-
-        Adds the new replica, waits until all stores list it and it has all changes of the old one, then removes the old
-        one. A host verifies this in the lakes of its peers, so all of them must be readable and run their own rounds.
-
-        Args:
-            store: Store at which the edit is made.
-            folder: Folder path or ID.
-            source: Store to move from.
-            target: Store to move to.
-            wait: Called repeatedly with a description of the pending work. It must run a round or wait for another process
-                to run one.
-            org: Organization name. Optional if the lake has only one.
-            at: Time of the edit. Defaults to the system time.
-            recursive: Include all subfolders; `"/"` then selects every folder. All are validated before any is changed.
-
-        Returns:
-            The ID of the edit that removes the old replica. With `recursive`, a `ReplicaChanges` with the `edits` and the
-            `unchanged` folders.
-
-        Raises:
-            UsageError: If a name is unknown, or `source` equals `target`.
-            RefusedError: If `source` is not on the replica list, or an edit is refused.
-        """
-        org = self._org(org, store, source, target)
-        if source == target:
-            raise UsageError(f"Source and target are both {source}. Specify two different stores.")
-        if recursive:
-            return self._move_subtree(org, store, folder, source, target, wait, at)
-        folder_id = self._folder(org, store, folder)
-        holders = sorted(self._current().values("lists", "peer", org=org, store=store, folder=folder_id, listing=Listing.LISTED))
-        if source not in holders:
-            raise RefusedError(
-                f"Store {source} is not on the replica list of {folder!r}. "
-                f"Choose a source from the list at {store}: {', '.join(holders) or '(empty)'}."
-            )
-        added = self.replica_add(store, folder, target, org=org, at=at)
-        while awaited := self._outstanding(org, [folder_id], source, target)[folder_id]:
-            wait("; ".join(awaited))
-            self.accepted(added, org=org)
-        return self.replica_remove(store, folder_id, source, org=org, at=at)
+            return _set_subtree(context, context.resolve_org(org, store), store, folder, replica, Listing.LISTED, at)
+        return submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(replica, Listing.LISTED), at)
 
     @overload
     def replica_remove(
@@ -192,93 +132,155 @@ class Replicas(Edits):
             UsageError: If the organization, a store or a folder is unknown, or a value is invalid.
             RefusedError: If the store is retired or the edit is not allowed in its view of the hierarchy.
         """
-        self._org(org, replica)
+        context = self._context
+        context.resolve_org(org, replica)
         if recursive:
-            return self._set_subtree(self._org(org, store), store, folder, replica, Listing.REMOVED, at)
-        return self._edit(org, store, Action.SET_FOLDER, folder, {f"{REPLICA_PREFIX}{replica}": str(Listing.REMOVED)}, at)
+            return _set_subtree(context, context.resolve_org(org, store), store, folder, replica, Listing.REMOVED, at)
+        return submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(replica, Listing.REMOVED), at)
 
-    def _open_subtree(self, org: str, store: str, folder: str) -> tuple[FolderBatch, str]:
-        """Start a batch of edits for a folder's subtree, and return it with the ID of the subtree's root.
 
-        Only `/` selects the whole hierarchy. An empty string does not, because it is often an unset shell variable.
-        """
-        self._check_not_retired(org, store)
-        if slash_path(folder) == "/":
-            return self._batch(org, store), ROOT
-        lookup, root = self._current(), self._folder(org, store, folder)
-        path = StoreView(RelatedFolders(lookup, org, store).of_folders([root], PATH_TABLES), store).path(root)
-        if path is None:
-            raise RefusedError(f"Folder {folder} is deleted or unknown at {store}. Run `pfspark folder list`.")
-        # Also load other folders with the same path, so that `_subtree` can tell which paths are ambiguous.
-        return self._batch(org, store, [root, *folder_refs.folders_at_path(lookup, org, store, path)]), root
+def relocate_replica(
+    context: LakeContext, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], *,
+    org: str | None = None, at: When = None, recursive: bool = False,
+) -> str | ReplicaChanges:  # fmt: skip
+    """Move a replica to another store (R142).
 
-    def _set_subtree(self, org: str, store: str, folder: str, replica: str, listing: Listing, at: When) -> ReplicaChanges:
-        batch, root = self._open_subtree(org, store, folder)
-        return self._set_listing(batch, _subtree(batch, root), replica, listing, at)
+    Adds the new replica, waits until all stores list it and it has all changes of the old one, then removes the old
+    one. A host verifies this in the lakes of its peers, so all of them must be readable and run their own rounds.
 
-    def _set_listing(
-        self, batch: FolderBatch, folders: Mapping[str, str], replica: str, listing: Listing, at: When
-    ) -> ReplicaChanges:
-        """Add or remove a replica in one commit. `folders` maps IDs to paths."""
-        adding = listing == Listing.LISTED
-        if not adding and (last := [path for ref, path in folders.items() if batch.view.folders[ref].listed == {replica}]):
-            more = f" and {len(last) - _MAX_LISTED} more" if len(last) > _MAX_LISTED else ""
-            raise RefusedError(
-                f"{replica} has the last replica of {', '.join(last[:_MAX_LISTED])}{more}. No replica was removed. "
-                "Add another replica first, or use `pfspark replica move --recursive`."
-            )
-        edits, unchanged = {}, {}
-        for ref, path in folders.items():
-            if (replica in batch.view.folders[ref].listed) == adding:
-                unchanged[path] = f"{replica} is {'already' if adding else 'not'} on the replica list"
-            else:
-                edits[path] = batch.add(Action.SET_FOLDER, ref, {f"{REPLICA_PREFIX}{replica}": str(listing)})
-        self._submit(batch, at)
-        return ReplicaChanges(edits, unchanged)
+    Args:
+        context: The open lake.
+        store: Store at which the edit is made.
+        folder: Folder path or ID.
+        source: Store to move from.
+        target: Store to move to.
+        wait: Called repeatedly with a description of the pending work. It must run a round or wait for another process
+            to run one.
+        org: Organization name. Optional if the lake has only one.
+        at: Time of the edit. Defaults to the system time.
+        recursive: Include all subfolders; `"/"` then selects every folder. All are validated before any is changed.
 
-    def _move_subtree(
-        self, org: str, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], at: When
-    ) -> ReplicaChanges:
-        self._check_not_retired(org, target)
-        while True:
-            batch, root = self._open_subtree(org, store, folder)
-            moving = {ref: path for ref, path in _subtree(batch, root).items() if source in batch.view.folders[ref].listed}
-            # Progress is tracked by folder ID, which a pending folder does not have yet.
-            if not moving or not any(ref.startswith("@") for ref in (root, *moving)):
-                break
-            if root != ROOT:
-                folder = str(batch.view.path(root)) if root.startswith("@") else root
-            wait("pending folders to be created")
-        added = self._set_listing(batch, moving, target, Listing.LISTED, at)
-        unchanged = {}
-        while moving:
-            batch = self._batch(org, store, [*dict.fromkeys([*batch.roots, *moving])])
-            for ref in [ref for ref in moving if batch.view.path(ref) is None]:
-                unchanged[moving.pop(ref)] = "the folder was deleted during the move"
-            steps = self._outstanding(org, moving, source, target)
-            awaited = [f"{'; '.join(steps[ref])} in {path}" for ref, path in moving.items() if steps[ref]]
-            if not awaited:
-                break
-            wait(f"{awaited[0]} ({counted(len(awaited), 'folder')} left)")
-            if added.edits:
-                self.accepted(*added.edits.values(), org=org)
-        for ref, path in _subtree(batch, root).items():
-            if ref not in moving:
-                is_new = source in batch.view.folders[ref].listed
-                unchanged[path] = "added during the move; run it again" if is_new else f"{source} is not on the replica list"
-        removed = self._set_listing(batch, moving, source, Listing.REMOVED, at)
-        return ReplicaChanges(removed.edits, {**unchanged, **removed.unchanged})
+    Returns:
+        The ID of the edit that removes the old replica. With `recursive`, a `ReplicaChanges` with the `edits` and the
+        `unchanged` folders.
 
-    def _outstanding(self, org: str, folders: Collection[str], source: str, target: str) -> dict[str, list[str]]:
-        """Describe, by folder, what must still happen before the source replica of a move can be removed."""
-        if (topology := self._hosts(org)) is None:
-            return _steps(self._current(), org, folders, source, target)
-        scope = Relation.of(({"org": org, "folder": folder} for folder in folders), "org string, folder string")
-        state = self.answers(org=org).with_peers((*hosts.HOLDINGS, "lists"), scope)
-        if unread := {host for store, host in hosts.unread_stores(state, org).items() if store not in topology.retired}:
-            return {folder: [f"host {host} to become readable" for host in sorted(unread)] for folder in folders}
-        names = {store: f"{store} at host {host}" for store, host in topology.stores.items() if host != topology.local}
-        return _steps(Lookup(state), org, folders, source, target, lambda store: names.get(store, store))
+    Raises:
+        UsageError: If a name is unknown, or `source` equals `target`.
+        RefusedError: If `source` is not on the replica list, or an edit is refused.
+    """
+    org = context.resolve_org(org, store, source, target)
+    if source == target:
+        raise UsageError(f"Source and target are both {source}. Specify two different stores.")
+    if recursive:
+        return _move_subtree(context, org, store, folder, source, target, wait, at)
+    folder_id = context.resolve_folder(org, store, folder)
+    holders = sorted(context.current().values("lists", "peer", org=org, store=store, folder=folder_id, listing=Listing.LISTED))
+    if source not in holders:
+        raise RefusedError(
+            f"Store {source} is not on the replica list of {folder!r}. "
+            f"Choose a source from the list at {store}: {', '.join(holders) or '(empty)'}."
+        )
+    context.check_not_retired(org, target)
+    added = submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(target, Listing.LISTED), at)
+    while awaited := _outstanding(context, org, [folder_id], source, target)[folder_id]:
+        wait("; ".join(awaited))
+        check_accepted(context, added, org=org)
+    return submit_edit(context, org, store, Action.SET_FOLDER, folder_id, _entry(source, Listing.REMOVED), at)
+
+
+def _open_subtree(context: LakeContext, org: str, store: str, folder: str) -> tuple[FolderBatch, str]:
+    """Start a batch of edits for a folder's subtree, and return it with the ID of the subtree's root.
+
+    Only `/` selects the whole hierarchy. An empty string does not, because it is often an unset shell variable.
+    """
+    context.check_not_retired(org, store)
+    if slash_path(folder) == "/":
+        return start_batch(context, org, store), ROOT
+    lookup, root = context.current(), context.resolve_folder(org, store, folder)
+    path = StoreView(RelatedFolders(lookup, org, store).of_folders([root], PATH_TABLES), store).path(root)
+    if path is None:
+        raise RefusedError(f"Folder {folder} is deleted or unknown at {store}. Run `pfspark folder list`.")
+    # Also load other folders with the same path, so that `_subtree` can tell which paths are ambiguous.
+    return start_batch(context, org, store, [root, *folder_refs.folders_at_path(lookup, org, store, path)]), root
+
+
+def _set_subtree(
+    context: LakeContext, org: str, store: str, folder: str, replica: str, listing: Listing, at: When
+) -> ReplicaChanges:
+    batch, root = _open_subtree(context, org, store, folder)
+    return _set_listing(context, batch, _subtree(batch, root), replica, listing, at)
+
+
+def _set_listing(
+    context: LakeContext, batch: FolderBatch, folders: Mapping[str, str], replica: str, listing: Listing, at: When
+) -> ReplicaChanges:
+    """Add or remove a replica in one commit. `folders` maps IDs to paths."""
+    adding = listing == Listing.LISTED
+    if not adding and (last := [path for ref, path in folders.items() if batch.view.folders[ref].listed == {replica}]):
+        more = f" and {len(last) - _MAX_LISTED} more" if len(last) > _MAX_LISTED else ""
+        raise RefusedError(
+            f"{replica} has the last replica of {', '.join(last[:_MAX_LISTED])}{more}. No replica was removed. "
+            "Add another replica first, or use `pfspark replica move --recursive`."
+        )
+    edits, unchanged = {}, {}
+    for ref, path in folders.items():
+        if (replica in batch.view.folders[ref].listed) == adding:
+            unchanged[path] = f"{replica} is {'already' if adding else 'not'} on the replica list"
+        else:
+            edits[path] = batch.add(Action.SET_FOLDER, ref, _entry(replica, listing))
+    submit_batch(context, batch, at)
+    return ReplicaChanges(edits, unchanged)
+
+
+def _move_subtree(
+    context: LakeContext, org: str, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], at: When
+) -> ReplicaChanges:
+    context.check_not_retired(org, target)
+    while True:
+        batch, root = _open_subtree(context, org, store, folder)
+        moving = {ref: path for ref, path in _subtree(batch, root).items() if source in batch.view.folders[ref].listed}
+        # Progress is tracked by folder ID, which a pending folder does not have yet.
+        if not moving or not any(ref.startswith("@") for ref in (root, *moving)):
+            break
+        if root != ROOT:
+            folder = str(batch.view.path(root)) if root.startswith("@") else root
+        wait("pending folders to be created")
+    added = _set_listing(context, batch, moving, target, Listing.LISTED, at)
+    unchanged = {}
+    while moving:
+        batch = start_batch(context, org, store, [*dict.fromkeys([*batch.roots, *moving])])
+        for ref in [ref for ref in moving if batch.view.path(ref) is None]:
+            unchanged[moving.pop(ref)] = "the folder was deleted during the move"
+        steps = _outstanding(context, org, moving, source, target)
+        awaited = [f"{'; '.join(steps[ref])} in {path}" for ref, path in moving.items() if steps[ref]]
+        if not awaited:
+            break
+        wait(f"{awaited[0]} ({counted(len(awaited), 'folder')} left)")
+        if added.edits:
+            check_accepted(context, *added.edits.values(), org=org)
+    for ref, path in _subtree(batch, root).items():
+        if ref not in moving:
+            is_new = source in batch.view.folders[ref].listed
+            unchanged[path] = "added during the move; run it again" if is_new else f"{source} is not on the replica list"
+    removed = _set_listing(context, batch, moving, source, Listing.REMOVED, at)
+    return ReplicaChanges(removed.edits, {**unchanged, **removed.unchanged})
+
+
+def _outstanding(context: LakeContext, org: str, folders: Collection[str], source: str, target: str) -> dict[str, list[str]]:
+    """Describe, by folder, what must still happen before the source replica of a move can be removed."""
+    if (topology := context.hosts(org)) is None:
+        return _steps(context.current(), org, folders, source, target)
+    scope = Relation.of(({"org": org, "folder": folder} for folder in folders), "org string, folder string")
+    state = open_reader(context, org=org).with_peers((*hosts.HOLDINGS, "lists"), scope)
+    if unread := {host for store, host in hosts.unread_stores(state, org).items() if store not in topology.retired}:
+        return {folder: [f"host {host} to become readable" for host in sorted(unread)] for folder in folders}
+    names = {store: f"{store} at host {host}" for store, host in topology.stores.items() if host != topology.local}
+    return _steps(Lookup(state), org, folders, source, target, lambda store: names.get(store, store))
+
+
+def _entry(store: str, listing: Listing) -> dict[str, str]:
+    """Return the edit properties that set a store's entry in a replica list."""
+    return {f"{REPLICA_PREFIX}{store}": str(listing)}
 
 
 def _subtree(batch: FolderBatch, root: str) -> dict[str, str]:

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from functools import partial
 
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake.context import When, round_or_time
-from pfspark.lake.queries import DataFrameQueries
+from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.snapshots import open_reader
 from pfspark.maintenance.hosts.copies import read_copies
 from pfspark.maintenance.restore import Losses, RestorePlan
 from pfspark.maintenance.rounds import run_restore_round
@@ -21,8 +21,10 @@ from pfspark.storage import cursors
 from pfspark.storage.snapshot import Snapshot
 
 
-class Restores(DataFrameQueries):
-    """Restoring a store to an earlier round."""
+class Restores:
+    """The `Lake` methods that restore a store to an earlier round."""
+
+    _context: LakeContext
 
     def losses(self, store: str, to: When, *, org: str | None = None) -> Losses:
         """Preview the changes that `restore` would lose permanently.
@@ -43,11 +45,12 @@ class Restores(DataFrameQueries):
             LakeError: If the round is not available.
             RefusedError: If the store is retired or at another host, or the round precedes a withdrawal or a rejoin.
         """
-        org = self._org(org, store)
-        self._check_local(org, store)
-        self._check_not_retired(org, store)
-        backup = self._state(self._restore_point(to, org).row.round)
-        return self._restore_plan(self._runner.head(), backup, org, store).losses()
+        context = self._context
+        org = context.resolve_org(org, store)
+        context.check_local(org, store)
+        context.check_not_retired(org, store)
+        backup = context.state(_restore_point(context, to, org).row.round)
+        return _restore_plan(context, context.runner.head(), backup, org, store).losses()
 
     def restore(
         self,
@@ -82,51 +85,67 @@ class Restores(DataFrameQueries):
             RefusedError: As for `losses`, if the losses exceed `agreed`, or if `again` is set and the loss is unknown.
             OtherWriterError: If another writer holds the lake.
         """
-        from pfspark.maintenance import repair
+        return restore_store(self._context, store, to, org=org, now=now, again=again, agreed=agreed)
 
-        org = self._org(org, store)
-        self._check_local(org, store)
-        self._check_not_retired(org, store)
-        number = self._restore_point(to, org).row.round
-        repair.recover_bodies(
-            self.answers(number, org),
-            self._tables.snapshot(),
-            store,
-            datetime.now(UTC),
-            lambda: self._runner.exchange.peers(self._runner.head()),
-        )
-        backup = self._state(number)
 
-        def check(head: Head, at: datetime) -> None:
-            _check_not_withdrawn(head.snapshot, org, number)
-            plan = self._restore_plan(head, backup, org, store)
-            if agreed is not None and not again:
-                plan.check_losses(agreed)
-            plan.check_pending_edits(at)
-            if again:
-                # Appending before the commit means that a crash in between loses nothing. A retry repeats the same IDs.
-                edits = plan.resubmissions(scan(head.snapshot, "edits"), scan(head.snapshot, "receipts"), at)
-                if not edits.is_empty:
-                    self._tables.append("edits", edits.rows if edits.is_cached else edits.frame(head.state.spark))
+def restore_store(
+    context: LakeContext,
+    store: str,
+    to: When,
+    *,
+    org: str | None = None,
+    now: When = None,
+    again: bool = False,
+    agreed: Iterable[JsonRecord] | None = None,
+) -> RoundResult:
+    """Run a restore round; see `Lake.restore`."""
+    from pfspark.maintenance import repair
 
-        return run_restore_round(self._runner, org, store, number, backup, self._checked_time(now), check)
+    org = context.resolve_org(org, store)
+    context.check_local(org, store)
+    context.check_not_retired(org, store)
+    number = _restore_point(context, to, org).row.round
+    repair.recover_bodies(
+        open_reader(context, number, org),
+        context.tables.snapshot(),
+        store,
+        datetime.now(UTC),
+        lambda: context.runner.exchange.peers(context.runner.head()),
+    )
+    backup = context.state(number)
 
-    def _restore_plan(self, head: Head, backup: ReplicationState, org: str, store: str) -> RestorePlan:
-        peers = partial(read_copies, head, org, partial(self._runner.exchange.peers, head))
-        return RestorePlan(head.state.copy(), backup, org, store, peers if org in head.hosts else None)
+    def check(head: Head, at: datetime) -> None:
+        _check_not_withdrawn(head.snapshot, org, number)
+        plan = _restore_plan(context, head, backup, org, store)
+        if agreed is not None and not again:
+            plan.check_losses(agreed)
+        plan.check_pending_edits(at)
+        if again:
+            # Appending before the commit means that a crash in between loses nothing. A retry repeats the same IDs.
+            edits = plan.resubmissions(scan(head.snapshot, "edits"), scan(head.snapshot, "receipts"), at)
+            if not edits.is_empty:
+                context.tables.append("edits", edits.rows if edits.is_cached else edits.frame(head.state.spark))
 
-    def _restore_point(self, to: When, org: str) -> Snapshot:
-        if to is None:
-            raise UsageError("No restore point was specified. Pass a round number or a time.")
-        point = self._tables.snapshot(round_or_time(to), org)
-        if hosts := self._hosts(org):
-            _check_not_withdrawn(self._tables.snapshot(), org, point.row.round)
-            if hosts.rejoined and cursors.key(cursors.LIFE_FLOOR, org) not in point.row.cursors:
-                raise RefusedError(
-                    f"Cannot restore to round {point.row.round}: host {hosts.local} had not rejoined yet, so this lake had no "
-                    "replicas. Nothing was changed. Restore to its first `restored` round or a later one (`pfspark log rounds`)."
-                )
-        return point
+    return run_restore_round(context.runner, org, store, number, backup, context.checked_time(now), check)
+
+
+def _restore_plan(context: LakeContext, head: Head, backup: ReplicationState, org: str, store: str) -> RestorePlan:
+    peers = partial(read_copies, head, org, partial(context.runner.exchange.peers, head))
+    return RestorePlan(head.state.copy(), backup, org, store, peers if org in head.hosts else None)
+
+
+def _restore_point(context: LakeContext, to: When, org: str) -> Snapshot:
+    if to is None:
+        raise UsageError("No restore point was specified. Pass a round number or a time.")
+    point = context.tables.snapshot(round_or_time(to), org)
+    if hosts := context.hosts(org):
+        _check_not_withdrawn(context.tables.snapshot(), org, point.row.round)
+        if hosts.rejoined and cursors.key(cursors.LIFE_FLOOR, org) not in point.row.cursors:
+            raise RefusedError(
+                f"Cannot restore to round {point.row.round}: host {hosts.local} had not rejoined yet, so this lake had no "
+                "replicas. Nothing was changed. Restore to its first `restored` round or a later one (`pfspark log rounds`)."
+            )
+    return point
 
 
 def _check_not_withdrawn(current: Snapshot, org: str, number: int) -> None:

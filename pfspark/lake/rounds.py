@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from pfspark.errors import UsageError
-from pfspark.lake.context import When, time_of
-from pfspark.lake.queries import DataFrameQueries
+from pfspark.lake.context import LakeContext, When, time_of
+from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import NOW
@@ -18,14 +18,16 @@ from pfspark.replication.round_result import RoundResult
 from pfspark.replication.round_times import last_round_times
 
 
-class Rounds(DataFrameQueries):
+class Rounds:
     """The `Lake` methods that run rounds."""
+
+    _context: LakeContext
 
     def round(self, now: When = None, dry_run: bool = False, cut: Iterable[str] = ()) -> RoundResult:
         """Run one replication round for all organizations that have work due.
 
-        An idle round commits nothing. An organization whose clock is ahead of `now` runs at its next due time (see
-        `ahead`). A host first pulls from its peers, and logs a warning for each one that it cannot read.
+        An idle round commits nothing. An organization whose clock is ahead of `now` runs at its next due time.
+        A host first pulls from its peers, and logs a warning for each one that it cannot read.
 
         Args:
             now: Time of the round. Defaults to the system time.
@@ -34,15 +36,16 @@ class Rounds(DataFrameQueries):
 
         Returns:
             The result, with the `round` number (None if idle or a dry run), the `turns` (time per organization) and new row
-            `counts` per table. Pass it to `said` to list the messages.
+            `counts` per table.
 
         Raises:
             UsageError: If a time is invalid.
             OtherWriterError: If another writer holds the lake.
             ViolationError: If a round would violate an invariant.
         """
-        self._runner.disconnected = frozenset(cut)
-        return self._runner.round(self._checked_time(now), dry_run=dry_run)
+        context = self._context
+        context.runner.disconnected = frozenset(cut)
+        return context.runner.round(context.checked_time(now), dry_run=dry_run)
 
     def explain_round(self, now: When = None, cut: Iterable[str] = ()) -> list[JsonRecord]:
         """Return the Spark plans of gap detection and source ranking for the round that would run. Commits nothing.
@@ -60,12 +63,7 @@ class Rounds(DataFrameQueries):
         """
         from pfspark.query import round_plans  # imports every rule, which short commands do not need
 
-        return self._runner.preview(self._checked_time(now), frozenset(cut), round_plans.explain)
-
-    @property
-    def unfit(self) -> Mapping[str, str]:
-        """The organizations skipped because of invalid directory entries, each mapped to the reason."""
-        return self._runner.config_errors
+        return self._context.runner.preview(self._context.checked_time(now), frozenset(cut), round_plans.explain)
 
     def run(
         self,
@@ -96,75 +94,16 @@ class Rounds(DataFrameQueries):
             OtherWriterError: If another writer holds the lake.
             ViolationError: If a round would violate an invariant.
         """
-        self._runner.disconnected = frozenset(cut)
+        context = self._context
+        context.runner.disconnected = frozenset(cut)
         by_now = until == NOW
-        end = self._after_last_round(until) if isinstance(until, timedelta) else None if by_now else time_of(until)
+        end = _after_last_round(context, until) if isinstance(until, timedelta) else None if by_now else time_of(until)
         count = 0
-        for result in self._runner.run(end, until_quiet, by_now=by_now, on_idle=resting):
+        for result in context.runner.run(end, until_quiet, by_now=by_now, on_idle=resting):
             count += 1
             if progress:
                 progress(result)
         return count
-
-    def _after_last_round(self, span: timedelta) -> datetime:
-        """Add a duration to the time of the last round or, before the first round, to the latest edit or start time."""
-        furthest = self._tables.snapshot().furthest
-        if furthest is None:
-            starts = [row["start"] for row in self._directory("organizations").values()]
-            times = (at for at in (*starts, status.last_pending_edit(self._state())) if at is not None)
-            furthest = max(times, default=None)
-        if furthest is None:
-            raise UsageError(
-                f"The lake at {self.where} has no organization with a start time. Create one with Lake.organization()."
-            )
-        return min(furthest + span, MAX_TIME)
-
-    def ahead(self) -> dict[str, timedelta]:
-        """Find organizations whose clocks are ahead of the system time.
-
-        These clocks never move backward, so new edits wait for the organization's next cycle.
-
-        Returns:
-            The offset of each organization that is ahead.
-        """
-        snapshot, now = self._tables.snapshot(), datetime.now(UTC)
-        if snapshot.furthest is None or snapshot.furthest <= now:
-            return {}
-        return {org: at - now for org, at in sorted(last_round_times(snapshot).items()) if at > now}
-
-    def behind(self, at: datetime, store: str, *, org: str | None = None) -> timedelta:
-        """Measure how far a time precedes the last round of a store's organization.
-
-        Args:
-            at: Timezone-aware time to compare.
-            store: Store name.
-            org: Organization name. Optional if the lake has only one.
-
-        Returns:
-            The difference, or zero if the time is not earlier or no round has run.
-
-        Raises:
-            UsageError: If the organization or store is unknown.
-        """
-        name, snapshot = self._org(org, store), self._tables.snapshot()
-        if snapshot.furthest is None or at >= snapshot.furthest:
-            return timedelta(0)
-        return max(last_round_times(snapshot).get(name, at) - at, timedelta(0))
-
-    def said(self, played: RoundResult) -> Iterator[JsonRecord]:
-        """List the refusals and messages of a round. At a host, these include the messages that it pulled.
-
-        Args:
-            played: Result of `round` or `restore`.
-
-        Returns:
-            Refusal records followed by message records.
-        """
-        if played.state is not None and "receipts" in played.outputs:  # a restore neither refuses nor sends
-            yield from json_records.refusals(
-                played.state, played.outputs["receipts"], lambda: scan(self._tables.snapshot(), "edits")
-            )
-            yield from json_records.messages(played.state, played.outputs["messages"])
 
     def status(self, org: str | None = None) -> dict[str, Any]:
         """Summarize the state of the lake.
@@ -174,21 +113,64 @@ class Rounds(DataFrameQueries):
 
         Returns:
             A dictionary with the keys `lake`, `round`, `at`, `next_due`, `converged`, `missing`, `edits` and `in_flight`.
-            `converged` is false while edits are pending or an organization has not run or is in `unfit`. At a host, it is
+            `converged` is false while edits are pending or an organization has not run or is invalid. At a host, it is
             also false unless every peer can be read and has equal replicas; the other values describe this lake.
 
         Raises:
             UsageError: If the named organization is unknown or its policy is invalid.
         """
-        reader = self.answers(org=org)
+        context = self._context
+        reader = open_reader(context, org=org)
         summaries = reader.summary().values()
         missing, waiting, in_flight = (sum(row[name] for row in summaries) for name in ("missing", "waiting", "in_flight"))
         due = {name: json_records.format_time(due) for name, due in reader.next_due.items() if name in reader.views}
-        has_invalid = any(org in (None, name) for name in self.unfit)
+        has_invalid = any(org in (None, name) for name in context.config_errors)
         converged = all(row["converged"] for row in summaries) and not waiting and all(reader.played.values()) and not has_invalid
         converged = converged and all(map(reader.equal_everywhere, reader.hosts))
         return {
-            "lake": self.where, "round": reader.snapshot.row.round,
+            "lake": context.where, "round": reader.snapshot.row.round,
             "at": {name: json_records.format_time(at) for name, at in reader.at.items()}, "next_due": due,
             "converged": converged, "missing": missing, "edits": waiting, "in_flight": in_flight,
         }  # fmt: skip
+
+
+def _after_last_round(context: LakeContext, span: timedelta) -> datetime:
+    """Add a duration to the time of the last round or, before the first round, to the latest edit or start time."""
+    furthest = context.tables.snapshot().furthest
+    if furthest is None:
+        starts = [row["start"] for row in context.directory("organizations").values()]
+        times = (at for at in (*starts, status.last_pending_edit(context.state())) if at is not None)
+        furthest = max(times, default=None)
+    if furthest is None:
+        raise UsageError(
+            f"The lake at {context.where} has no organization with a start time. Create one with Lake.organization()."
+        )
+    return min(furthest + span, MAX_TIME)
+
+
+def clocks_ahead(context: LakeContext) -> dict[str, timedelta]:
+    """Return the offset of each organization whose clock is ahead of the system time.
+
+    These clocks never move backward, so new edits wait for the organization's next cycle.
+    """
+    snapshot, now = context.tables.snapshot(), datetime.now(UTC)
+    if snapshot.furthest is None or snapshot.furthest <= now:
+        return {}
+    return {org: at - now for org, at in sorted(last_round_times(snapshot).items()) if at > now}
+
+
+def time_before_last_round(context: LakeContext, at: datetime, store: str, *, org: str | None = None) -> timedelta:
+    """Return how far a time precedes the last round of a store's organization, or zero if it does not."""
+    name, snapshot = context.resolve_org(org, store), context.tables.snapshot()
+    if snapshot.furthest is None or at >= snapshot.furthest:
+        return timedelta(0)
+    return max(last_round_times(snapshot).get(name, at) - at, timedelta(0))
+
+
+def round_records(context: LakeContext, result: RoundResult) -> Iterator[JsonRecord]:
+    """Yield the refusals of a round or restore, then its messages. At a host, these include the messages that it pulled."""
+    if result.state is not None and "receipts" in result.outputs:  # a restore neither refuses nor sends
+        yield from json_records.refusals(
+            result.state, result.outputs["receipts"], lambda: scan(context.tables.snapshot(), "edits")
+        )
+        yield from json_records.messages(result.state, result.outputs["messages"])

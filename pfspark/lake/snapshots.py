@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -27,125 +27,107 @@ from pfspark.replication.round_times import last_round_times
 from pfspark.storage.snapshot import Snapshot
 
 
-class Snapshots(LakeContext):
-    """The `Lake` methods that load snapshots for queries and validate store and folder filters."""
+def check_exists(
+    context: LakeContext,
+    store: str | None,
+    folder: str | None,
+    as_of: When = None,
+    *,
+    org: str | None = None,
+    local: bool = False,
+) -> None:
+    """Check that a store and a folder exist. None skips either check, and at least one store must know the folder.
 
-    def expect(
-        self, store: str | None, folder: str | None, as_of: When = None, *, org: str | None = None, local: bool = False
-    ) -> None:
-        """Check that a store and a folder exist.
+    Raises:
+        RefusedError: If `local` is set and another host runs the store.
+        UsageError: If a name is unknown or an argument is invalid.
+        LakeError: If the requested round is not available.
+    """
+    viewers = [(owner, each) for owner, each in context.directory("stores") if org in (None, owner)]
+    stores = sorted({each for _, each in viewers})
+    if store is not None and store not in stores:
+        raise unknown_name("the store", store, stores)
+    if local:
+        check_queryable(context, store, org)
+    if folder is not None and folder != HIERARCHY:
+        lookup, name = Lookup(context.state(as_of, org)), folder_refs.normalize(folder)
+        if not any(_exists(lookup, owner, viewer, name) for owner, viewer in viewers):
+            paths = sorted({path for owner, viewer in viewers for path in folder_refs.similar_paths(lookup, owner, viewer, name)})
+            raise folder_refs.unknown_folder(lookup, sorted({owner for owner, _ in viewers}), folder, paths)
 
-        Args:
-            store: Store name, or None to skip the check.
-            folder: Path or ID that at least one store must know, or None to skip the check.
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Organization to search. Defaults to all.
-            local: Also check that this lake runs the store.
 
-        Raises:
-            RefusedError: If `local` is set and another host runs the store.
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        viewers = [(owner, each) for owner, each in self._directory("stores") if org in (None, owner)]
-        stores = sorted({each for _, each in viewers})
-        if store is not None and store not in stores:
-            raise unknown_name("the store", store, stores)
-        if local:
-            self._check_queryable(store, org)
-        if folder is not None and folder != HIERARCHY:
-            lookup, name = Lookup(self._state(as_of, org)), folder_refs.normalize(folder)
-            if not any(_exists(lookup, owner, viewer, name) for owner, viewer in viewers):
-                paths = sorted(
-                    {path for owner, viewer in viewers for path in folder_refs.similar_paths(lookup, owner, viewer, name)}
-                )
-                raise folder_refs.unknown_folder(lookup, sorted({owner for owner, _ in viewers}), folder, paths)
+def check_queryable(context: LakeContext, store: str | None, org: str | None) -> None:
+    """Raise RefusedError if `store` selects only stores of other hosts. An empty result would suggest that they are empty."""
+    if store is None:
+        return
+    owners = sorted(owner for owner, name in context.directory("stores") if name == store and org in (None, owner))
+    if owners and all((hosts := context.hosts(owner)) and hosts.stores[store] != hosts.local for owner in owners):
+        context.check_local(owners[0], store)
 
-    def _check_queryable(self, store: str | None, org: str | None) -> None:
-        """Raise RefusedError if `store` selects only stores of other hosts. An empty result would suggest that they are empty."""
-        if store is None:
-            return
-        owners = sorted(owner for owner, name in self._directory("stores") if name == store and org in (None, owner))
-        if owners and all((hosts := self._hosts(owner)) and hosts.stores[store] != hosts.local for owner in owners):
-            self._check_local(owners[0], store)
 
-    def answers(
-        self,
-        as_of: When = None,
-        org: str | None = None,
-        as_found: bool = False,
-        *,
-        near: Collection[str] = (),
-        store: str | None = None,
-    ) -> SnapshotReader:
-        """Load the snapshot that the query methods read.
+def open_reader(context: LakeContext, as_of: When = None, org: str | None = None, *, as_found: bool = False) -> SnapshotReader:
+    """Load the snapshot that queries read, for one organization or all.
 
-        Args:
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Limit the result to this organization.
-            as_found: Include rows that external writers added since the last round. Ignored with `as_of`.
-            near: Accepted for compatibility. Each query reads only the tables that it needs.
-            store: Accepted for compatibility.
+    `as_found` includes the rows that external writers added since the last round. It is ignored with `as_of`.
 
-        Returns:
-            A low-level reader for the selected round.
+    Raises:
+        UsageError: If a name is unknown or an argument is invalid.
+        LakeError: If the requested round is not available.
+    """
+    if org is not None:
+        context.resolve_org(org)
+    snapshot = context.tables.snapshot(round_or_time(as_of), org)
+    if as_found and as_of is None:
+        snapshot = replace(snapshot, as_found=True)
+        state = load_state(snapshot, context.runner.materializer, from_history=True)
+    else:
+        state = context.state(as_of, org)
+    orgs = {name: row for (name,), row in context.directory("organizations", snapshot).items() if org in (None, name)}
+    policies = {}
+    for name, row in list(orgs.items()):
+        try:
+            policies[name] = policy_of(row)
+        except UsageError:
+            if org is not None:
+                raise
+            del orgs[name]  # skip an invalid organization (see `config_errors`), so that the others can still be queried
+    last = last_round_times(snapshot)
+    entries = directory(snapshot) if any(row["hosts"] for row in orgs.values()) else {}
+    hosts = {name: each for name, each in topology.by_organization(entries).items() if name in orgs} if entries else {}
 
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        if org is not None:
-            self._org(org)
-        snapshot = self._tables.snapshot(round_or_time(as_of), org)
-        if as_found and as_of is None:
-            snapshot = replace(snapshot, as_found=True)
-            state = load_state(snapshot, self._runner.materializer, from_history=True)
-        else:
-            state = self._state(as_of, org)
-        orgs = {name: row for (name,), row in self._directory("organizations", snapshot).items() if org in (None, name)}
-        policies = {}
-        for name, row in list(orgs.items()):
-            try:
-                policies[name] = policy_of(row)
-            except UsageError:
-                if org is not None:
-                    raise
-                del orgs[name]  # skip an invalid organization (see `unfit`), so that the others can still be queried
-        last = last_round_times(snapshot)
-        entries = directory(snapshot) if any(row["hosts"] for row in orgs.values()) else {}
-        hosts = {name: each for name, each in topology.by_organization(entries).items() if name in orgs} if entries else {}
+    def read_peers() -> Sequence[Peer]:
+        return context.runner.exchange.reader.read(hosts, snapshot.row.cursors, entries) if as_of is None else ()
 
-        def read_peers() -> Sequence[Peer]:
-            return self._runner.exchange.reader.read(hosts, snapshot.row.cursors, entries) if as_of is None else ()
+    return SnapshotReader(
+        snapshot,
+        state,
+        views={name: FolderNames(state, name) for name in sorted(orgs)},
+        at={name: last[name] if name in last else row["start"] for name, row in orgs.items()},
+        played={name: name in last for name in orgs},
+        policies=policies,
+        organizations=orgs,
+        load_next_due=partial(_next_due, context, snapshot, is_current=as_of is None and not as_found),
+        hosts=hosts,
+        read_peers=read_peers,
+    )
 
-        return SnapshotReader(
-            snapshot,
-            state,
-            views={name: FolderNames(state, name) for name in sorted(orgs)},
-            at={name: last[name] if name in last else row["start"] for name, row in orgs.items()},
-            played={name: name in last for name in orgs},
-            policies=policies,
-            organizations=orgs,
-            load_next_due=partial(self._next_due, snapshot, is_current=as_of is None and not as_found),
-            hosts=hosts,
-            read_peers=read_peers,
-        )
 
-    def _next_due(self, snapshot: Snapshot, *, is_current: bool) -> Mapping[str, datetime]:
-        """Return the time at which each organization's next round is due.
+def _next_due(context: LakeContext, snapshot: Snapshot, *, is_current: bool) -> Mapping[str, datetime]:
+    """Return the time at which each organization's next round is due.
 
-        For the current state, this accounts for edits and directory changes since the last round. For a past round, or if another
-        round has run meanwhile, it is the time recorded in the ledger.
-        """
-        if is_current and self._tables.snapshot().row.round == snapshot.row.round:
-            return self._runner.due()
-        return snapshot.row.next_due
+    For the current state, this accounts for edits and directory changes since the last round. For a past round, or if another
+    round has run meanwhile, it is the time recorded in the ledger.
+    """
+    if is_current and context.tables.snapshot().row.round == snapshot.row.round:
+        return context.runner.due()
+    return snapshot.row.next_due
 
-    def _record_filter(self, reader: SnapshotReader, store: str | None, folder: str | None) -> RecordFilter:
-        """Build a record filter for a store and a folder. The folder matches by its ID or by its path at any store."""
-        name = None if folder is None else folder_refs.normalize(folder)
-        aliases = set() if name in (None, HIERARCHY) else {*_folder_aliases(reader, name)}
-        return RecordFilter(store, name, aliases)
+
+def record_filter(reader: SnapshotReader, store: str | None, folder: str | None) -> RecordFilter:
+    """Build a record filter for a store and a folder. The folder matches by its ID or by its path at any store."""
+    name = None if folder is None else folder_refs.normalize(folder)
+    aliases = set() if name in (None, HIERARCHY) else {*_folder_aliases(reader, name)}
+    return RecordFilter(store, name, aliases)
 
 
 def _exists(lookup: Lookup, org: str, store: str, name: str) -> bool:

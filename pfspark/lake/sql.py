@@ -30,8 +30,10 @@ VIEWS: Mapping[str, Callable[[ReplicationState], DataFrame]] = {
 _STATE_TABLES = {table: name for name, table in STORED_AS.items()}
 
 
-class Sql(LakeContext):
+class Sql:
     """The SQL methods of `Lake`."""
+
+    _context: LakeContext
 
     def sql(self, query: str, as_of: When = None, *, org: str | None = None) -> DataFrame:
         """Run a Spark SQL query on the tables as of one round.
@@ -52,15 +54,16 @@ class Sql(LakeContext):
             UsageError: If the query is invalid or a name is unknown.
             LakeError: If the requested round is not available.
         """
+        context = self._context
         parsed = Query.parse(query)
         if org is not None:
-            self._org(org)
+            context.resolve_org(org)
         if as_of is None:
-            head = self._runner.head()
+            head = context.runner.head()
             snapshot, state = head.snapshot, head.state.copy()
         else:
-            snapshot = self._tables.snapshot(round_or_time(as_of), org)
-            state = self._state(snapshot.row.round)
+            snapshot = context.tables.snapshot(round_or_time(as_of), org)
+            state = context.state(snapshot.row.round)
         return parsed.run(state.spark, [*TABLES, *VIEWS], partial(_load, snapshot, state))
 
     def stream(self, result: DataFrame) -> Iterator[pa.Table]:
@@ -78,7 +81,9 @@ class Sql(LakeContext):
         columns = [f"c{index}" for index in range(len(result.columns))]  # a query's names may repeat or need quoting
         numbered = result.toDF(*columns).withColumn("position", F.monotonically_increasing_id())
         with usage_errors():
-            for page in Evaluator(result.sparkSession, self._runner.materializer).pages(Relation.lazy(numbered), ["position"]):
+            for page in Evaluator(result.sparkSession, self._context.runner.materializer).pages(
+                Relation.lazy(numbered), ["position"]
+            ):
                 yield page.select(columns).rename_columns(result.columns)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cache, wraps
-from inspect import Parameter, isfunction, signature
+from inspect import BoundArguments, Parameter, isfunction, signature
 from os import PathLike
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -41,28 +41,31 @@ def _checked(cls: type, method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
     def checked(*args: Any, **kwargs: Any) -> Any:
         with suppress(TypeError):  # the call below reports missing and unknown arguments
-            for argument, value in method_signature.bind(*args, **kwargs).arguments.items():
-                parameter = method_signature.parameters[argument]
-                expected = _annotated_type(method, argument)
-                values = value if parameter.kind == Parameter.VAR_POSITIONAL else (value,)
-                if parameter.kind != Parameter.VAR_KEYWORD and expected and not all(_matches(each, expected) for each in values):
-                    invalid = next(each for each in values if not _matches(each, expected))
-                    call = f"{cls.__name__}.{method.__name__}({argument}=…)"
-                    raise UsageError(
-                        f"Invalid value {short_repr(invalid, MAX_VALUE_LENGTH)} for {call}. Use {_describe(expected)}."
-                    )
+            check_arguments(f"{cls.__name__}.{method.__name__}", method, method_signature.bind(*args, **kwargs))
         return method(*args, **kwargs)
 
     return checked
 
 
+def check_arguments(name: str, function: Callable[..., Any], call: BoundArguments) -> None:
+    """Raise UsageError if an argument does not match its annotation, which is resolved in the module of `function`."""
+    for argument, value in call.arguments.items():
+        parameter = call.signature.parameters[argument]
+        if parameter.kind == Parameter.VAR_KEYWORD or not (expected := _annotated_type(function, parameter.annotation)):
+            continue
+        for each in value if parameter.kind == Parameter.VAR_POSITIONAL else (value,):
+            if not _matches(each, expected):
+                raise UsageError(
+                    f"Invalid value {short_repr(each, MAX_VALUE_LENGTH)} for {name}({argument}=…). Use {_describe(expected)}."
+                )
+
+
 @cache
-def _annotated_type(method: Callable[..., Any], argument: str) -> Any:
-    """Return an argument's annotated type, or None if it has none or the type is imported only for type checking."""
-    annotations = {name: each for name, each in method.__annotations__.items() if name == argument}
-    holder = types.SimpleNamespace(__annotations__=annotations)
-    with suppress(KeyError, NameError):  # `self` has none
-        return get_type_hints(holder, method.__globals__)[argument]
+def _annotated_type(function: Callable[..., Any], annotation: object) -> Any:
+    """Return the type that an annotation names, or None if it is missing or the type is imported only for type checking."""
+    if annotation is not Parameter.empty:
+        with suppress(NameError):
+            return get_type_hints(types.SimpleNamespace(__annotations__={"type": annotation}), function.__globals__)["type"]
     return None
 
 

@@ -11,10 +11,10 @@ from pyspark.sql import functions as F
 
 from pfspark.config.files.documents import Document
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake.context import When, time_of
+from pfspark.lake.context import LakeContext, When, time_of
 from pfspark.lake.holdings import Holdings, drain_at_host, pending_edits
-from pfspark.lake.rounds import Rounds
-from pfspark.lake.snapshots import check_org_exists
+from pfspark.lake.queries import to_dataframe
+from pfspark.lake.snapshots import check_org_exists, open_reader
 from pfspark.model.constants import HIERARCHY, MAX_TIME
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import folder_refs, store_state
@@ -32,8 +32,10 @@ WITH_STEPS = "with the steps"
 """The name of the variant that the `steps` argument defines."""
 
 
-class WhatIf(Rounds):
+class WhatIf:
     """The simulation methods of `Lake`."""
+
+    _context: LakeContext
 
     def whatif(
         self,
@@ -63,72 +65,9 @@ class WhatIf(Rounds):
                 cannot run.
             RefusedError: If the organization has stores at other hosts.
         """
-        return self._frame("whatif", self.whatif_lines(steps, variants=variants, until=until, as_of=as_of, org=org))
-
-    def whatif_lines(
-        self,
-        steps: Document | None = None,
-        *,
-        variants: Mapping[str, Document] | None = None,
-        until: When | timedelta,
-        as_of: When = None,
-        org: str | None = None,
-        called: str = "steps",
-        progress: Progress = lambda done, total: None,
-    ) -> Iterator[JsonRecord]:
-        """Return the result of `whatif` as JSON records.
-
-        Args:
-            steps: Path or mapping in scenario syntax (`steps`, `faults`, `links`, `policy`, `profile`). Times are relative
-                to the last round.
-            variants: Additional alternatives by name, each in the format of `steps`.
-            until: End time, or a timedelta after the last round.
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Organization name. Optional if the lake has only one.
-            called: Name used in error messages when the input is a mapping.
-            progress: Called with the completed and total simulated time.
-
-        Returns:
-            One record for the baseline and one per alternative.
-
-        Raises:
-            ScenarioError: If the steps are invalid.
-            UsageError: If `until` is not after the last round, a variant uses the baseline's name, or the organization
-                cannot run.
-            RefusedError: If the organization has stores at other hosts.
-        """
-        org = self._org(org)
-        reader = self.answers(as_of, org)
-        if org in reader.hosts and (peers := reader.hosts[org].peers):
-            raise RefusedError(
-                f"Cannot simulate organization {org!r}: a simulation needs all stores in one lake, and some are at "
-                f"{', '.join(peers)}. Describe the change in a scenario file and run `pfspark play`."
-            )
-        end = self._end_time(reader, org, until)
-        from pfspark.lake import whatif_baseline
-
-        documents = {**({} if steps is None else {WITH_STEPS: steps}), **(variants or {})}
-        return whatif_baseline.simulate(reader, org, end, documents, label=called, head=self._head(as_of), progress=progress)
-
-    def _head(self, as_of: When) -> Head | None:
-        return self._runner.head() if as_of is None else None
-
-    def _end_time(self, reader: SnapshotReader, org: str, until: When | timedelta) -> datetime:
-        """Return the end time of a simulation. A duration counts from the organization's last round.
-
-        Raise UsageError if the end is not after that round or the organization cannot run.
-        """
-        if org not in reader.policies:
-            raise UsageError(self.unfit.get(org, f"Organization {org!r} cannot run. Run `pfspark status` for details."))
-        now = start = reader.at[org]
-        if not reader.played[org]:  # as in `run`, a duration then counts from the last edit
-            start = max(now, pending_edits(reader.replication, organizations([org]))["latest"] or now)
-        end = min(start + until, MAX_TIME) if isinstance(until, timedelta) else time_of(until)
-        if end is None or end <= now:
-            raise UsageError(
-                f"Invalid end time {until}. Use a positive duration or a time after the last round ({now:%Y-%m-%dT%H:%M:%SZ})."
-            )
-        return end
+        return to_dataframe(
+            self._context, "whatif", whatif_records(self._context, steps, variants=variants, until=until, as_of=as_of, org=org)
+        )
 
     def drain(
         self,
@@ -162,42 +101,84 @@ class WhatIf(Rounds):
         """
         from pfspark.lake import whatif_baseline
 
-        org = self._org(org, store)
-        reader = check_org_exists(self.answers(as_of, org), org)
+        context = self._context
+        org = context.resolve_org(org, store)
+        reader = check_org_exists(open_reader(context, as_of, org), org)
         if (topology := reader.hosts.get(org)) and (topology.peers or topology.stores[store] != topology.local):
-            return drain_at_host(reader, org, store, self._end_time(reader, org, until))
+            return drain_at_host(reader, org, store, _end_time(context, reader, org, until))
         holdings = Holdings(reader.replication.restricted(organizations([org])), org, store, reader.views[org])
         removing = [
             {"at": "0m", "remove_replica": {"store": store, "folder": row["folder"], "replica": store}}
             for row in holdings.replicas
             if row["is_listed"] and row["has_peer"]
         ]
-        end = self._end_time(reader, org, until)
-        found = whatif_baseline.released_replicas(reader, org, end, removing, head=self._head(as_of), progress=progress)
+        end = _end_time(context, reader, org, until)
+        found = whatif_baseline.released_replicas(reader, org, end, removing, head=_head(context, as_of), progress=progress)
         return holdings.record(reader.at[org], end, [each for each in found if each["store"] == store])
 
-    def listers(self, org: str | None = None, as_of: When = None, *, folders: Collection[str] | None = None) -> dict[str, str]:
-        """Choose a store at which to edit the replica list of each folder.
 
-        Args:
-            org: Organization name. Optional if the lake has only one.
-            as_of: Round number or time to query. Defaults to the current state.
-            folders: Paths and IDs to look up. Defaults to all folders.
+def whatif_records(
+    context: LakeContext,
+    steps: Document | None = None,
+    *,
+    variants: Mapping[str, Document] | None = None,
+    until: When | timedelta,
+    as_of: When = None,
+    org: str | None = None,
+    label: str = "steps",
+    progress: Progress = lambda done, total: None,
+) -> Iterator[JsonRecord]:
+    """Return the result of `Lake.whatif` as JSON records.
 
-        Returns:
-            A mapping from folder paths and IDs to a store that has a replica.
+    `label` names a mapping in error messages. `progress` is called with the completed and total simulated time.
+    """
+    org = context.resolve_org(org)
+    reader = open_reader(context, as_of, org)
+    if org in reader.hosts and (peers := reader.hosts[org].peers):
+        raise RefusedError(
+            f"Cannot simulate organization {org!r}: a simulation needs all stores in one lake, and some are at "
+            f"{', '.join(peers)}. Describe the change in a scenario file and run `pfspark play`."
+        )
+    end = _end_time(context, reader, org, until)
+    from pfspark.lake import whatif_baseline
 
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        name = self._org(org)
-        state = check_org_exists(self.answers(as_of, name), name).replication.restricted(organizations([name]))
-        found = state.evaluator.run(_first_stores(with_paths(store_state.replicas(state), paths=folder_paths(state))))
-        if folders is not None:
-            wanted = Relation.of(({"name": folder_refs.normalize(each)} for each in folders), "name string")
-            found = state.evaluator.matching(found, wanted)
-        return {row["name"]: row["store"] for row in state.evaluator.records(found, ["name"])}
+    documents = {**({} if steps is None else {WITH_STEPS: steps}), **(variants or {})}
+    return whatif_baseline.simulate(reader, org, end, documents, label=label, head=_head(context, as_of), progress=progress)
+
+
+def _head(context: LakeContext, as_of: When) -> Head | None:
+    return context.runner.head() if as_of is None else None
+
+
+def _end_time(context: LakeContext, reader: SnapshotReader, org: str, until: When | timedelta) -> datetime:
+    """Return the end time of a simulation. A duration counts from the organization's last round.
+
+    Raise UsageError if the end is not after that round or the organization cannot run.
+    """
+    if org not in reader.policies:
+        raise UsageError(context.config_errors.get(org, f"Organization {org!r} cannot run. Run `pfspark status` for details."))
+    now = start = reader.at[org]
+    if not reader.played[org]:  # as in `run`, a duration then counts from the last edit
+        start = max(now, pending_edits(reader.replication, organizations([org]))["latest"] or now)
+    end = min(start + until, MAX_TIME) if isinstance(until, timedelta) else time_of(until)
+    if end is None or end <= now:
+        raise UsageError(
+            f"Invalid end time {until}. Use a positive duration or a time after the last round ({now:%Y-%m-%dT%H:%M:%SZ})."
+        )
+    return end
+
+
+def editing_stores(
+    context: LakeContext, org: str | None = None, as_of: When = None, *, folders: Collection[str] | None = None
+) -> dict[str, str]:
+    """Map folder paths and IDs to a store that has a replica, at which to edit the replica list. `folders` defaults to all."""
+    name = context.resolve_org(org)
+    state = check_org_exists(open_reader(context, as_of, name), name).replication.restricted(organizations([name]))
+    found = state.evaluator.run(_first_stores(with_paths(store_state.replicas(state), paths=folder_paths(state))))
+    if folders is not None:
+        wanted = Relation.of(({"name": folder_refs.normalize(each)} for each in folders), "name string")
+        found = state.evaluator.matching(found, wanted)
+    return {row["name"]: row["store"] for row in state.evaluator.records(found, ["name"])}
 
 
 @rule("name string, store string")

@@ -71,9 +71,9 @@ def test_round_command_on_a_large_lake(spark: SparkSession, tmp_path: Path) -> N
         path = tmp_path / f"of {folders}"
         with create_lake(spark, path, folders, "PFS1:1") as lake:
             lake.round(START)  # the first round reviews every replica
-        post(lake._tables, START + QUARTER)
+        post(lake._context.tables, START + QUARTER)
         seconds[folders] = time_command(path, "round", "--now", (START + QUARTER).isoformat())
-        assert lake._tables.snapshot().row.counts["changes"] == 20
+        assert lake._context.tables.snapshot().row.counts["changes"] == 20
     report_ratio("`pfspark round` with 100,000 folders", seconds[100_000], seconds[1_000], "with 1,000")
 
 
@@ -84,7 +84,7 @@ def test_many_rounds(spark: SparkSession, tmp_path: Path) -> None:
 
     def run_rounds(lake: Lake, rounds: int) -> None:
         for nth in range(len(seconds), len(seconds) + rounds):
-            post(lake._tables, START + nth * QUARTER, 1, nth)
+            post(lake._context.tables, START + nth * QUARTER, 1, nth)
             spent, result = timed(lambda: lake.round(START + nth * QUARTER))  # noqa: B023
             assert result.counts["changes"] == 1
             seconds.append(spent)
@@ -168,7 +168,7 @@ def test_small_busy_round_on_a_lake(spark: SparkSession, tmp_path: Path) -> None
     with create_lake(spark, tmp_path / "lake", 10) as lake:
         now = START
         for nth in range(REPEATS + 4):
-            post(lake._tables, now)
+            post(lake._context.tables, now)
             for direction, table in (("sending", "changes"), ("receiving", "receipts")):
                 spent, result = timed(lambda: lake.round(now))  # noqa: B023
                 assert result.counts[table] >= 20

@@ -209,7 +209,7 @@ def test_tail_applies_per_organization() -> None:
         )
         return list(next(polls))
 
-    fake_lake: Any = SimpleNamespace(version=lambda: 1)
+    fake_lake: Any = SimpleNamespace(_context=SimpleNamespace(version=lambda: 1))
     for follow in (False, True):
         assert last(None, None, follow) == entries and last(AT, None, follow) == entries[:2]
         assert last(None, 1, follow) == last(timedelta(hours=2), None, follow) == [entries[1], entries[3]]
@@ -297,9 +297,9 @@ def test_status_check_reports_overdue_work(lake: str, capsys: pytest.CaptureFixt
         assert opened.overdue(timedelta(hours=6), as_of=last) == []
         assert opened.overdue(timedelta(0), as_of=last) == []
         opened.store("PFS3", "Redmond", interval=timedelta(seconds=1))
-        store = opened._stores("main")["PFS3"]
+        store = opened._context.directory("stores")["main", "PFS3"]
         invalid = {**store, "interval_s": 0, "at": store["at"] + TICK}
-        opened._tables.append("stores", rows_of("stores", [invalid]))  # simulate an external writer
+        opened._context.tables.append("stores", rows_of("stores", [invalid]))  # simulate an external writer
         assert "The store 'PFS3' has invalid interval_s 0" in opened.overdue(timedelta(hours=6))[0]
         opened.store("PFS3", interval=timedelta(hours=1), retired=True)
     assert cli.run(["status", "--check", "--as-of", str(last), "--lake", lake]) == 0

@@ -139,9 +139,9 @@ def test_reopened_lake_continues_from_the_state_tables(
     with monkeypatch.context() as patch, Lake.open(catalog_lake, spark) as lake:
         patch.setattr(loading, "rebuild", lambda *_: pytest.fail("the state was rebuilt from history"))
         post_and_run_round(lake)
-        cached = dict(lake._state().tables)
+        cached = dict(lake._context.state().tables)
     assert cached["changes"].num_rows and cached["tree"].num_rows
-    assert_same_state(cached, loading.load_state(lake._tables.snapshot(), CHECKPOINTS, from_history=True).tables)
+    assert_same_state(cached, loading.load_state(lake._context.tables.snapshot(), CHECKPOINTS, from_history=True).tables)
 
 
 def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(catalog_lake: str, spark: SparkSession) -> None:

@@ -63,7 +63,7 @@ def test_round_with_lost_executor_is_not_committed(
 ) -> None:
     path = copy_one_round_lake("disturbed")
     with Lake.open(path, spark) as lake:
-        lake._tables.append("edits", rows_of("edits", posts()))
+        lake._context.tables.append("edits", rows_of("edits", posts()))
     undisturbed = shutil.copytree(path, path.with_name("undisturbed"))
     executors = ExecutorLoss(monkeypatch)
     with Lake.open(undisturbed, spark) as reference:
@@ -77,15 +77,15 @@ def test_round_with_lost_executor_is_not_committed(
     before = history_rows(lake)
     for nth, moment in enumerate((first, *others), 1):
         print(f"lost when {moment} of {spills} frames lay there")
-        lake._runner.due()  # scheduling precedes the round, and materializes its result too
+        lake._context.runner.due()  # scheduling precedes the round, and materializes its result too
         with pytest.raises(LakeError, match=r"The round failed: .+ It was not committed"):
             executors.during(lambda: lake.round(AT), moment)
         number, kind, _ = ledger_rows(lake)[-1]
         assert (number, kind) == (last + nth, "opened"), "the failed round must not be committed"
         assert history_rows(lake) == before
-        assert {name: lake._tables.read_raw(name).where(f"round > {last}").count() for name in HISTORY_TABLES} == dict.fromkeys(
-            HISTORY_TABLES, 0
-        )
+        assert {
+            name: lake._context.tables.read_raw(name).where(f"round > {last}").count() for name in HISTORY_TABLES
+        } == dict.fromkeys(HISTORY_TABLES, 0)
     with lake:
         executors.during(lambda: lake.round(AT))
     assert ledger_rows(lake)[-1][1] == "played"

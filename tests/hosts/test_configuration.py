@@ -24,7 +24,7 @@ def create(root, host, declared, **arguments):
 
 
 def edits_of(lake):
-    return lake._tables.arrow("edits").to_pylist()
+    return lake._context.tables.arrow("edits").to_pylist()
 
 
 def test_only_the_host_of_the_first_store_creates_folders(tmp_path):
@@ -105,8 +105,8 @@ def test_lake_and_stores_keep_their_hosts(tmp_path):
 def test_invalid_hosts_in_the_table_stop_only_that_organization(tmp_path):
     lake, _ = create(tmp_path, "redmond", declaration(tmp_path, TWO, SALES))
     lake.organization("other")
-    lake._write_directory("organizations", {**lake._organization("main"), "hosts": "[1]"})
-    policies, errors = policies_of(**directory(lake._tables.snapshot()))
+    lake._context.write_directory("organizations", {**lake._context.organization_entry("main"), "hosts": "[1]"})
+    policies, errors = policies_of(**directory(lake._context.tables.snapshot()))
     assert [*policies] == ["other"]
     assert "are not a JSON object of host names" in errors["main"]
 

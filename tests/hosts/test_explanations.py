@@ -65,9 +65,9 @@ def replace_body(lake, old, new):
     from deltalake import DeltaTable
 
     digest = hashlib.sha256(old).hexdigest()
-    DeltaTable(lake._tables.folder / "content").delete(f"hash = '{digest}'")
+    DeltaTable(lake._context.tables.folder / "content").delete(f"hash = '{digest}'")
     if new is not None:
-        lake._tables.append("content", rows_of("content", [{"hash": digest, "body": new, "size": len(new), "at": START}]))
+        lake._context.tables.append("content", rows_of("content", [{"hash": digest, "body": new, "size": len(new), "at": START}]))
 
 
 def declared(records):
@@ -82,7 +82,7 @@ def causes(records):
 
 
 def last_round(lake):
-    return lake._tables.snapshot().row.round
+    return lake._context.tables.snapshot().row.round
 
 
 REMOTE_QUERIES = {
@@ -207,7 +207,7 @@ def test_logs_show_pulled_messages_as_incoming(pulled):
         ("PFS1", "/Sales", "PFS1:1:3-5"), ("PFS1", "/Sales", "PFS1:2"), ("PFS2", "/Sales", "PFS2:1")
     ]  # fmt: skip
     assert {each["store"] for each in lake.diff_lines(1)} == {"PFS2"}
-    streamed = json_records.messages(lake._state(), Relation.lazy(lake.table("messages")))
+    streamed = json_records.messages(lake._context.state(), Relation.lazy(lake.table("messages")))
     assert list(streamed) == list(lake.lines("messages"))
 
 

@@ -41,7 +41,7 @@ def replica(lake, folder="/Sales"):
 def assert_one_meaning_per_number(sites):
     meanings = defaultdict(set)
     for host in sites.declared["hosts"]:
-        for row in sites[host]._tables.snapshot().arrow("changes").to_pylist():
+        for row in sites[host]._context.tables.snapshot().arrow("changes").to_pylist():
             meanings[row["folder"], row["origin"], row["cn"]].add((row["edit_id"], row["hash"]))
     assert {number: each for number, each in meanings.items() if len(each) > 1} == {}
 

@@ -47,11 +47,11 @@ def command(sites, host, capsys, *args):
 
 
 def last_round(lake):
-    return lake._tables.snapshot().row.round
+    return lake._context.tables.snapshot().row.round
 
 
 def has_body(lake, body):
-    return hashlib.sha256(body).hexdigest() in lake._tables.arrow("content")["hash"].to_pylist()
+    return hashlib.sha256(body).hexdigest() in lake._context.tables.arrow("content")["hash"].to_pylist()
 
 
 def file_with_noise(sites, host):

@@ -89,9 +89,9 @@ def end_of(worker):
 
 def kill_at(sites, points):
     """Kill each host's process at its point, and check that only a committed round has moved the cursors."""
-    before = [sites[host]._tables.snapshot().row.cursors for host in THREE]
+    before = [sites[host]._context.tables.snapshot().row.cursors for host in THREE]
     killed = run_together(sites, points, [sites.now])
-    moved = [sites[host]._tables.snapshot().row.cursors != cursors for host, cursors in zip(THREE, before, strict=True)]
+    moved = [sites[host]._context.tables.snapshot().row.cursors != cursors for host, cursors in zip(THREE, before, strict=True)]
     assert moved == [point == AFTER_COMMIT for point in killed], killed
     return killed
 

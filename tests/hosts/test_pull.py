@@ -37,11 +37,11 @@ def sites(template, tmp_path):
 
 
 def column(lake, table, name):
-    return sorted(lake._tables.snapshot().arrow(table)[name].drop_null().to_pylist())
+    return sorted(lake._context.tables.snapshot().arrow(table)[name].drop_null().to_pylist())
 
 
 def refusals(lake):
-    receipts = lake._tables.snapshot().arrow("receipts", pc.field("outcome") == "refused")
+    receipts = lake._context.tables.snapshot().arrow("receipts", pc.field("outcome") == "refused")
     return sorted((row["store"], row["reason"]) for row in receipts.to_pylist())
 
 
@@ -50,9 +50,11 @@ def replace_body(lake, name, body):
     from deltalake import DeltaTable
 
     digest = hashlib.sha256(name.encode()).hexdigest()
-    DeltaTable(lake._tables.folder / "content").delete(f"hash = '{digest}'")
+    DeltaTable(lake._context.tables.folder / "content").delete(f"hash = '{digest}'")
     if body is not None:
-        lake._tables.append("content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": START}]))
+        lake._context.tables.append(
+            "content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": START}])
+        )
 
 
 def test_each_lake_holds_exactly_its_own_folders(template):
@@ -82,9 +84,9 @@ def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(sites, c
         (1, True)
     ]
 
-    versions = sites["paris"]._tables.versions(["content", "rounds"])
+    versions = sites["paris"]._context.tables.versions(["content", "rounds"])
     assert sites["paris"].round(sites.now + timedelta(minutes=5), dry_run=True).counts["changes"] == 1
-    assert sites["paris"]._tables.versions(["content", "rounds"]) == versions
+    assert sites["paris"]._context.tables.versions(["content", "rounds"]) == versions
     sites.step("paris")
     assert sites.bodies("PFS2", "/Sales") == named("a", "b", "c")
     # A new process finds nothing due in its own ledger, and must still pull.
@@ -147,7 +149,7 @@ def test_message_from_a_store_that_the_peer_does_not_host_is_refused(sites):
     sites.step("redmond", "tokyo")
     assert refusals(sites["tokyo"]) == [("PFS3", "wrong_host")]
     foreign = {"org": "main", "edit_id": "x", "store": "PFS1", "at": sites.now, "action": "post", "folder": "PFS1:1"}
-    sites["tokyo"]._tables.append("edits", rows_of("edits", [foreign]))
+    sites["tokyo"]._context.tables.append("edits", rows_of("edits", [foreign]))
     sites.step("tokyo")
     assert refusals(sites["tokyo"]) == [("PFS1", "wrong_host"), ("PFS3", "wrong_host")]
 

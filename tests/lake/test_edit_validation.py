@@ -18,6 +18,7 @@ from pyspark.sql import functions as F
 from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake, context, edit_validation
+from pfspark.lake.import_history import stable_names
 from pfspark.model.constants import MAX_FOLDER_DEPTH, PARENT
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.folder_refs import all_paths
@@ -167,7 +168,7 @@ def post_externally(lake: Lake, store: str, folder: str, edit_id: str) -> None:
     now = datetime(2026, 1, 5, tzinfo=UTC)
     row = {"org": "main", "edit_id": edit_id, "store": store, "at": now, "place": 1, "action": "post", "folder": folder,
            "name": "one", "size": 0, "written": now}  # fmt: skip
-    lake._tables.append("edits", rows_of("edits", [row]))
+    lake._context.tables.append("edits", rows_of("edits", [row]))
 
 
 def reject_persist(frame: object) -> object:
@@ -193,10 +194,10 @@ def test_refused_import_can_be_repeated_at_a_replica(
         with pytest.raises(RefusedError, match="PFS2 has no replica of /F"):
             lake.post("PFS2", "/F", b"lost")
         assert (lake.table("edits").count(), lake.table("content").count()) == before
-        [stable_name] = lake._stable_names("main", [lake._folder("main", "PFS1", "/F")]).values()
+        [stable_name] = stable_names(lake._context, "main", [lake._context.resolve_folder("main", "PFS1", "/F")]).values()
         body = b"Subject: one\n\nhello\n"
         edit_id = f"mail:{stable_name}:{hashlib.sha256(body).hexdigest()}:1"
-        post_externally(lake, "PFS2", lake._folder("main", "PFS1", "/F"), edit_id)
+        post_externally(lake, "PFS2", lake._context.resolve_folder("main", "PFS1", "/F"), edit_id)
         refused = [record for record in lake.said(lake.round(f"{DAY}00:15:00Z")) if record["kind"] == "refused"]
         assert [(record["edit"], record["reason"], record["type"], record["folder"], record["item"]) for record in refused] == [
             (edit_id, "no_replica_here", "post", "/F", "one")
@@ -233,7 +234,7 @@ def test_duplicate_message_writes_its_body_again(
             counts = lake.import_mail(box, "PFS1", "/Sales", at=f"{DAY}00:15:00Z")
             assert counts == {"posted": posted, "known": times - posted, "unkept": 0}
             assert lake.table("content").where(f"hash = '{sha256}'").count() == 1
-            lake._tables.delete("content", f"hash = '{sha256}'")
+            lake._context.tables.delete("content", f"hash = '{sha256}'")
 
 
 @pytest.mark.lakes
@@ -264,7 +265,7 @@ def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark
     (tmp_path / "b.mbox").write_bytes(MBOX)
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.run(f"{DAY}00:10:00Z")
-        number = lake._tables.snapshot().row.round
+        number = lake._context.tables.snapshot().row.round
         at = f"{DAY}00:15:00Z"
         lake.import_mail(tmp_path / "b.mbox", "PFS1", "/Sales", at=at)
         first = lake.post("PFS1", "/Sales", b"mine", at=at, edit_id="mine")
@@ -420,13 +421,13 @@ def test_far_future_edit_stays_pending_without_blocking(copy_new_lake: LakeCopie
     with Lake.open(copy_new_lake("lake"), spark, ahead=True) as lake:
         lake.post("PFS1", "/Sales", b"later", at="8999-12-30")
         late = datetime(9999, 12, 31, 23, 59, tzinfo=UTC)
-        lake._tables.append("edits", rows_of("edits", [{"org": "main", "edit_id": "last", "store": "PFS1", "at": late, "place": 1,
-                            "action": "post", "folder": "@nothing", "size": 0, "written": late}]))  # fmt: skip
+        row = {"org": "main", "edit_id": "last", "store": "PFS1", "at": late, "place": 1, "action": "post", "folder": "@nothing"}
+        lake._context.tables.append("edits", rows_of("edits", [{**row, "size": 0, "written": late}]))
         lake.run(until_quiet=True)
         assert lake.status()["edits"] == 1
         refused = lake.table("receipts").where("outcome = 'refused'").collect()
         assert [(row["edit_id"], row["reason"]) for row in refused] == [("last", "bad_value")]
-        assert max(last_round_times(lake._tables.snapshot()).values()) < datetime.now(UTC) + timedelta(days=91)
+        assert max(last_round_times(lake._context.tables.snapshot()).values()) < datetime.now(UTC) + timedelta(days=91)
         lake.post("PFS1", "/Sales", b"there", at="8999-12-01")
         lake.round("8999-12-01")  # allowed by `ahead`, and close enough to the remaining edit
         assert lake.run(until_quiet=True) > 0
@@ -443,7 +444,7 @@ def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: La
         lake.post("PFS1", "/Sales", b"today", name="today")
         assert lake.ahead()["main"] > timedelta(hours=28)
         assert lake.run("now") == 1  # only the work that is due now
-        assert last_round_times(lake._tables.snapshot()) == {"main": far + timedelta(minutes=5)}
+        assert last_round_times(lake._context.tables.snapshot()) == {"main": far + timedelta(minutes=5)}
         assert lake.status()["edits"] == 0
         assert [record["name"] for record in lake.lines("items") if record["store"] == "PFS2"] == ["first"]
         result = lake.round()  # the next cycle on the organization's clock
@@ -485,7 +486,7 @@ def test_consecutive_edits_load_hierarchy_once(
         lake.post("PFS1", "/Newer/Child", b"there", name="there")
         lake.modify("PFS1", "/Newer/Child", "there", b"better")
         [creation] = [row for row in lake.table("edits").toArrow().to_pylist() if ("name", "Sales") in (row["properties"] or ())]
-        lake._tables.append("edits", rows_of("edits", [{**creation, "properties": [("name", "Again"), ("parent", "")]}]))
+        lake._context.tables.append("edits", rows_of("edits", [{**creation, "properties": [("name", "Again"), ("parent", "")]}]))
         with pytest.raises(RefusedError, match="Folder 'Newer' already exists"):
             lake.folder_create("PFS1", "/Newer", ["PFS1"])
         with pytest.raises(UsageError, match="Unknown folder '/Again'"):
@@ -528,5 +529,5 @@ def test_last_edit_wins_when_clock_is_set_back(
         lake.round(now + timedelta(hours=2))
         [item] = lake.items("PFS1", "/Sales").where("name = 'first'").collect()
         assert item["size"] == 4 and not item["conflict"]
-        tree = lake._current().table("tree", store="PFS1", property="description")
+        tree = lake._context.current().table("tree", store="PFS1", property="description")
         assert tree["value"].to_pylist() == ["three"]

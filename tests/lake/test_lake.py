@@ -183,12 +183,12 @@ def test_errors_suggest_closest_name_and_write_nothing(lake: Lake) -> None:
 def test_latest_directory_update_wins(lake: Lake) -> None:
     lake.store("PFS2", preferred=True)
     lake.suspend()
-    stores = {row["store"]: row for row in lake._directory("stores").values()}
+    stores = {row["store"]: row for row in lake._context.directory("stores").values()}
     assert (stores["PFS2"]["site"], stores["PFS2"]["preferred"]) == ("Paris", True)
-    assert lake._organization(None)["suspended"] is True
+    assert lake._context.organization_entry(None)["suspended"] is True
     lake.suspend(suspended=False)
-    assert lake._organization(None)["suspended"] is False
-    assert lake._organization(None)["start"].isoformat() == f"{DAY}00:00:00+00:00"
+    assert lake._context.organization_entry(None)["suspended"] is False
+    assert lake._context.organization_entry(None)["start"].isoformat() == f"{DAY}00:00:00+00:00"
 
 
 @pytest.mark.rule("R142")

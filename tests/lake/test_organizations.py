@@ -224,7 +224,7 @@ def test_replacing_a_replica_takes_two_edits(lake: Lake, file: Path) -> None:
     """The list is never empty, and the old replica stays until others have its changes (R142)."""
     lake.apply(file)
     plan = lake.plan({"stores": {"PFS1": {"site": "Redmond"}}, "folders": {"/Kept": {"replicas": ["PFS1"]}}}, prune=True)
-    kept = next(row for row in lake._current().records("edits") if ("name", "Kept") in row["properties"])
+    kept = next(row for row in lake._context.current().records("edits") if ("name", "Kept") in row["properties"])
     assert [(row["action"], row["properties"]) for row in plan.rows["edits"] if row["folder"] == f"@{kept['edit_id']}"] == [
         ("set_folder", [("replica:PFS1", "listed")]),
         ("set_folder", [("replica:PFS2", "removed")]),
@@ -294,8 +294,8 @@ def test_profile_and_options_change_together(lake: Lake) -> None:
 
 def test_invalid_stored_policy_is_replaced(lake: Lake, file: Path) -> None:
     lake.apply(file)
-    entry = {**lake._directory("organizations")[("main",)], "options": '{"bogus": 1}'}
-    lake._write_directory("organizations", entry)
+    entry = {**lake._context.directory("organizations")[("main",)], "options": '{"bogus": 1}'}
+    lake._context.write_directory("organizations", entry)
     assert not lake.plan({"stores": {"PFS1": {}}}).is_empty
     lake.apply({"stores": {"PFS1": {}}})
     assert lake.declared()["policy"] == {}
@@ -750,7 +750,7 @@ def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch:
     before = other.declared()
     with pytest.raises(RefusedError, match=r"The organization 'main' was changed by another writer\. Review it"):
         lake.carry_out(plan)
-    append = lake._tables.append
+    append = lake._context.tables.append
 
     def append_after_other(*rows: Any, **kwargs: Any) -> None:
         other.store("PFS1", schedule="never")
@@ -760,7 +760,7 @@ def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch:
         monkeypatch.context() as meanwhile,
         pytest.raises(RefusedError, match="The store 'PFS1' was changed by another writer"),
     ):
-        meanwhile.setattr(lake._tables, "append", append_after_other)
+        meanwhile.setattr(lake._context.tables, "append", append_after_other)
         lake.store("PFS1", preferred=True)
     assert lake.declared()["stores"]["PFS1"] == {**before["stores"]["PFS1"], "schedule": "Never"}
     lake.store("PFS1", preferred=True)

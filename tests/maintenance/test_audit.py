@@ -106,7 +106,7 @@ def test_tampering_is_detected(
 ) -> None:
     lake = Lake.open(copy_one_round_lake("lake"), spark)
     for statement in statements:
-        spark.sql(statement.format_map({name: lake._tables.name(name) for name in TABLES}))
+        spark.sql(statement.format_map({name: lake._context.tables.name(name) for name in TABLES}))
     assert failed_checks(lake) == expected_checks
 
 
@@ -119,9 +119,9 @@ def test_rows_with_invalid_round_number_are_detected(
         if compacted:
             lake.maintain(f"{DAY}00:00:00Z")
         number = max(record["round"] for record in lake.lines("rounds"))
-        rows = lake._tables.arrow("state")
+        rows = lake._context.tables.arrow("state")
         assert rows is not None and rows.num_rows
-        lake._tables.append("state", rows.slice(0, 1).drop_columns("round"), MIN_ROUND)
+        lake._context.tables.append("state", rows.slice(0, 1).drop_columns("round"), MIN_ROUND)
         forged = next(record for record in lake.audit() if record.get("id") == "facts")
         expected = {"table": "state", "round": number if compacted else MIN_ROUND}
         assert (forged["rows"], json.loads(forged["sample"])) == (1, expected)
@@ -130,14 +130,14 @@ def test_rows_with_invalid_round_number_are_detected(
 def test_rows_of_round_in_progress_are_not_a_mismatch(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """A concurrent writer commits its ledger row last. No writer can have started a round after that one."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake, Lake.open(lake.where, spark) as other:
-        before = replace(lake._tables.snapshot(), as_found=True)
+        before = replace(lake._context.tables.snapshot(), as_found=True)
         lake.post("PFS1", "/Sales", b"second", at=f"{DAY}00:05:00Z")
         lake.round(f"{DAY}00:05:00Z")
-        rows = lake._tables.arrow("messages")
+        rows = lake._context.tables.arrow("messages")
         assert rows is not None and mismatches(before, Evaluator(spark)) == []
-        for ahead, found in ((1, []), (2, [("messages", lake._tables.snapshot().row.round + 2, 1)])):
-            number = lake._tables.snapshot().row.round + ahead
-            other._tables.append("messages", rows.slice(0, 1).drop_columns("round"), number)
+        for ahead, found in ((1, []), (2, [("messages", lake._context.tables.snapshot().row.round + 2, 1)])):
+            number = lake._context.tables.snapshot().row.round + ahead
+            other._context.tables.append("messages", rows.slice(0, 1).drop_columns("round"), number)
             assert mismatches(before, Evaluator(spark)) == found
 
 
@@ -149,6 +149,6 @@ def test_compaction_records_digests_of_rewritten_tables(copy_one_round_lake: Lak
         lake.round(f"{DAY}00:05:00Z")
     assert failed_checks(lake) == set()
     number = max(record["round"] for record in lake.lines("rounds") if record["what"] == "maintained")
-    spark.sql(f"UPDATE {lake._tables.name('state')} SET at = at + INTERVAL 1 SECOND WHERE round < {number}")
+    spark.sql(f"UPDATE {lake._context.tables.name('state')} SET at = at + INTERVAL 1 SECOND WHERE round < {number}")
     forged = next(record for record in lake.audit() if record.get("id") == "facts")
     assert (forged["rows"], json.loads(forged["sample"])) == (1, {"table": "state", "round": number})

@@ -28,7 +28,9 @@ from tests.support.lakes import DAY, LakeCopier, SimulatedCrash, crash_at, faile
 
 def compact(lake: Lake, *names: str) -> None:
     """Compact these tables in a maintenance round."""
-    run_maintenance_round(lake._runner, lambda _: ([lake._tables.optimize_and_vacuum(name) for name in names], {}))
+    run_maintenance_round(
+        lake._context.runner, lambda _: ([lake._context.tables.optimize_and_vacuum(name) for name in names], {})
+    )
 
 
 def pending_edit_ids(root: Path, spark: SparkSession) -> set[str]:
@@ -40,7 +42,7 @@ def test_pending_edits_outlive_table_history(copy_new_lake: LakeCopier, spark: S
     root = copy_new_lake("lake")
     lake = Lake.open(root, spark)
     waiting = pending_edit_ids(root, spark)
-    head = lake._runner.head
+    head = lake._context.runner.head
     assert set(head().state.tables["edits"]["edit_id"].to_pylist()) == waiting
     lake.post("PFS1", "/Sales", b"late", name="late", at=f"{DAY}00:00:00Z", edit_id="late")
     vacuum_history(spark, lake, "edits")
@@ -71,7 +73,7 @@ def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Pat
 def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSession) -> None:
     """Otherwise committed round numbers would be reused, with their rows still in place. Restoring the ledger fixes it."""
     with Lake.open(idle_lake_path, spark) as lake:
-        ledger, last = lake._tables.name(LEDGER), lake._tables.version(LEDGER)
+        ledger, last = lake._context.tables.name(LEDGER), lake._context.tables.version(LEDGER)
         spark.sql(f"RESTORE TABLE {ledger} TO VERSION AS OF {last - 2}")
     with Lake.open(idle_lake_path, spark) as lake:
         lake.post("PFS1", "/Sales", b"more", name="more")
@@ -88,7 +90,7 @@ def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSessio
 def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """Earlier changes by users are still read, and the compacted versions are recorded."""
     with Lake.open(copy_new_lake("lake"), spark) as lake:
-        tables = lake._tables
+        tables = lake._context.tables
         before = tables.snapshot().row.versions
         lake.round(f"{DAY}00:00:00Z")
         lake.store("PFS3", "Redmond")
@@ -107,8 +109,8 @@ def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopi
             pass  # the new store receives its folders
         compact(lake, "edits", "stores")
         versions = tables.snapshot().row.versions
-        assert lake._runner._user_versions() == {name: versions[name] for name in lake._runner._user_versions()}
-        assert not lake._runner.head().reconfigured
+        assert lake._context.runner._user_versions() == {name: versions[name] for name in lake._context.runner._user_versions()}
+        assert not lake._context.runner.head().reconfigured
         assert lake.round(next(minutes)).turns == {}
 
 
@@ -117,15 +119,15 @@ def test_interrupted_maintenance_is_rolled_back(copy_one_round_lake: LakeCopier,
     """A table was rewritten but the ledger does not record it. The next round rolls the rewrite back."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
         before = history_rows(lake)
-        lake._tables.hook = crash_at(("before agenda", 1))
+        lake._context.tables.hook = crash_at(("before agenda", 1))
         with pytest.raises(SimulatedCrash):
             lake.maintain(f"{DAY}00:05:00Z")
-        lake._tables.hook = lambda point: None
-        committed = lake._tables.snapshot().row.versions["state"]
-        assert lake._tables.was_rewritten("state", committed)
+        lake._context.tables.hook = lambda point: None
+        committed = lake._context.tables.snapshot().row.versions["state"]
+        assert lake._context.tables.was_rewritten("state", committed)
         assert failed_checks(lake) == set()  # an audit reads the version that the ledger records
         lake.round(f"{DAY}00:05:00Z")
-        assert not lake._tables.was_rewritten("state", lake._tables.snapshot().row.versions["state"])
+        assert not lake._context.tables.was_rewritten("state", lake._context.tables.snapshot().row.versions["state"])
         assert {name: set(rows) <= set(history_rows(lake)[name]) for name, rows in before.items()} == dict.fromkeys(before, True)
         assert failed_checks(lake) == set()
 
@@ -138,21 +140,21 @@ def test_rollback_works_after_history_retention_has_passed(copy_one_round_lake: 
         os.utime(file, (then, then))  # Delta takes the age of a commit from the file time
     with Lake.open(root, spark) as lake:
         before = history_rows(lake)
-        lake._tables.hook = crash_at(("before agenda", 1))
+        lake._context.tables.hook = crash_at(("before agenda", 1))
         with pytest.raises(SimulatedCrash):
             lake.maintain(f"{DAY}00:05:00Z")
     with Lake.open(root, spark) as lake:
-        assert lake._tables.was_rewritten("state", lake._tables.snapshot().row.versions["state"])
+        assert lake._context.tables.was_rewritten("state", lake._context.tables.snapshot().row.versions["state"])
         assert history_rows(lake) == before
         assert lake.round(f"{DAY}00:05:00Z").round
-        assert not lake._tables.was_rewritten("state", lake._tables.snapshot().row.versions["state"])
+        assert not lake._context.tables.was_rewritten("state", lake._context.tables.snapshot().row.versions["state"])
         assert failed_checks(lake) == set()
 
 
 def test_reader_sees_one_round_during_compaction(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """Compaction raises rows to the highest round that they replace. An earlier snapshot must still see all of them."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
-        tables, before = lake._tables, lake._tables.snapshot()
+        tables, before = lake._context.tables, lake._context.tables.snapshot()
         expected = sorted(map(str, before.read("state").collect()))
         renumbered = before.read("state").withColumn("round", F.lit(before.row.round + 1).cast("bigint"))
         tables.rewrite("state", renumbered, before.row.round + 1)
@@ -165,7 +167,7 @@ def test_rewrite_and_delete_work_in_bulk(
 ) -> None:
     """A rewritten table has one file unless it is large. Any number of bodies is deleted in one commit."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
-        tables, round = lake._tables, lake._tables.snapshot().row.round
+        tables, round = lake._context.tables, lake._context.tables.snapshot().row.round
         expected = sorted(map(str, tables.read_raw("state").collect()))
         for rows, files in ((len(expected), 1), ((len(expected) + 1) // 2, 2)):
             monkeypatch.setattr(table_io, "MAX_ROWS_PER_FILE", rows)
@@ -221,7 +223,7 @@ def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path:
     monkeypatch.setattr(compaction, "MIN_SUPERSEDED", 12)
     monkeypatch.setattr(compaction, "MAX_ROWS_PER_FILE", 4)
     with Lake.open(root, spark) as lake:
-        tables, delivered = lake._tables, lake._tables.count("in_flight")
+        tables, delivered = lake._context.tables, lake._context.tables.count("in_flight")
         tables.append("hierarchy", rows_of("hierarchy", [{"org": "main"}], ["round"]), tables.last_round() + 1)
         removed = lake.maintain(f"{DAY}00:30:00Z")
         assert (removed["hierarchy"], removed["in_flight"]) == (1, delivered)
@@ -250,7 +252,9 @@ def test_bodies_of_deleted_items_are_kept_for_folder_retention(spark: SparkSessi
         for folder in ("/Long", "/Short", "/As"):
             lake.delete("PFS1", folder, "gone", at=f"{DAY}01:00:00Z")
         lake.run(f"{DAY}02:00:00Z")
-        lake._tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
+        lake._context.tables.spark.sql(
+            f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS"
+        )  # as if written long ago
         for now, remaining in ((f"{DAY}04:00:00Z", {"/Long", "/As"}), ("2026-02-01T00:00:00Z", {"/Long"})):
             lake.maintain(now)
             assert {bytes(row["body"]).decode() for row in lake.table("content").collect()} == remaining

@@ -29,9 +29,9 @@ def add_false_peer_report(lake: Lake) -> None:
         "org": "main", "store": "PFS1", "folder": "PFS1:1", "entry": "reported", "about": "PFS2", "origin": "PFS2",
         "cn_min": 50, "cn_max": 60, "relayed": False,
     }  # fmt: skip
-    columns = lake._tables.read_raw("state").drop("round").schema
+    columns = lake._context.tables.read_raw("state").drop("round").schema
     last = max(record["round"] for record in lake.lines("rounds"))
-    lake._tables.append("state", lake._tables.spark.createDataFrame([report | {"at": None}], columns), last)
+    lake._context.tables.append("state", lake._context.tables.spark.createDataFrame([report | {"at": None}], columns), last)
     lake.close()
 
 
@@ -53,13 +53,13 @@ def test_external_modifications_are_detected_and_undone(lake: Lake, tmp_path: Pa
     *_, before = lake.audit()
     bodies = {row["hash"]: bytes(row["body"]) for row in lake.table("content").collect()}
     add_false_peer_report(lake)
-    lake._tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET body = X'00' WHERE size = 5")
+    lake._context.tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET body = X'00' WHERE size = 5")
     malformed = {"hash": "x') OR ('1'='1", "body": b"?", "size": 1, "at": datetime(2026, 1, 5, tzinfo=UTC)}
-    lake._tables.append("content", rows_of("content", [malformed]))
+    lake._context.tables.append("content", rows_of("content", [malformed]))
     with pytest.raises(LakeError, match="The body of PFS1:1 does not match its hash"):
         lake.export_mail("PFS1", "/Sales", tmp_path / "out.mbox")
     assert not (tmp_path / "out.mbox").exists()
-    lake._tables.spark.sql(f"DELETE FROM delta.`{lake.where}/messages` WHERE type = '0x4'")
+    lake._context.tables.spark.sql(f"DELETE FROM delta.`{lake.where}/messages` WHERE type = '0x4'")
     assert failed_checks(lake) == {"facts", "bodies", "I4", "I8", "I13", "I17"}
     *_, after = lake.audit()
     changed = {name for name, table in after["tables"].items() if table != before["tables"][name]}
@@ -97,6 +97,6 @@ def test_false_report_after_later_rounds_starts_new_incarnations(lake: Lake) -> 
 
 def test_altered_ledger_is_detected(lake: Lake) -> None:
     """There is no repair: every ledger row is needed, and none can be derived from another."""
-    lake._tables.spark.sql(f"UPDATE delta.`{lake.where}/rounds` SET writer = 'somebody' WHERE round = 3")
+    lake._context.tables.spark.sql(f"UPDATE delta.`{lake.where}/rounds` SET writer = 'somebody' WHERE round = 3")
     assert failed_checks(lake) == {"ledger"}
     assert lake.remedies() == []

@@ -142,7 +142,7 @@ def test_interrupted_restore_loses_nothing(lake: Lake, spark: SparkSession, poin
     because the resubmitted edits are held back.
     """
     args = {"now": f"{DAY}02:00:00Z", "again": True}
-    lake._tables.hook = crash_at(point)
+    lake._context.tables.hook = crash_at(point)
     with pytest.raises(SimulatedCrash):
         lake.restore("PFS1", f"{DAY}00:30:00Z", **args)
     lake.close()
@@ -171,7 +171,7 @@ def test_repeated_restore_ignores_receipts_undone_by_first(lake: Lake) -> None:
     for to, expected in ((first, "PFS1:1"), (first, "PFS1:1"), (first - 1, "PFS1:1-3,PFS2:1")):
         lake.restore("PFS1", to, now=f"{DAY}08:35:00Z")
         assert applied(lake, "PFS1") == expected
-        cached, rebuilt = lake._state().tables, stored_state(lake, from_history=True)
+        cached, rebuilt = lake._context.state().tables, stored_state(lake, from_history=True)
         assert_same_state(cached, rebuilt)
         assert sorted(map(repr, cached["lives"].to_pylist())) == sorted(map(repr, rebuilt["lives"].to_pylist()))
         assert [record["sample"] for record in lake.audit() if record.get("rows")] == []
@@ -249,7 +249,7 @@ def test_restore_recovers_deleted_bodies(lake: Lake, tmp_path: Path) -> None:
     to = lake.round(f"{DAY}08:00:00Z").round
     lake.delete("PFS1", "/Alone", "one", at=f"{DAY}08:05:00Z")
     lake.round(f"{DAY}08:05:00Z")
-    lake._tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
+    lake._context.tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
     lake.run("2026-01-20T00:00:00Z")
     assert lake.maintain("2026-01-25T04:00:00Z")["content"] > 0
     assert b"one mail" not in {bytes(row["body"]) for row in lake.table("content").collect()}
@@ -257,7 +257,7 @@ def test_restore_recovers_deleted_bodies(lake: Lake, tmp_path: Path) -> None:
     lake.restore("PFS1", to, now="2026-01-25T05:00:00Z")
     assert lake.export_mail("PFS1", "/Alone", tmp_path / "now", "eml") == 1
     assert [record["id"] for record in lake.audit() if record.get("rows")] == []
-    lake._tables.delete("content", "length(body) = 8")
+    lake._context.tables.delete("content", "length(body) = 8")
     with pytest.raises(LakeError, match="The body of PFS1:1 is missing"):
         lake.export_mail("PFS1", "/Alone", tmp_path / "gone")
 
@@ -265,7 +265,7 @@ def test_restore_recovers_deleted_bodies(lake: Lake, tmp_path: Path) -> None:
 def test_maintenance_changes_no_query_result(lake: Lake) -> None:
     """Uncommitted rows, superseded backfill events and bodies are removed. Current and past results stay the same."""
     # round 2 was only opened: uncommitted
-    lake._tables.append("state", lake._tables.read_raw("state").toArrow().drop_columns(["round"]), 2)
+    lake._context.tables.append("state", lake._context.tables.read_raw("state").toArrow().drop_columns(["round"]), 2)
     lake.post("PFS1", "/Sales", b"doomed", name="doomed", at=f"{DAY}02:00:00Z")
     lake.round(f"{DAY}02:00:00Z")
     lake.delete("PFS1", "/Sales", "doomed", at=f"{DAY}02:05:00Z")
@@ -273,7 +273,7 @@ def test_maintenance_changes_no_query_result(lake: Lake) -> None:
     rounds = [record["round"] for record in lake.lines("rounds")]
     kinds = ("state", "gaps", "items", "folders")
     before = {(kind, when): list(lake.lines(kind, when)) for when in (None, rounds[-2], 6) for kind in kinds}
-    lake._tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
+    lake._context.tables.spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
     removed = lake.maintain(f"{DAY}05:00:00Z")
     assert removed["state"] > 0 and "content" not in removed
     removed = lake.maintain("2026-01-20T04:00:00Z")  # past the two weeks that bodies of deleted items are kept

@@ -54,19 +54,19 @@ def test_shorter_range_is_reported_on_both_sides(spark: SparkSession) -> None:
 
 def test_pending_directory_changes_and_edits_are_not_reported(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.open(golden_lake(FORMAT, tmp_path), spark) as lake:
-        assert disagreements(lake._tables.snapshot(), lake._runner.materializer) == []
+        assert disagreements(lake._context.tables.snapshot(), lake._context.runner.materializer) == []
         lake.store("PFS3", "Redmond")
         lake.post("PFS1", "/Sales", b"later", at=f"{DAY}09:00:00Z")
         for policy in ("object", "property"):
             lake.set_options({"hierarchy_merge": policy})
-            assert disagreements(lake._tables.snapshot(), lake._runner.materializer) == []
+            assert disagreements(lake._context.tables.snapshot(), lake._context.runner.materializer) == []
 
 
 @pytest.mark.integration
 def test_wrong_state_table_with_valid_digest_is_rebuilt(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.open(golden_lake(FORMAT, tmp_path), spark) as lake:
         emptied = {"peer_contacts": Relation.empty(schema_of("peer_contacts"))}
-        run_maintenance_round(lake._runner, lambda head: (None, rewrite(head.snapshot, head.state.evaluator, emptied)))
+        run_maintenance_round(lake._context.runner, lambda head: (None, rewrite(head.snapshot, head.state.evaluator, emptied)))
         [finding] = (record for record in lake.audit() if record.get("rows"))
         assert (finding["id"], finding["rows"], json.loads(finding["sample"])["table"]) == ("base", 2, "peer_contacts")
         [remedy] = lake.remedies()

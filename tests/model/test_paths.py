@@ -13,6 +13,8 @@ from pfspark.cli import run
 from pfspark.config.files import values
 from pfspark.errors import NameWarning, RefusedError, ScenarioError, UsageError
 from pfspark.lake import Lake
+from pfspark.lake.edits import start_batch
+from pfspark.lake.folders import ensure_folders
 from pfspark.model.constants import MAX_FOLDER_DEPTH
 from pfspark.model.paths import escape_name, unescape_name
 
@@ -26,7 +28,7 @@ def lake(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Lake]:
 
 
 def replica_lists(lake: Lake) -> dict[str, str]:
-    view = lake._batch("main", "A").view
+    view = start_batch(lake._context, "main", "A").view
     return {path: "".join(sorted(view.folders[ref].listed)) for path, [ref] in view.paths().items()}
 
 
@@ -40,18 +42,18 @@ def test_escaped_names_are_valid_and_reversible() -> None:
 
 def test_long_names_stay_distinct(lake: Lake) -> None:
     with pytest.warns(NameWarning, match="shortened"):
-        refs = lake._ensure_folders("main", "A", "/Sales", [("x" * 300,), ("x" * 301,)], None)
+        refs = ensure_folders(lake._context, "main", "A", "/Sales", [("x" * 300,), ("x" * 301,)], None)
     assert len(set(refs.values())) == 3
 
 
 def test_missing_folders_inherit_replicas_in_one_commit(lake: Lake) -> None:
-    before, tree = lake._tables.version("edits"), [("24/7", "Night"), ("Büro", "Old")]
+    before, tree = lake._context.tables.version("edits"), [("24/7", "Night"), ("Büro", "Old")]
     with pytest.raises(RefusedError, match="levels deep"):
-        lake._ensure_folders("main", "A", "/Sales", [("x",) * MAX_FOLDER_DEPTH], None)
-    refs = lake._ensure_folders("main", "A", r"\Sales", tree, None)
-    assert lake._ensure_folders("main", "A", "/Sales", tree, None) == refs
-    assert lake._tables.version("edits") == before + 1
-    assert refs["24/7", "Night"] == lake._folder("main", "A", r"\Sales\24/7\Night")
+        ensure_folders(lake._context, "main", "A", "/Sales", [("x",) * MAX_FOLDER_DEPTH], None)
+    refs = ensure_folders(lake._context, "main", "A", r"\Sales", tree, None)
+    assert ensure_folders(lake._context, "main", "A", "/Sales", tree, None) == refs
+    assert lake._context.tables.version("edits") == before + 1
+    assert refs["24/7", "Night"] == lake._context.resolve_folder("main", "A", r"\Sales\24/7\Night")
     assert replica_lists(lake).items() >= {("/Sales/24%2F7/Night", "AB"), ("/Sales/Büro/Old", "A")}
 
 
@@ -76,7 +78,7 @@ def test_similar_folder_warns_before_writing(lake: Lake, name: str) -> None:
     with pytest.raises(NameWarning):
         lake.apply({"folders": {f"/Sales/{name}": {}}})
     with pytest.raises(NameWarning):
-        lake._ensure_folders("main", "A", "/Sales", [(name,)], None)
+        ensure_folders(lake._context, "main", "A", "/Sales", [(name,)], None)
     assert lake.version() == before
     lake.folder_rename("A", "/Sales/Büro", name)
 
@@ -114,7 +116,7 @@ def test_recursive_add_and_remove(lake: Lake, capsys: pytest.CaptureFixture[str]
 @pytest.mark.lakes
 def test_recursive_move_keeps_content(lake: Lake, spark: SparkSession) -> None:
     lake.folder_create("A", "/Sales/Remote", ["B"])
-    lake._ensure_folders("main", "A", "/Sales/Büro", [("x", "y")], None)
+    ensure_folders(lake._context, "main", "A", "/Sales/Büro", [("x", "y")], None)
     lake.post("A", r"\Sales\Büro\x\y", body=b"text")
     with Lake.open(lake.where, spark) as running:
 

@@ -89,7 +89,7 @@ def test_writer_recovers_from_interruption_at_any_commit(
     implied = [] if request.config.getoption("--lakes") else [f"before {name}" for name in ROUND_TABLES]
     inner = [point for point in INNER_POINTS if point[0] not in implied]
     disturbed = Lake.open(shutil.copytree(busy, tmp_path / "lake"), spark)
-    tables = disturbed._tables
+    tables = disturbed._context.tables
     last, before = tables.snapshot().row.round, dict(stored_state(disturbed))
     for point in (FIRST_POINT, *inner, LAST_POINT):
         tables.hook = crash_at(point)
@@ -150,14 +150,14 @@ def test_interrupted_post_can_be_retried(copy_busy_lake: LakeCopier, spark: Spar
     def post() -> str:
         return lake.post("PFS1", "/Sales", b"again", name="again", at=f"{DAY}00:20:00Z", edit_id="mine")
 
-    lake._tables.hook = counting_hook(points.append)
+    lake._context.tables.hook = counting_hook(points.append)
     post()
     assert points == [("before content", 1), ("after content", 1), ("before edits", 1), ("after edits", 1)]
     for point in points:
-        lake._tables.hook = crash_at(point)
+        lake._context.tables.hook = crash_at(point)
         with pytest.raises(SimulatedCrash):
             post()
-    lake._tables.hook = lambda point: None
+    lake._context.tables.hook = lambda point: None
     # from the first post and the one interrupted after its last commit
     assert lake.table("edits").where("edit_id = 'mine'").count() == 2
     with lake:
@@ -206,7 +206,7 @@ def interrupted_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory:
         lake.folder_delete("PFS1", "/Old", at=f"{DAY}00:21:00Z")
         lake.run(f"{DAY}00:30:00Z")
         lake.post("PFS2", "/Sales", b"own", name="own", at=f"{DAY}00:31:00Z")
-        lake._tables.hook = crash_at(("after state", 1))
+        lake._context.tables.hook = crash_at(("after state", 1))
         with pytest.raises(SimulatedCrash):
             lake.round(f"{DAY}00:35:00Z")
     return path

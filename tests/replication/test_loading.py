@@ -60,7 +60,7 @@ def test_reloading_before_each_round_gives_the_same_tables(
             with Lake.open(path, spark) as lake:
                 lake.round(now)
     assert history_rows(lake) == history_rows(reference_lake, now)
-    assert_same_state(reference_lake._state(now).tables, stored_state(lake))
+    assert_same_state(reference_lake._context.state(now).tables, stored_state(lake))
 
 
 def test_uncached_tables_are_delta_scans_with_the_same_rows(
@@ -68,7 +68,7 @@ def test_uncached_tables_are_delta_scans_with_the_same_rows(
 ) -> None:
     cached = dict(stored_state(Lake.open(busy_lake_path, spark)))
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
-    state = Lake.open(busy_lake_path, spark)._state()
+    state = Lake.open(busy_lake_path, spark)._context.state()
     for name, table in (("lists", "replica_lists"), ("mail", "in_flight"), ("state", "state")):
         assert any(f"/lake/{table}/" in file for file in state.frame(name).inputFiles()), name
         assert_same_state(cached, {name: state.tables[name]})
@@ -100,7 +100,7 @@ def test_audit_accepts_a_new_store_but_reports_an_altered_state_table(copy_busy_
     with Lake.open(copy_busy_lake("lake"), spark) as lake:
         lake.store("PFS9", "Paris")
         assert failed_checks(lake) == set()
-        spark.sql(f"DELETE FROM {lake._tables.name('peer_contacts')}")
+        spark.sql(f"DELETE FROM {lake._context.tables.name('peer_contacts')}")
         assert "facts" in failed_checks(lake)
         lake.mend(lake.remedies())
         assert failed_checks(lake) == set()

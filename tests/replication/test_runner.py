@@ -120,12 +120,12 @@ def test_directory_change_stays_pending_until_its_organization_runs(spark: Spark
     lake.restore("S1", lake.status()["round"], org="first", now=f"{DAY}03:00:00Z")
     lake = opened()
     assert (admitted("second"), admitted("third")) == ({"S1"}, set())
-    due = lake._runner.due()
+    due = lake._context.runner.due()
     assert {org: due[org].hour for org in ("second", "third")} == {"second": 6, "third": 8}
     lake.run(f"{DAY}12:00:00Z")
     assert (admitted("second"), admitted("third")) == ({"S1", "S2"}, {"S1"})
     lake = opened()
-    assert lake._runner.head().reconfigured == {} and lake.run(f"{DAY}12:00:00Z") == 0
+    assert lake._context.runner.head().reconfigured == {} and lake.run(f"{DAY}12:00:00Z") == 0
     lake.close()
 
 
@@ -147,7 +147,7 @@ def test_two_rounds_requested_at_one_time_get_distinct_times(copy_new_lake: Call
 
 def test_idle_round_writes_nothing(idle_lake_path: Path, spark: SparkSession) -> None:
     with Lake.open(idle_lake_path, spark) as lake:
-        [last] = last_round_times(lake._tables.snapshot()).values()
+        [last] = last_round_times(lake._context.tables.snapshot()).values()
     before = sorted(str(file) for file in idle_lake_path.rglob("*"))
     for now in (last + timedelta(seconds=1), last - timedelta(days=1)):  # idle whether the time is after or before the last round
         with Lake.open(idle_lake_path, spark) as reopened:
@@ -166,7 +166,7 @@ def test_idle_polling_takes_no_lock_and_loads_state_once(
     writers, loads, idle_calls = [], [], []
 
     def fake_sleep(_: float) -> None:
-        writers.append(lake._runner._writer)
+        writers.append(lake._context.runner._writer)
         if len(writers) == 5:
             raise KeyboardInterrupt
 
@@ -179,7 +179,7 @@ def test_idle_polling_takes_no_lock_and_loads_state_once(
         # Patching `time.sleep` itself would let Py4J's finalizer thread take the interrupt, and the loop would never end.
         monkeypatch.setattr(runner, "time", SimpleNamespace(sleep=fake_sleep))
         with pytest.raises(KeyboardInterrupt):
-            next(lake._runner.run(on_idle=idle_calls.append))
+            next(lake._context.runner.run(on_idle=idle_calls.append))
     assert writers == [None] * 5
     assert len(loads) == len(idle_calls) == 1
 
@@ -264,11 +264,11 @@ def test_failed_catch_up_is_retried(
 
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.run(f"{DAY}00:10:00Z")
-        lake._runner.due()
+        lake._context.runner.due()
         lake.post("PFS1", "/Sales", b"late", name="late", at=f"{DAY}00:12:00Z")
         with monkeypatch.context() as patch, pytest.raises(LakeError, match="cannot be read"):
             patch.setattr(head, "submitted_edits", refused)
-            lake._runner.due()
+            lake._context.runner.due()
         assert lake.round(f"{DAY}00:15:00Z").made["changes"]["name"].to_pylist() == ["late"]
 
 
@@ -339,7 +339,7 @@ def test_configuration_changes_take_effect_in_a_quiet_organization(spark: SparkS
     lake.run(until_quiet=True)
 
     def agenda() -> set[str]:
-        return {*lake._state().tables["agenda"]["why"].to_pylist()}
+        return {*lake._context.state().tables["agenda"]["why"].to_pylist()}
 
     assert agenda() == set()
     lake.store("PFS3", retired=True)
@@ -364,7 +364,7 @@ def test_configuration_changes_take_effect_in_a_quiet_organization(spark: SparkS
 def folder_properties(lake: Lake, org: str) -> dict[str, dict[str, str]]:
     """Return the name and age limit of the only folder at each store, from the cached state."""
     properties: dict[str, dict[str, str]] = defaultdict(dict)
-    for row in lake._state().tables["tree"].to_pylist():
+    for row in lake._context.state().tables["tree"].to_pylist():
         if row["org"] == org and row["property"] in ("age_limit", "name"):
             properties[row["store"]][row["property"]] = row["value"]
     return dict(properties)

@@ -25,12 +25,12 @@ def lake(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     with Lake.create(tmp_path / "lake", spark) as lake:
         lake.organization(profile="modern", start=START)
         lake.store("PFS1", site="Redmond")
-        append_edits(lake._tables, "one", "two")
+        append_edits(lake._context.tables, "one", "two")
         assert not backlog.is_large(tmp_path / "lake")
         lake.round(now=START)
-        append_edits(lake._tables, "three", "four")
+        append_edits(lake._context.tables, "three", "four")
         assert not backlog.is_large(tmp_path / "lake")
-        append_edits(lake._tables, "five")
+        append_edits(lake._context.tables, "five")
     return tmp_path / "lake"
 
 

@@ -406,7 +406,7 @@ def test_lake_works_at_path_that_delta_rs_misreads(spark: SparkSession, tmp_path
         lake.store("A", "s", org="o")
         lake.round("2026-01-05T00:00:00Z")
         lake.maintain("2026-01-05T00:00:00Z")
-        assert not lake._tables.uses_delta_rs and lake._tables.snapshot().row.kind == "maintained"
+        assert not lake._context.tables.uses_delta_rs and lake._context.tables.snapshot().row.kind == "maintained"
         assert [line for line in lake.audit() if line["kind"] == "check" and line["rows"]] == []
 
 

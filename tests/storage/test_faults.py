@@ -58,7 +58,7 @@ def report(*args):
     assert sys.stdin.readline()
 
 def first_commit(point):
-    lake._tables.hook = lambda point: None
+    lake._context.tables.hook = lambda point: None
     report("plays")
 
 lake = Lake.open(where, hook=first_commit)
@@ -68,7 +68,7 @@ try:
     lake.run(until_quiet=True)
 except OtherWriterError as error:
     report("refused", error.exit_code)
-lake._tables.hook = lambda point: None
+lake._context.tables.hook = lambda point: None
 lake.close()
 refused = 0
 for nth in range(2):
@@ -157,7 +157,7 @@ def test_stalled_writer_commits_nothing(
     """The writer can start again afterwards."""
     path = copy_busy_lake("lake")
     slow, other = Lake.open(path, spark), Lake.open(path, spark)
-    slow._tables.hook = run_at(point, overtaking(other, f"{DAY}00:20:00Z"))
+    slow._context.tables.hook = run_at(point, overtaking(other, f"{DAY}00:20:00Z"))
     with pytest.raises(OtherWriterError, match=r"has claimed round \d+") as refused:
         slow.round(f"{DAY}00:20:00Z")
     assert refused.value.exit_code == 4
@@ -177,7 +177,7 @@ def test_stalled_maintenance_keeps_rows_of_other_writers(
     """Rows written during the stall survive even in the tables that maintenance rewrites."""
     path = copy_busy_lake("lake")
     slow, other = Lake.open(path, spark), Lake.open(path, spark)
-    slow._tables.hook = run_at(("before state", 1), overtaking(other, f"{DAY}00:20:00Z"))
+    slow._context.tables.hook = run_at(("before state", 1), overtaking(other, f"{DAY}00:20:00Z"))
     with slow, pytest.raises(OtherWriterError, match=r"has claimed round \d+"):
         slow.maintain(f"{DAY}00:20:00Z")
     assert query_results(slow) == query_results(reference_lake, f"{DAY}00:20:00Z")
@@ -201,7 +201,7 @@ def test_maintenance_and_time_travel_do_not_change_results(
 
     def optimize(*names: str) -> None:
         for name in names:
-            reader._tables.optimize_and_vacuum(name)
+            reader._context.tables.optimize_and_vacuum(name)
 
     def maintain() -> None:
         maintained.maintain(f"{DAY}00:20:00Z")
@@ -216,9 +216,9 @@ def test_maintenance_and_time_travel_do_not_change_results(
     }
     for clock, (between, within) in script.items():
         between()
-        maintained._tables.hook = run_at(("before rounds", 1), within)
+        maintained._context.tables.hook = run_at(("before rounds", 1), within)
         maintained.round(f"{DAY}{clock}:00Z")
-        maintained._tables.hook = lambda point: None
+        maintained._context.tables.hook = lambda point: None
         past[ledger_rows(maintained)[-1][0]] = query_results(maintained)
         assert query_results(maintained) == query_results(reference_lake, f"{DAY}{clock}:00Z"), clock
     with maintained:
@@ -262,7 +262,7 @@ def test_audit_detects_tampering(
     """Exactly the expected checks fail, and the certificate entries of all other tables are unchanged."""
     lake = Lake.open(shutil.copytree(converged_lake_path, tmp_path / "lake"), spark)
     before = list(lake.audit())[-1]["tables"]
-    spark.sql(f"{alter.format(lake._tables.name(table))} WHERE {where}")
+    spark.sql(f"{alter.format(lake._context.tables.name(table))} WHERE {where}")
     *checks, certificate = Lake.open(lake.where, spark).audit()
     assert {line["id"] for line in checks if line["rows"]} == expected_checks
     assert {name for name, entry in certificate["tables"].items() if entry != before[name]} <= {table}

@@ -36,7 +36,7 @@ KILL_POINTS = (
 
 def migrate(lake: Lake) -> None:
     """Write an empty maintenance round."""
-    run_maintenance_round(lake._runner, lambda _head: (None, {}))
+    run_maintenance_round(lake._context.runner, lambda _head: (None, {}))
 
 
 def test_every_format_has_a_golden_lake() -> None:
@@ -92,21 +92,21 @@ def test_column_of_later_format_is_added_on_next_append(
 def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: int) -> None:
     path = golden_lake(format, tmp_path)
     with Lake.open(path, spark) as lake:
-        gaps, past, last = [*lake.lines("gaps")], [*lake.lines("state", 4)], lake._tables.last_round()
+        gaps, past, last = [*lake.lines("gaps")], [*lake.lines("state", 4)], lake._context.tables.last_round()
         *_, certificate = lake.audit()
         assert {*certificate["checks"].values()} == {0}
-        assert lake._tables.last_round() == last and not any((path / name).exists() for name in STATE_TABLES)
+        assert lake._context.tables.last_round() == last and not any((path / name).exists() for name in STATE_TABLES)
     for point in KILL_POINTS:
         with Lake.open(path, spark, hook=crash_at(point)) as lake:
             with pytest.raises(SimulatedCrash):
                 migrate(lake)
-            assert lake._tables.snapshot().row.format == format
+            assert lake._context.tables.snapshot().row.format == format
             assert [*lake.lines("gaps")] == gaps
     with Lake.open(shutil.copytree(path, tmp_path / "copy"), spark, hook=crash_at(("after rounds", 2))) as lake:
         assert failed_checks(lake) == set()
         with pytest.raises(SimulatedCrash):
             migrate(lake)
-        assert lake._tables.snapshot().row.format == FORMAT
+        assert lake._context.tables.snapshot().row.format == FORMAT
         assert ([*lake.lines("gaps")], [*lake.lines("state", 4)]) == (gaps, past)
         assert [*lake.audit()][-1]["checks"] == certificate["checks"] | {"base": 0}
         assert [*lake.audit(last)][-1] == certificate | {"lake": lake.where}
@@ -120,7 +120,7 @@ def test_migration_replaces_half_created_tables_and_inherits_retention(spark: Sp
     (path / "in_flight" / "_delta_log" / f"{0:020}.json#1").write_text("{")
     with Lake.open(path, spark) as lake:
         migrate(lake)
-        assert disagreements(lake._tables.snapshot(), lake._runner.materializer) == []
+        assert disagreements(lake._context.tables.snapshot(), lake._context.runner.materializer) == []
     assert all(retention.items() <= DeltaTable(path / name).metadata().configuration.items() for name in STATE_TABLES)
 
 
@@ -158,9 +158,9 @@ def test_adding_tables_to_a_schema(spark: SparkSession, tmp_path: Path) -> None:
 def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.open(golden_lake(3, tmp_path), spark) as lake:
         migrate(lake)
-        snapshot = replace(lake._tables.snapshot(), as_found=True)
+        snapshot = replace(lake._context.tables.snapshot(), as_found=True)
         assert mismatches(snapshot, Evaluator(spark)) == []
         forged = [("changes", 3, 1), ("changes", snapshot.row.round, 1), ("hierarchy", snapshot.row.round - 1, 1)]
         for name, number, _ in forged:
-            lake._tables.append(name, rows_of(name, [{"org": "main"}], ["round"]), number)
+            lake._context.tables.append(name, rows_of(name, [{"org": "main"}], ["round"]), number)
         assert mismatches(snapshot, Evaluator(spark)) == forged

@@ -68,7 +68,7 @@ def test_rows_with_null_keys_are_ignored(spark: SparkSession, tmp_path: Path) ->
             "links": [{**LINK, "org": "main", "to_site": None}, {**LINK, "org": None}],
         }
         for name, records in rows.items():
-            lake._tables.append(name, rows_of(name, records))
+            lake._context.tables.append(name, rows_of(name, records))
         assert lake.organizations == ["main", "no start"] and lake.stores_by_name() == [("main", "PFS1")]
         lake.run(until=timedelta(hours=1))
         assert [line["org"] for line in lake.lines("state")] == ["main"]
@@ -91,7 +91,7 @@ def test_invalid_rows_do_not_block_valid_edits(spark: SparkSession, tmp_path: Pa
                 lake.store(store, "Redmond", org=org)
         folder_edit = lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"], org="main", at=f"{DAY}00:00:00Z")
         lake.post("PFS1", "/Sales", b"one", org="main", at=f"{DAY}00:00:00Z")
-        tables = lake._tables
+        tables = lake._context.tables
         edit = {
             "org": "main",
             "store": "PFS1",

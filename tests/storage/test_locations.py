@@ -165,9 +165,9 @@ def test_failed_append_leaves_no_files(copy_new_lake: Callable[[str], Path], spa
         free_blocks = os.statvfs(disk).f_bavail
         before = sorted((disk / "lake").rglob("*"))
         bodies = ({"hash": str(nth), "body": os.urandom(2**20), "size": 2**20} for nth in range(16))
-        parts = lake._tables.to_dataframe("content", rows_of("content", bodies), None).repartition(4)
+        parts = lake._context.tables.to_dataframe("content", rows_of("content", bodies), None).repartition(4)
         with pytest.raises(LakeError, match=r"No space left on device.*Removed .* MB of partial output\. Free more than that"):
-            lake._tables.append("content", parts)
+            lake._context.tables.append("content", parts)
         assert sorted((disk / "lake").rglob("*")) in (before, [*before[:1], disk / "lake" / APPEND_LOCK, *before[1:]])
         assert os.statvfs(disk).f_bavail >= free_blocks - 2
         lake.post("PFS1", "/Sales", b"small", name="small")

@@ -115,11 +115,11 @@ def test_large_outputs_are_appended_from_executors(
             enable()
             scratch_tables[mode] = set()
             at = MONDAY + timedelta(minutes=1 + 5 * nth)
-            lake._tables.append("edits", posts(folder_edit_id, nth, at))
+            lake._context.tables.append("edits", posts(folder_edit_id, nth, at))
             assert lake.round(now=at).counts["changes"] >= SENT
             gc.collect()
             lake.close()
-            assert lake._tables.list_tables(scratch.PREFIX) == []
+            assert lake._context.tables.list_tables(scratch.PREFIX) == []
         monkeypatch.undo()
         assert failed_checks(lake) == set()
         held = {line["store"]: line["applied"] for line in lake.lines("state") if line["folder"] == "/Sales"}

@@ -82,7 +82,9 @@ def create_lake_with_gap(directory, spark):
 def _post_many(lake, store, time):
     at = datetime.fromisoformat(time)
     post = {"org": "main", "store": store, "folder": "PFS1:1", "action": "post", "size": 4, "at": at, "written": at}
-    lake._tables.append("edits", rows_of("edits", [{**post, "edit_id": f"{store} {n}", "place": n} for n in range(ITEMS)]))
+    lake._context.tables.append(
+        "edits", rows_of("edits", [{**post, "edit_id": f"{store} {n}", "place": n} for n in range(ITEMS)])
+    )
 
 
 def run_backfill(where, spark):
@@ -94,6 +96,6 @@ def run_backfill(where, spark):
 def assert_same_lake(directory, expected, spark):
     with Lake.open(directory, spark) as lake, Lake.open(expected, spark) as undisturbed:
         assert history_rows(lake) == history_rows(undisturbed)
-        assert_same_state(lake._state().tables, undisturbed._state().tables)
+        assert_same_state(lake._context.state().tables, undisturbed._context.state().tables)
         assert lake.messages().where("type = '0x80000004'").count() > 0
         assert (lake.status()["converged"], lake.status()["missing"]) == (True, 0)

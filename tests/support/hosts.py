@@ -89,7 +89,7 @@ class Sites:
         names = hosts or tuple(self.declared["hosts"])
         for _ in range(limit):
             if not self.step(*names):
-                due = [at + (self.now - self.time_at(host)) for host in names for at in self[host]._runner.due().values()]
+                due = [at + (self.now - self.time_at(host)) for host in names for at in self[host]._context.runner.due().values()]
                 if not due or self._are_settled(names):
                     return
                 self.now = max(self.now, min(due) - timedelta(minutes=5))
@@ -136,7 +136,7 @@ class Sites:
     def bodies(self, store: str, folder: str) -> list[tuple[str, bytes | None]]:
         """Return the name and body of each item that readers see at a store, using only the store's own lake."""
         lake = self[self.declared["stores"][store]["host"]]
-        content = {row["hash"]: row["body"] for row in lake._tables.arrow("content").to_pylist()}
+        content = {row["hash"]: row["body"] for row in lake._context.tables.arrow("content").to_pylist()}
         rows = lake.items(store, folder).where("not deleted").select("name", "hash").collect()
         return sorted((row["name"], content.get(row["hash"])) for row in rows)
 

@@ -56,7 +56,7 @@ def copy_and_run(source: Path, destination: Path, spark: SparkSession, action: C
 
 def vacuum_history(spark: SparkSession, lake: Lake, table: str) -> None:
     """Compact a table and immediately delete the files that only its older versions need."""
-    name = lake._tables.name(table)
+    name = lake._context.tables.name(table)
     spark.sql(f"ALTER TABLE {name} SET TBLPROPERTIES ('delta.deletedFileRetentionDuration' = '0 hours')")
     spark.conf.set("spark.databricks.delta.retentionDurationCheck.enabled", "false")
     try:
@@ -90,13 +90,13 @@ def assert_same_state(left: Mapping[str, pa.Table], right: Mapping[str, pa.Table
 
 def stored_state(lake: Lake, *, from_history: bool = False) -> Mapping[str, pa.Table]:
     """Return the replication state as a new process reads it, or as the history tables imply it."""
-    return load_state(lake._tables.snapshot(), lake._runner.materializer, from_history=from_history).tables
+    return load_state(lake._context.tables.snapshot(), lake._context.runner.materializer, from_history=from_history).tables
 
 
 def assert_state_is_consistent(lake: Lake) -> None:
     """Assert that the cached state equals the state tables and the state that is rebuilt from the history."""
     for from_history in (False, True):
-        assert_same_state(lake._state().tables, stored_state(lake, from_history=from_history))
+        assert_same_state(lake._context.state().tables, stored_state(lake, from_history=from_history))
 
 
 def history_rows(lake: Lake, as_of: str | None = None) -> dict[str, list[str]]:

@@ -169,7 +169,9 @@ class _Walkthrough:
         self._lake.run(until, progress=self._on_round, cut=cut)
 
     def _on_round(self, result: RoundResult) -> None:
-        self._narrator.print_records(self._lake.said(result))
+        from pfspark.lake.rounds import round_records
+
+        self._narrator.print_records(round_records(self._lake._context, result))
         self._last_round = result.round or self._last_round
 
     def _compare(self) -> bool:

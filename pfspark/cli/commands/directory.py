@@ -85,7 +85,7 @@ def init(
     with progress.activity("creating the lake"), _open_or_create(where) as opened:
         _expect_new(opened, org)
         opened.organization(org, profile, overrides, start_time)
-        screen.note(f"Created organization {org} in {opened.where}. Next: pfspark store add NAME --site SITE")
+        screen.note(f"Created organization {org} in {opened._context.where}. Next: pfspark store add NAME --site SITE")
 
 
 def _init_from(file: str, lake: str | None, org: str | None, *, host: str | None, rejoin: bool, json: bool) -> None:
@@ -107,13 +107,16 @@ def _init_from(file: str, lake: str | None, org: str | None, *, host: str | None
     hosting = host_planning.plan(declared, None, {}, where=location, directory=directory, host=host, rejoin=rejoin)
     validate_new(declared, name, hosting)  # validate before creating anything
     with progress.activity("creating the lake"), _open_or_create(where) as opened, options.printing_warnings():
+        from pfspark.lake.organizations import plan_declaration
+
         _expect_new(opened, name)
-        apply_plan(opened, opened.plan(document, called=source, org=name, host=host, rejoin=rejoin), json=json)
+        plan = plan_declaration(opened._context, document, label=source, org=name, host=host, rejoin=rejoin)
+        apply_plan(opened, plan, json=json)
 
 
 def _expect_new(lake: Lake, org: str) -> None:
-    if org in lake.organizations:
-        raise UsageError(f"Organization {org!r} already exists in {lake.where}. Use `pfspark apply` to update it.")
+    if org in lake._context.organizations:
+        raise UsageError(f"Organization {org!r} already exists in {lake._context.where}. Use `pfspark apply` to update it.")
 
 
 def _open_or_create(where: str) -> Lake:
@@ -128,7 +131,7 @@ def _open_or_create(where: str) -> Lake:
         if not is_external:
             locations.require_persistent(where, start)
         created = Lake.create(where, start)
-    if risk := session_checks.storage_risk(created.where, start):
+    if risk := session_checks.storage_risk(created._context.where, start):
         screen.note((f"Warning: {risk}", "yellow"))
     return created
 
@@ -143,10 +146,12 @@ def add_store(
     """Add a store. It joins replication in the next round."""
     settings = _store_settings(version, preferred, interval, size_limit, schedule)
     with options.open_lake(lake) as opened:
+        from pfspark.lake.organizations import unlinked_sites
+
         if name in _store_names(opened, org):
             raise UsageError(f"Store {name!r} already exists. Use `pfspark store set` to update it.")
         opened.store(name, site, org=org, host=host, **settings)
-        warn_of_unlinked(opened.unlinked(org=org))
+        warn_of_unlinked(unlinked_sites(opened._context, org=org))
 
 
 @store.command("set")
@@ -158,11 +163,13 @@ def set_store(
     """Update a store. Omitted settings keep their values."""
     settings = _store_settings(version, preferred, interval, size_limit, schedule)
     with options.open_lake(lake) as opened:
+        from pfspark.lake.organizations import retirement_blocker
+
         stores = _store_names(opened, org)
         if name not in stores:
             raise unknown_name("store", name, stores)
         opened.store(name, site, org=org, retired=retired, **settings)
-        if retired and (reason := opened.needed(name, org=org)):
+        if retired and (reason := retirement_blocker(opened._context, name, org=org)):
             screen.note((f"{name} was retired although {reason}", "yellow"))
 
 
@@ -201,7 +208,9 @@ def remove_link(
 ) -> None:
     """Remove a link, restoring the default cost of 1 and no delay."""
     with options.open_lake(lake) as opened:
-        opened.unlink(one, other, org=org, both=not one_way)
+        from pfspark.lake.directory import remove_link
+
+        remove_link(opened._context, one, other, org=org, both=not one_way)
 
 
 @links.command("list")
@@ -229,4 +238,4 @@ def _store_settings(
 
 
 def _store_names(lake: Lake, org: str | None) -> list[str]:
-    return sorted({store for store_org, store in lake.stores_by_name() if org in (None, store_org)})
+    return sorted({store for store_org, store in lake._context.all_stores() if org in (None, store_org)})

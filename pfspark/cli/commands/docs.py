@@ -21,7 +21,7 @@ from pfspark.model.table import Column
 from pfspark.model.units import did_you_mean
 
 TOPICS = (
-    "concepts", "tutorial", "import-export", "outlook", "mail-export", "troubleshooting",
+    "concepts", "tutorial", "python-api", "import-export", "outlook", "mail-export", "troubleshooting",
     "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
     "operations", "performance", "architecture",
 )  # fmt: skip

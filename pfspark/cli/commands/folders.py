@@ -134,7 +134,9 @@ def recover(
     """Recover a deleted folder and its items into a new folder."""
     when, at = options.round_or_time(as_of), options.parse_now(now)
     with options.open_lake(lake) as opened:
-        edit = opened.folder_recover(store, path, name, when, org=org, at=at)
+        from pfspark.lake.folders import recover_folder
+
+        edit = recover_folder(opened._context, store, path, name, when, org=org, at=at)
     screen.print_edit_id(edit, json=json)
 
 
@@ -148,8 +150,10 @@ def show(
     """Show a folder's replica list and properties at each store."""
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
-        multi_org = org is None and len(opened.organizations) > 1
-        records = opened.folder_lines(path, store=store, as_of=when, org=org)
+        from pfspark.lake.organizations import folder_records
+
+        multi_org = options.selects_several_orgs(opened, org)
+        records = folder_records(opened._context, path, store=store, as_of=when, org=org)
         empty_message = (
             f"The folder is not visible at {store}." if store else "The folder is pending. Run `pfspark round` to create it."
         )
@@ -203,6 +207,8 @@ def move_replica(
         time.sleep(progress.POLL_SECONDS)
 
     with options.open_lake(lake) as opened:
+        from pfspark.lake.edits import check_accepted
+        from pfspark.lake.replicas import relocate_replica
 
         def run_rounds(awaited: str = "") -> int:
             if awaited:
@@ -220,19 +226,21 @@ def move_replica(
                     f"Replication went idle while waiting for {awaited}. {source} keeps its replica. Run `pfspark gaps`."
                 )
 
-        result = opened.replica_move(
-            store, path, source, target, run_or_fail if at_once else wait, org=org, at=at, recursive=recursive
+        result = relocate_replica(
+            opened._context, store, path, source, target, run_or_fail if at_once else wait, org=org, at=at, recursive=recursive
         )
         edits = [result] if isinstance(result, str) else list(result.edits.values())
         if at_once and edits:
             run_rounds()
-            opened.accepted(*edits, org=org)
+            check_accepted(opened._context, *edits, org=org)
     _report(result, json=json)
 
 
 def _report_round(lake: Lake, result: RoundResult) -> list[dict[str, Any]]:
+    from pfspark.lake.rounds import round_records
+
     rounds.print_summary(result)
-    return rounds.refused_edits(lake.said(result))
+    return rounds.refused_edits(round_records(lake._context, result))
 
 
 @replica.command("remove")

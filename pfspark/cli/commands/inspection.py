@@ -59,9 +59,12 @@ def status(
     if check and (store or folder):
         raise UsageError("--check applies to whole organizations. Remove --store and --folder.")
     with options.open_lake(lake) as opened:
-        opened.expect(store, folder, when, org=org)
+        from pfspark.lake.record_queries import status_records
+        from pfspark.lake.snapshots import check_exists
+
+        check_exists(opened._context, store, folder, when, org=org)
         for _ in progress.watch(_version_with_peers(opened, org), "waiting for a change") if watch else (0,):
-            records = list(opened.status_lines(when, org=org))
+            records = list(status_records(opened._context, when, org=org))
             screen.print_records(records, json=json, empty_message="no organizations yet")
             replicas: Iterable[JsonRecord] = opened.lines("replicas", when, org=org, store=store, folder=folder)
             total = sum(record["replicas"] for record in records)
@@ -69,7 +72,7 @@ def status(
                 screen.print_records(replicas, json=json, show_orgs=len(records) > 1)
             else:
                 _print_unsettled(replicas, show_orgs=len(records) > 1)
-            for reason in opened.unfit.values():
+            for reason in opened._context.config_errors.values():
                 screen.note(reason)
         overdue = opened.overdue(age, as_of=when, org=org) if check else []
     if overdue:
@@ -81,8 +84,8 @@ def status(
 def _version_with_peers(lake: Lake, org: str | None) -> Callable[[], object]:
     """Return a function whose result changes with the lake and, at a host, with each round or error of a peer."""
     if not lake.hosts(org=org):
-        return lake.version
-    return lambda: (lake.version(), [(record["round"], record["error"]) for record in lake.hosts(org=org)])
+        return lake._context.version
+    return lambda: (lake._context.version(), [(record["round"], record["error"]) for record in lake.hosts(org=org)])
 
 
 def _print_unsettled(replicas: Iterable[JsonRecord], *, show_orgs: bool) -> None:
@@ -172,7 +175,7 @@ def why(
     if not (all_ or folder or store):
         raise UsageError("Nothing to explain. Specify --folder and --store, or use --all.")
     with options.open_lake(lake) as opened:
-        multi_org = org is None and len(opened.organizations) > 1
+        multi_org = options.selects_several_orgs(opened, org)
         records = opened.why_lines(item, folder=folder, store=store, as_of=when, org=org)
         kind, output = ("cause", counted(records)) if all_ else ("why", records)
         screen.print_records(output, json=json, show_orgs=multi_org, empty_message="nothing is missing", kind=kind)
@@ -188,7 +191,9 @@ def trace(
     """Show an item's replication history across all stores."""
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
-        opened.expect(store, None, when, org=org)
+        from pfspark.lake.snapshots import check_exists
+
+        check_exists(opened._context, store, None, when, org=org)
         screen.print_timeline(list(opened.trace_lines(item, folder=folder, as_of=when, org=org)), store, json=json)
 
 
@@ -205,7 +210,7 @@ def diff(
         raise UsageError(f"Cannot combine the end point {after!r} with --as-of {as_of!r}. Use only one.")
     points = options.round_or_time(before), options.round_or_time(as_of if after is None else after)
     with options.open_lake(lake) as opened:
-        multi_org = org is None and len(opened.organizations) > 1
+        multi_org = options.selects_several_orgs(opened, org)
         records = opened.diff_lines(*points, store=store, folder=folder, org=org)
         screen.print_records(records, json=json, show_orgs=multi_org, empty_message="nothing changed", kind="diff")
 
@@ -219,7 +224,9 @@ def metrics(
 
     when, collector = options.round_or_time(as_of), None if json else Metrics()
     with options.open_lake(lake) as opened:
-        reader = opened.answers(when, org)
+        from pfspark.lake.snapshots import open_reader
+
+        reader = open_reader(opened._context, when, org)
         if collector is None:
             screen.print_records(samples(reader), json=True)
         else:
@@ -253,8 +260,10 @@ def referrals(
     """Show the replicas to which each store refers clients."""
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
-        multi_org = org is None and len(opened.organizations) > 1
-        records = opened.refer(store, folder, when, site=site, org=org)
+        from pfspark.lake.record_queries import referral_records
+
+        multi_org = options.selects_several_orgs(opened, org)
+        records = referral_records(opened._context, store, folder, when, site=site, org=org)
         screen.print_records(
             records, json=json, show_orgs=multi_org, empty_message=_empty_message("folders", store), kind="referral"
         )
@@ -267,7 +276,7 @@ def print_query(
     """Print the records of one kind, optionally filtered by store or folder, under a heading per organization."""
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
-        multi_org = org is None and kind != "rounds" and len(opened.organizations) > 1
+        multi_org = kind != "rounds" and options.selects_several_orgs(opened, org)
         records = opened.lines(kind, when, org=org, store=store, folder=folder)
         limited = records if limit is None else islice(records, min(limit, sys.maxsize))
         screen.print_records(

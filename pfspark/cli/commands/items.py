@@ -80,7 +80,9 @@ def resolve(
     """
     at = options.parse_now(now)
     with options.open_lake(lake) as opened:
-        edits = opened.resolve(store, folder, item, keep, org=org, at=at)
+        from pfspark.lake.items import resolve_conflict
+
+        edits = resolve_conflict(opened._context, store, folder, item, keep, org=org, at=at)
     for edit in edits:
         screen.print_edit_id(edit, json=json)
 
@@ -153,7 +155,9 @@ def _import_summary(counts: dict[str, int], folders: list[str], ignored: int, *,
 
 def _warn_if_backdated(lake: Lake, at: datetime | None, store: str, org: str | None) -> None:
     """Warn if an edit is dated long before the last round. The year may be mistyped, but backdating is allowed."""
-    if at is not None and (behind := lake.behind(at, store, org=org)) > BACKDATE_THRESHOLD:
+    from pfspark.lake.rounds import time_before_last_round
+
+    if at is not None and (behind := time_before_last_round(lake._context, at, store, org=org)) > BACKDATE_THRESHOLD:
         screen.note(
             f"This edit is dated {show_span(behind)} before the last round. Its age counts from that date, and later changes"
             " take precedence."

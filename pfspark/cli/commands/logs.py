@@ -90,11 +90,14 @@ def log_events(
         return
     _validate_follow(follow, as_of)
     with options.open_lake(lake) as opened:
-        opened.expect(store, folder, when, org=org, local=True)
+        from pfspark.lake.diagnostics import event_logs
+        from pfspark.lake.snapshots import check_exists
+
+        check_exists(opened._context, store, folder, when, org=org, local=True)
         empty_message = EMPTY_MESSAGES["events"]
 
         def read_entries() -> Iterator[EventEntry]:
-            return entries_of(opened.event_logs(when, org=org))
+            return entries_of(event_logs(opened._context, when, org=org))
 
         for entries in _batches(opened, read_entries, begin, limit, follow, at=_event_time, org_of=lambda event: event[0]["org"]):
             _print_events(entries, json=json, empty_message=empty_message)
@@ -125,12 +128,14 @@ def _print_log(
     when, begin = options.round_or_time(as_of), options.parse_since(since)
     _validate_follow(follow, as_of)
     with options.open_lake(lake) as opened:
-        multi_org = org is None and kind != "rounds" and len(opened.organizations) > 1
+        from pfspark.lake.record_queries import latest_edits
+
+        multi_org = kind != "rounds" and options.selects_several_orgs(opened, org)
         empty_message = EMPTY_MESSAGES[kind]
 
         def read_entries() -> Iterable[dict[str, Any]]:
             if kind == "edits" and limit is not None and since is None and not follow:  # read only the last `limit` edits
-                return opened.last_edits(limit, when, org=org, store=store, folder=folder, outcome=outcome)
+                return latest_edits(opened._context, limit, when, org=org, store=store, folder=folder, outcome=outcome)
             entries = opened.lines(kind, when, org=org, store=store, folder=folder)
             return entries if outcome is None else (record for record in entries if record["outcome"] == outcome)
 
@@ -175,7 +180,7 @@ def _batches(
                 yield each
         seen.update(added)  # after the loop, so that equal entries in one batch are all printed
 
-    for _ in progress.watch(lake.version, "waiting for new entries"):
+    for _ in progress.watch(lake._context.version, "waiting for new entries"):
         yield last(unseen(), since, limit)
         since = limit = None  # these filters apply only to the first batch
 

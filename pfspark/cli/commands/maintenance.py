@@ -74,17 +74,19 @@ def audit(
     if when is not None and (plan or repair):
         raise UsageError("Cannot repair a past round. Remove --as-of to use --repair-plan or --repair.")
     with options.open_lake(lake, "checking invariants", examine=True) as opened:
+        from pfspark.lake.maintenance import apply_repairs, plan_repairs
+
         *checks, certificate = opened.audit(when)
         _print_audit(checks, certificate, json=json)
         violated = [record for record in checks if record["rows"]]
         all_checked = all(record["rows"] is not None for record in checks)
         can_plan = violated and certificate["round"] is not None
-        remedies = opened.remedies(unreadable=not all_checked) if can_plan and (plan or repair) else []
+        remedies = plan_repairs(opened._context, unreadable=not all_checked) if can_plan and (plan or repair) else []
         screen.print_records([remedy.line() for remedy in remedies], json=json)
         if violated and (plan or repair) and not remedies:
             screen.note("No automatic repair is available.")
         if repair and remedies:
-            opened.mend(remedies)
+            apply_repairs(opened._context, remedies)
             *checks, certificate = opened.audit()
             _print_audit(checks, certificate, json=json)
             violated = [record for record in checks if record["rows"]]
@@ -102,7 +104,10 @@ def maintain(lake: options.LakeName = None, now: options.Now = None, json: optio
     """
     at = options.parse_now(now)
     with options.open_lake(lake, "compacting") as opened:
-        screen.print_counts("maintain", opened.maintain(at, lambda message: screen.note((message, "dim"))), json=json)
+        from pfspark.lake.maintenance import run_maintenance
+
+        removed = run_maintenance(opened._context, at, lambda message: screen.note((message, "dim")))
+        screen.print_counts("maintain", removed, json=json)
 
 
 def _print_audit(checks: Sequence[JsonRecord], certificate: JsonRecord, *, json: bool) -> None:

@@ -43,12 +43,16 @@ def apply(
         file
     )  # A pipe can be read only once, and a bad file should fail before the lake opens.
     with options.open_lake(lake, "planning") as opened:
-        plan = opened.plan(document, called=source, store=store, prune=prune, org=org, at=at, host=host)
+        from pfspark.lake.organizations import plan_declaration
+
+        plan = plan_declaration(opened._context, document, label=source, store=store, prune=prune, org=org, at=at, host=host)
         apply_plan(opened, plan, json=json, dry_run=dry_run)
 
 
 def apply_plan(lake: Lake, plan: Plan, *, json: bool, dry_run: bool = False) -> None:
     """Print a plan, then apply it unless `dry_run` is set."""
+    from pfspark.lake.organizations import commit_plan
+
     records = (record for record in plan.lines() if json or record["what"] != PlanAction.SAME)
     screen.print_records(records, json=json)
     if plan.left_out:
@@ -63,7 +67,7 @@ def apply_plan(lake: Lake, plan: Plan, *, json: bool, dry_run: bool = False) -> 
     elif dry_run:
         outcome = "dry run, nothing changed"
     else:
-        lake.carry_out(plan)
+        commit_plan(lake._context, plan)
         outcome = "done"
     screen.note(f"{plan.org}: {counts}{at}. ", (outcome, "green" if outcome == "done" else "dim"))
     warn_of_unlinked(plan.unlinked)
@@ -92,10 +96,12 @@ def show(
 
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
+        from pfspark.lake.organizations import declaration_record, export_declaration
+
         if json:
-            screen.print_json(opened.declared_line(store=store, as_of=when, org=org))
+            screen.print_json(declaration_record(opened._context, store=store, as_of=when, org=org))
         else:
-            text = tomlkit.dumps(opened.declared(store=store, as_of=when, org=org))
+            text = tomlkit.dumps(export_declaration(opened._context, store=store, as_of=when, org=org))
             for line in escape_toml(text).removesuffix("\n").split("\n"):
                 screen.print_line(line)
 
@@ -120,18 +126,24 @@ def set_options(
     if not overrides and profile is None:
         raise UsageError("Nothing to set. Specify NAME=VALUE or --profile. Run `pfspark org show` to list the options.")
     with options.open_lake(lake) as opened:
-        opened.set_options(overrides, profile, org=org)
+        from pfspark.lake.organizations import update_options
+
+        update_options(opened._context, overrides, profile, org=org)
 
 
 @commands.command(rich_help_panel=PANEL)
 def suspend(lake: options.LakeName = None, org: options.Org = None) -> None:
     """Suspend content replication. Hierarchy replication continues."""
     with options.open_lake(lake) as opened:
-        opened.suspend(org)
+        from pfspark.lake.directory import set_suspended
+
+        set_suspended(opened._context, org)
 
 
 @commands.command(rich_help_panel=PANEL)
 def resume(lake: options.LakeName = None, org: options.Org = None) -> None:
     """Resume content replication."""
     with options.open_lake(lake) as opened:
-        opened.suspend(org, False)
+        from pfspark.lake.directory import set_suspended
+
+        set_suspended(opened._context, org, False)

@@ -129,7 +129,12 @@ def wait(at_most: Annotated[str, typer.Option(help="Maximum time to wait.")] = "
     seconds = parse_duration(at_most).total_seconds()
     started = time.monotonic()
     with options.open_lake(lake, "waiting") as opened:
-        while (pending := [each for each in opened.status_lines() if not each["equal"] or each["waiting"]]) or opened.unfit:
+        from pfspark.lake.record_queries import status_records
+
+        context = opened._context
+        while (
+            pending := [each for each in status_records(context) if not each["equal"] or each["waiting"]]
+        ) or context.config_errors:
             if time.monotonic() - started > seconds:
                 raise PfsparkError(_timeout_message(pending, at_most))
             time.sleep(1)
@@ -150,13 +155,15 @@ def _timeout_message(pending: list[dict[str, Any]], at_most: str) -> str:
 
 def _serve_metrics(port: int | None) -> Callable[[Lake], object]:
     """Serve metrics on `port` and return a callback that updates them from a lake. Without a port, it does nothing."""
+    from pfspark.lake.snapshots import open_reader
+
     if port is None:
         return lambda lake: None
     from pfspark.query.reporting.metrics import Metrics
 
     metrics = Metrics()
     metrics.serve(port)
-    return lambda lake: metrics.update(lake.answers())
+    return lambda lake: metrics.update(open_reader(lake._context))
 
 
 def _print_plans(records: list[dict[str, Any]], *, json: bool) -> None:
@@ -185,7 +192,7 @@ def _report_awaited(lake: Lake) -> None:
 
 
 def _report_invalid(lake: Lake) -> None:
-    for reason in lake.unfit.values():
+    for reason in lake._context.config_errors.values():
         screen.note(reason)
 
 
@@ -200,8 +207,11 @@ class RoundPrinter:
 
     def print_round(self, result: RoundResult) -> int:
         """Print a round's refusals, messages and row counts. Return the number of edits that it refused."""
+        from pfspark.lake.rounds import round_records
+
         earlier = self._refused
-        screen.print_records(map(self._track_refusal, self._lake.said(result)), json=self._json, show_orgs=len(result.turns) > 1)
+        records = map(self._track_refusal, round_records(self._lake._context, result))
+        screen.print_records(records, json=self._json, show_orgs=len(result.turns) > 1)
         if self._json:
             screen.print_round_json("played" if result.round else "dry run" if result.turns else "idle", result)
         else:
@@ -249,7 +259,9 @@ def _report_next_due(due: Mapping[str, datetime]) -> None:
 
 
 def _warn_if_clock_ahead(lake: Lake) -> None:
-    for org, lead in lake.ahead().items():
+    from pfspark.lake.rounds import clocks_ahead
+
+    for org, lead in clocks_ahead(lake._context).items():
         screen.note(
             f"{org}'s clock is {show_span(lead)} ahead of system time, so new edits wait for its next cycle. Use `pfspark "
             "round` to run that cycle now. `pfspark run --until now` runs only what is due by system time."

@@ -59,15 +59,18 @@ def whatif(
     assignments = [*option, *([f"interval={interval}"] if interval is not None else [])]
     with options.open_lake(lake, "simulating") as opened:
         from pfspark.config.files.documents import parse_toml, text_of
+        from pfspark.lake.snapshots import check_exists
+        from pfspark.lake.whatif import editing_stores, whatif_records
         from pfspark.sim.baseline import validate_change
 
         document = parse_toml(text_of(steps), str(steps)) if steps else {}
         validate_change(document, str(steps))
         for store in stores:
-            opened.expect(store, None, when, org=org)
+            check_exists(opened._context, store, None, when, org=org)
         for each in [] if steps else replicas:  # a steps file may create the folder
-            opened.expect(None, each["folder"], when, org=org)
-        editors = opened.listers(org, when, folders=[each["folder"] for each in replicas]) if replica_steps else {}
+            check_exists(opened._context, None, each["folder"], when, org=org)
+        folders = [each["folder"] for each in replicas]
+        editors = editing_stores(opened._context, org, when, folders=folders) if replica_steps else {}
         all_steps = [
             *document.get("steps", []),
             *outages,
@@ -80,10 +83,11 @@ def whatif(
         }
         variants = _variants(merged, assignments, profile) if merged or assignments else {}
         file = None if steps is None else str(steps)
+        label = file or COMMAND_LINE_SOURCE
         with _as_usage_errors(file):
-            simulation = opened.whatif_lines(
-                variants=variants, until=end, as_of=when, org=org, called=file or COMMAND_LINE_SOURCE, progress=progress.update
-            )  # fmt: skip
+            simulation = whatif_records(
+                opened._context, variants=variants, until=end, as_of=when, org=org, label=label, progress=progress.update
+            )
             records = [*simulation]
         screen.print_whatif(records, json=json)
 
