@@ -72,8 +72,8 @@ def is_number(text: str) -> bool:
     >>> is_number("PFS1~2:7"), is_number("PFS1:07"), is_number("/PFS1:7")
     (True, False, False)
     """
-    found = _NUMBER.fullmatch(text)
-    return found is not None and (found[3] is None or 1 < int(found[3]) <= MAX_LIFE) and int(found[4]) <= MAX_CN
+    match = _NUMBER.fullmatch(text)
+    return match is not None and (match[3] is None or 1 < int(match[3]) <= MAX_LIFE) and int(match[4]) <= MAX_CN
 
 
 def label(store: str, life: int) -> str:
@@ -107,10 +107,10 @@ def split_label(text: str) -> tuple[str, int]:
     >>> split_label("PFS1~2"), split_label("PFS1")
     (('PFS1', 2), ('PFS1', 1))
     """
-    found = _LABEL.fullmatch(text)
-    if found is None or (found[2] and not 1 < int(found[2]) <= MAX_LIFE):
+    match = _LABEL.fullmatch(text)
+    if match is None or (match[2] and not 1 < int(match[2]) <= MAX_LIFE):
         raise _syntax_error(text, 0, text, "an origin such as PFS1, or PFS1~2 for its second incarnation")
-    return found[1], int(found[2] or 1)
+    return match[1], int(match[2] or 1)
 
 
 def label_key(text: str) -> tuple[bytes, int]:
@@ -125,8 +125,8 @@ def label_key(text: str) -> tuple[bytes, int]:
     Raises:
         CnSetError: If the label is invalid.
     """
-    store, life = split_label(text)
-    return store.encode(), life
+    store, incarnation = split_label(text)
+    return store.encode(), incarnation
 
 
 # --- text -------------------------------------------------------------------------------------------------------------
@@ -150,31 +150,31 @@ def parse(text: str) -> CnSet:
     >>> parse("FID1-123:PFS1:1-11, 17")
     {'PFS1': ((1, 11), (17, 17))}
     """
-    found: dict[str, list[tuple[int, int]]] = {}
+    by_origin: dict[str, list[tuple[int, int]]] = {}
     if not text.strip():
         return {}
     current: list[tuple[int, int]] | None = None
     folder = ""
-    at = 0
+    offset = 0
     for chunk in re.split("[,;]", text):
         parts = chunk.split(":")
         first = 0
         if len(parts) > 2 and _FOLDER_ID.fullmatch(parts[0].strip()) and not _RANGE.fullmatch(parts[1]):
             if folder and parts[0].strip() != folder:
-                raise _syntax_error(text, at, parts[0], f"folder {folder} throughout the set")
+                raise _syntax_error(text, offset, parts[0], f"folder {folder} throughout the set")
             folder = parts[0].strip()
-            at += len(parts[0]) + 1
+            offset += len(parts[0]) + 1
             first = 1
         if len(parts) > first + 1:
-            current = found.setdefault(_label_at(text, at, parts[first]), [])
-            at += len(parts[first]) + 1
+            current = by_origin.setdefault(_label_at(text, offset, parts[first]), [])
+            offset += len(parts[first]) + 1
             first += 1
         if current is None:
-            raise _syntax_error(text, at, parts[first], EXPECT_LABEL)
+            raise _syntax_error(text, offset, parts[first], EXPECT_LABEL)
         for part in parts[first:]:
-            current.append(_range_at(text, at, part))
-            at += len(part) + 1
-    return _ordered(found)
+            current.append(_range_at(text, offset, part))
+            offset += len(part) + 1
+    return _canonical_set(by_origin)
 
 
 def parse_log(text: str, origins: Mapping[str | int, str]) -> CnSet:
@@ -194,7 +194,7 @@ def parse_log(text: str, origins: Mapping[str | int, str]) -> CnSet:
     {'PFS1': ((7015, 7015), (7017, 7019))}
     """
     labels = {key if isinstance(key, int) else int(key, 16): split_label(name) and name for key, name in origins.items()}
-    found: dict[str, list[tuple[int, int]]] = {}
+    by_origin: dict[str, list[tuple[int, int]]] = {}
     if text.strip() in ("", "{0}"):
         return {}
     for token in re.finditer(r"\S+", text):
@@ -209,8 +209,8 @@ def parse_log(text: str, origins: Mapping[str | int, str]) -> CnSet:
             raise _syntax_error(text, token.start(), pair[1], f"a REPLID from the origin mapping ({listed})")
         if not 1 <= low <= high <= MAX_CN:
             raise _syntax_error(text, token.start(), token[0], "numbers from 1 to 2^63-1, the lower one first")
-        found.setdefault(labels[replid], []).append((low, high))
-    return _ordered(found)
+        by_origin.setdefault(labels[replid], []).append((low, high))
+    return _canonical_set(by_origin)
 
 
 def show(cnset: Mapping[str, Iterable[tuple[int, int]]]) -> str:
@@ -230,45 +230,45 @@ def show(cnset: Mapping[str, Iterable[tuple[int, int]]]) -> str:
     """
     return ",".join(
         origin + "".join(f":{low}" if low == high else f":{low}-{high}" for low, high in ranges)
-        for origin, ranges in _ordered(cnset).items()
+        for origin, ranges in _canonical_set(cnset).items()
     )
 
 
-def _label_at(text: str, at: int, part: str) -> str:
+def _label_at(text: str, offset: int, part: str) -> str:
     try:
         name = part.strip()
         split_label(name)
     except CnSetError:
-        raise _syntax_error(text, at, part, EXPECT_LABEL) from None
+        raise _syntax_error(text, offset, part, EXPECT_LABEL) from None
     return name
 
 
-def _range_at(text: str, at: int, part: str) -> tuple[int, int]:
-    found = _RANGE.fullmatch(part)
-    if found is None:
-        raise _syntax_error(text, at, part, EXPECT_RANGE)
-    first, last = found[1], found[2] or found[1]
+def _range_at(text: str, offset: int, part: str) -> tuple[int, int]:
+    match = _RANGE.fullmatch(part)
+    if match is None:
+        raise _syntax_error(text, offset, part, EXPECT_RANGE)
+    first, last = match[1], match[2] or match[1]
     if len(first) > 19 or len(last) > 19:  # more digits than 2^63-1
-        raise _syntax_error(text, at, part, "numbers from 1 to 2^63-1")
+        raise _syntax_error(text, offset, part, "numbers from 1 to 2^63-1")
     low, high = int(first), int(last)
     if not (1 <= low <= MAX_CN and 1 <= high <= MAX_CN):
-        raise _syntax_error(text, at, part, "numbers from 1 to 2^63-1")
+        raise _syntax_error(text, offset, part, "numbers from 1 to 2^63-1")
     if low > high:
-        raise _syntax_error(text, at, part, f"the lower number first, {high}-{low}")
+        raise _syntax_error(text, offset, part, f"the lower number first, {high}-{low}")
     return low, high
 
 
-def _syntax_error(text: str, at: int, fragment: str, expected: str) -> CnSetError:
+def _syntax_error(text: str, offset: int, fragment: str, expected: str) -> CnSetError:
     """Build an error that gives the column, the unexpected and expected text, and an excerpt with a caret."""
-    at += len(fragment) - len(fragment.lstrip()) if fragment.strip() else 0
-    start = max(0, at - EXCERPT // 2)
+    offset += len(fragment) - len(fragment.lstrip()) if fragment.strip() else 0
+    start = max(0, offset - EXCERPT // 2)
     excerpt = "".join(char if char.isprintable() else " " for char in text[start : start + EXCERPT])
-    front, back = "…" * (start > 0), "…" * (start + EXCERPT < len(text))
+    prefix, suffix = "…" * (start > 0), "…" * (start + EXCERPT < len(text))
     token = fragment.strip()
-    found = repr(token if len(token) <= EXCERPT // 2 else token[: EXCERPT // 2] + "…") if token else "empty value"
+    unexpected = repr(token if len(token) <= EXCERPT // 2 else token[: EXCERPT // 2] + "…") if token else "empty value"
     return CnSetError(
-        f"Invalid CNSet at column {at + 1}: unexpected {found}. Use {expected}.\n"
-        f"    {front}{excerpt}{back}\n    {' ' * (at - start + len(front))}^"
+        f"Invalid CNSet at column {offset + 1}: unexpected {unexpected}. Use {expected}.\n"
+        f"    {prefix}{excerpt}{suffix}\n    {' ' * (offset - start + len(prefix))}^"
     )
 
 
@@ -287,14 +287,14 @@ def canonical(ranges: Iterable[tuple[int, int]]) -> Ranges:
     >>> canonical([(20, 29), (1, 19), (40, 41)])
     ((1, 29), (40, 41))
     """
-    joined: list[tuple[int, int]] = []
+    merged: list[tuple[int, int]] = []
     for low, high in sorted(ranges):
-        if joined and low <= joined[-1][1] + 1:
-            if high > joined[-1][1]:
-                joined[-1] = joined[-1][0], high
+        if merged and low <= merged[-1][1] + 1:
+            if high > merged[-1][1]:
+                merged[-1] = merged[-1][0], high
         else:
-            joined.append((low, high))
-    return tuple(joined)
+            merged.append((low, high))
+    return tuple(merged)
 
 
 def union(one: CnSet, other: CnSet) -> CnSet:
@@ -307,7 +307,7 @@ def union(one: CnSet, other: CnSet) -> CnSet:
     Returns:
         The numbers in either set.
     """
-    return _ordered({origin: one.get(origin, ()) + other.get(origin, ()) for origin in one | other})
+    return _canonical_set({origin: one.get(origin, ()) + other.get(origin, ()) for origin in one | other})
 
 
 def subtract(one: CnSet, other: CnSet) -> CnSet:
@@ -323,7 +323,7 @@ def subtract(one: CnSet, other: CnSet) -> CnSet:
     >>> show(subtract(parse("A:21-57"), parse("A:23-24")))  # V26
     'A:21-22:25-57'
     """
-    return _ordered({origin: _minus(ranges, other.get(origin, ())) for origin, ranges in one.items()})
+    return _canonical_set({origin: _subtract_ranges(ranges, other.get(origin, ())) for origin, ranges in one.items()})
 
 
 def intersect(one: CnSet, other: CnSet) -> CnSet:
@@ -387,23 +387,23 @@ def size(cnset: CnSet) -> int:
     return sum(high - low + 1 for ranges in cnset.values() for low, high in ranges)
 
 
-def _ordered(found: Mapping[str, Iterable[tuple[int, int]]]) -> CnSet:
-    return {origin: ranges for origin in sorted(found, key=label_key) if (ranges := canonical(found[origin]))}
+def _canonical_set(by_origin: Mapping[str, Iterable[tuple[int, int]]]) -> CnSet:
+    return {origin: ranges for origin in sorted(by_origin, key=label_key) if (ranges := canonical(by_origin[origin]))}
 
 
-def _minus(ranges: Ranges, removed: Ranges) -> Iterator[tuple[int, int]]:
+def _subtract_ranges(ranges: Ranges, removed: Ranges) -> Iterator[tuple[int, int]]:
     """Subtract canonical ranges from canonical ranges in a single pass."""
-    at = 0
+    first_removed = 0
     for low, high in ranges:
-        while at < len(removed) and removed[at][1] < low:
-            at += 1
-        cursor = at
+        while first_removed < len(removed) and removed[first_removed][1] < low:
+            first_removed += 1
+        cursor = first_removed
         while cursor < len(removed) and removed[cursor][0] <= high:
             if low < removed[cursor][0]:
                 yield low, removed[cursor][0] - 1
             low = removed[cursor][1] + 1
             cursor += 1
-        at = max(at, cursor - 1)
+        first_removed = max(first_removed, cursor - 1)
         if low <= high:
             yield low, high
 

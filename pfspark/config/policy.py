@@ -49,14 +49,14 @@ def positive_duration(text: object) -> timedelta:
     return duration
 
 
-def _bytes(text: object) -> int:
+def _parse_size_limit(text: object) -> int:
     size = parse_size(text)
     if not 1024 <= size <= 2_147_482_624:  # F83
         raise invalid_value(text, "a size from 1KB to 2097151KB")
     return size
 
 
-def _timeouts(values: object) -> tuple[timedelta, ...]:
+def _parse_timeouts(values: object) -> tuple[timedelta, ...]:
     if isinstance(values, str):
         values = values.split()
     if not isinstance(values, list | tuple) or len(values) != 3:
@@ -64,31 +64,31 @@ def _timeouts(values: object) -> tuple[timedelta, ...]:
     return tuple(positive_duration(value) for value in values)
 
 
-def _times_of_day(values: object) -> tuple[time, ...]:
+def _parse_times_of_day(values: object) -> tuple[time, ...]:
     if values in NONE_VALUES:
         return ()
-    return tuple(sorted({parse_clock(each) for each in (values.split(",") if isinstance(values, str) else _list(values))}))
+    return tuple(sorted({parse_clock(each) for each in (values.split(",") if isinstance(values, str) else _parse_list(values))}))
 
 
-def _backoff(text: object) -> tuple[timedelta, timedelta] | None:
+def _parse_backoff(text: object) -> tuple[timedelta, timedelta] | None:
     if text in NONE_VALUES:
         return None
-    found = _DOUBLING.fullmatch(text) if isinstance(text, str) else None
-    if found is None:
+    match = _DOUBLING.fullmatch(text) if isinstance(text, str) else None
+    if match is None:
         raise invalid_value(text, "off, or an initial and a maximum delay such as '1h doubling to 1d'")
-    first, longest = positive_duration(found[1]), positive_duration(found[2])
+    first, longest = positive_duration(match[1]), positive_duration(match[2])
     if first > longest:
         raise invalid_value(text, "an initial delay no longer than the maximum")
     return first, longest
 
 
-def _list(values: object) -> list[Any]:
+def _parse_list(values: object) -> list[Any]:
     if not isinstance(values, list | tuple):
         raise invalid_value(values, "a list")
     return list(values)
 
 
-def _count(value: object) -> int | None:
+def _parse_count(value: object) -> int | None:
     if value in NONE_VALUES:
         return None
     if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= 1000:  # F53
@@ -96,7 +96,7 @@ def _count(value: object) -> int | None:
     return value
 
 
-def _conflict(value: object) -> int:
+def _parse_conflict(value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or value not in (0, 1, 2):  # F30
         raise invalid_value(value, "0, 1 or 2")
     return value
@@ -119,21 +119,23 @@ Age = Annotated[
 ]
 Timeouts = Annotated[
     tuple[timedelta, timedelta, timedelta],
-    parsed_by(_timeouts),
+    parsed_by(_parse_timeouts),
     _serializer(lambda value: [show_duration(each) for each in value]),
 ]
-Size = Annotated[int, parsed_by(_bytes), _serializer(show_size)]
-Count = Annotated[int | None, parsed_by(_count), _serializer(lambda count: "none" if count is None else count)]
+Size = Annotated[int, parsed_by(_parse_size_limit), _serializer(show_size)]
+Count = Annotated[int | None, parsed_by(_parse_count), _serializer(lambda count: "none" if count is None else count)]
 TimeOfDay = Annotated[time, parsed_by(parse_clock), _serializer(lambda clock: f"{clock:%H:%M}")]
 TimesOfDay = Annotated[
-    tuple[time, ...], parsed_by(_times_of_day), _serializer(lambda clocks: ",".join(f"{each:%H:%M}" for each in clocks) or "none")
+    tuple[time, ...],
+    parsed_by(_parse_times_of_day),
+    _serializer(lambda clocks: ",".join(f"{each:%H:%M}" for each in clocks) or "none"),
 ]
 Backoff = Annotated[
     tuple[timedelta, timedelta] | None,
-    parsed_by(_backoff),
+    parsed_by(_parse_backoff),
     _serializer(lambda waits: f"{show_duration(waits[0])} doubling to {show_duration(waits[1])}" if waits else "off"),
 ]
-Conflict = Annotated[int, parsed_by(_conflict)]
+Conflict = Annotated[int, parsed_by(_parse_conflict)]
 Responders = Literal["all", "three", "three_and_oldest"]
 
 
@@ -350,7 +352,7 @@ def load_profile(name: str, folder: Path) -> Policy:
         for each, table in files.items()
         for order, rows in table.pop("source_orders", {}).items()
     }
-    choices = {option: tuple(_list(values)) for option, values in files[name].pop("choices", {}).items()}
+    choices = {option: tuple(_parse_list(values)) for option, values in files[name].pop("choices", {}).items()}
     options = dict(expand_groups(files[name]))
     if missing := [option for option in OPTIONS if option not in options]:
         raise ProfileError(f"{name}.toml: Missing option {missing[0]!r}. A profile must set every option.")
@@ -371,14 +373,14 @@ def _read_toml(path: Path) -> dict[str, Any]:
 
 
 def _source_order_rows(rows: object, location: str) -> tuple[str, ...]:
-    for row in _list(rows):
+    for row in _parse_list(rows):
         *conditions, key = row.split()
         for term, valid in [*((each, CONDITIONS) for each in conditions), (key, SORT_KEYS)]:
             if term not in valid:
                 raise ProfileError(
                     f"{location}: Unknown term {term!r}. Valid values: {', '.join(valid)}.{did_you_mean(term, valid)}"
                 )
-    return tuple(_list(rows))
+    return tuple(_parse_list(rows))
 
 
 def _seconds(duration: timedelta) -> int:

@@ -97,10 +97,10 @@ def _format_week_time(minute: int) -> str:
 
 
 def _parse_window(text: str, window: str) -> Iterable[tuple[int, int]]:
-    found = _WINDOW.fullmatch(window)
-    if found is None:
+    match = _WINDOW.fullmatch(window)
+    if match is None:
         raise invalid_value(text, _SCHEDULE_HINT)
-    start, end = _parse_week_time(text, *found.groups()[:4]), _parse_week_time(text, *found.groups()[4:])
+    start, end = _parse_week_time(text, *match.groups()[:4]), _parse_week_time(text, *match.groups()[4:])
     if start == end:
         raise invalid_value(text, "windows of at least 15 minutes (minutes round down to 00, 15, 30 or 45)")
     return [(start, end)] if start < end else [(start, WEEK), (0, end)]
@@ -156,8 +156,8 @@ class RoundGrid:
         >>> quarters.next_round(parse_time("2026-01-05T00:20Z"), None).minute
         30
         """
-        nth = max(-((self.anchor - at) // self.every), 0 if after is None else (after - self.anchor) // self.every + 1)
-        return self.anchor + nth * self.every if nth <= (MAX_TIME - self.anchor) // self.every else OUT_OF_RANGE
+        index = max(-((self.anchor - at) // self.every), 0 if after is None else (after - self.anchor) // self.every + 1)
+        return self.anchor + index * self.every if index <= (MAX_TIME - self.anchor) // self.every else OUT_OF_RANGE
 
     def columns(self) -> dict[str, Any]:
         """Return the grid as DataFrame column values, with the interval in seconds."""

@@ -33,7 +33,7 @@ from pfspark.model.units import did_you_mean, short_repr, unknown_name
 Parser = Callable[[Any], Any]
 """A function that converts a TOML or JSON value, or raises a UsageError with the actual and expected value."""
 
-_CUSTOM_ERROR = "unfit"
+_CUSTOM_ERROR = "invalid_value"
 _QUOTED = re.compile("'([^']*)'")
 """One quoted alternative in pydantic's description of the expected values."""
 _PRIORITY = ("model_type", "invalid_key", "extra_forbidden", "missing")
@@ -100,7 +100,7 @@ class ConfigModel(BaseModel):
                 choices = _QUOTED.findall(detail["ctx"]["expected"])
                 message = f"Invalid value {short_repr(data)}. Use {' or '.join(choices)}.{did_you_mean(data, choices)}"
             case str(kind) if kind == _CUSTOM_ERROR:
-                message = detail["ctx"]["said"]
+                message = detail["ctx"]["message"]
             case other:
                 message = f"Invalid value {short_repr(data)}. Use {_EXPECTED[other]}."
         return ": ".join([*location, message])
@@ -109,7 +109,7 @@ class ConfigModel(BaseModel):
 def error_message(error: ValidationError) -> str:
     """Return the message of a `ConfigModel` validation error."""
     [detail] = error.errors()
-    return str(detail["ctx"]["said"])
+    return str(detail["ctx"]["message"])
 
 
 def parsed_by(parser: Parser) -> PlainValidator:
@@ -136,4 +136,4 @@ def _rank(detail: ErrorDetails) -> int:
 
 def _custom_error(message: str) -> PydanticCustomError:
     # pydantic drops text that is not valid UTF-8, such as a name with undecodable command-line bytes.
-    return PydanticCustomError(_CUSTOM_ERROR, "{said}", {"said": message.encode(errors="backslashreplace").decode()})
+    return PydanticCustomError(_CUSTOM_ERROR, "{message}", {"message": message.encode(errors="backslashreplace").decode()})

@@ -64,15 +64,15 @@ def audit(tables: Tables, materializer: Materializer, as_of: AsOf = None) -> Ite
     summarize = partial(summaries, snapshot, inputs.evaluator)
     with inheriting_thread_pool(tables.spark, MAX_CONCURRENT_CHECKS) as threads:
         state_checks = threads.submit(tracker, partial(_check_state, inputs))
-        links = threads.submit(tracker, snapshot.broken_links)
+        broken_links = threads.submit(tracker, snapshot.broken_links)
         digests = threads.submit(tracker, lambda: mismatches(snapshot, inputs.evaluator))
         results = {each: threads.submit(tracker, partial(_check, inputs, each)) for each in INVARIANTS}
         # One unreadable table fails the combined query, so fall back to one query per table.
-        contents: Mapping[str, JsonRecord | None] = tracker(partial(summarize, TABLES)) or {
+        table_summaries: Mapping[str, JsonRecord | None] = tracker(partial(summarize, TABLES)) or {
             name: (tracker(partial(summarize, [name])) or {}).get(name) for name in TABLES
         }
     records = [
-        _check_record("ledger", LEDGER_CHECK, links.result()),
+        _check_record("ledger", LEDGER_CHECK, broken_links.result()),
         _digests_record(digests.result()),
         *(result.result() or _check_record(each.id, each.description, None) for each, result in results.items()),
     ]
@@ -83,13 +83,13 @@ def audit(tables: Tables, materializer: Materializer, as_of: AsOf = None) -> Ite
         )
     records += state_checks.result() or [_check_record(check.id, check.description, None) for check in invariants.CHECKS]
     if tracker(lambda: inputs.is_host):
-        records = [*map(_with_scope, records)]
+        records = [*map(_with_local_scope_note, records)]
     records.insert(0, tracker.record())  # built last, because any check may find damage
     yield from records
-    yield _certificate(tables.where, snapshot.row, records, contents)
+    yield _certificate(tables.where, snapshot.row, records, table_summaries)
 
 
-def _with_scope(record: JsonRecord) -> JsonRecord:
+def _with_local_scope_note(record: JsonRecord) -> JsonRecord:
     checks: tuple[Invariant | invariants.Check, ...] = (*INVARIANTS, *invariants.CHECKS)
     is_partial = any(each.spans_hosts and each.description == record["says"] for each in checks)
     return {**record, "says": record["says"] + LOCAL_SCOPE} if is_partial else record
@@ -149,29 +149,29 @@ def summaries(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) 
 
     Unlike the ledger's digest, this one is the same in all lake formats.
     """
-    summarized = evaluator.collect(_summarized(*(scan(snapshot, name).node for name in names), names=tuple(names)))
+    summarized = evaluator.collect(_table_digests(*(scan(snapshot, name).node for name in names), names=tuple(names)))
     found = {row.pop("table"): row for row in summarized.to_pylist()}
     return {name: found.get(name, {"rows": 0, "digest": EMPTY_DIGEST}) for name in names}
 
 
 @rule("table string, rows bigint, digest string")
-def _summarized(*tables: DataFrame, names: tuple[str, ...]) -> DataFrame:
-    buckets = union_all(*map(_hashed, names, tables)).groupBy("table", F.substring("row", 1, 3).alias("begins"))
-    joined = F.sha2(F.concat_ws("", F.array_sort(F.collect_list("row"))), 256)
-    parts = buckets.agg(joined.alias("part"), F.count(F.lit(1)).alias("rows"))
-    ordered = F.array_sort(F.collect_list(F.struct("begins", "part")))
-    return parts.groupBy("table").agg(F.sum("rows").alias("rows"), F.sha2(F.to_json(ordered), 256).alias("digest"))
+def _table_digests(*tables: DataFrame, names: tuple[str, ...]) -> DataFrame:
+    buckets = union_all(*map(_row_hashes, names, tables)).groupBy("table", F.substring("row", 1, 3).alias("begins"))
+    bucket_digest = F.sha2(F.concat_ws("", F.array_sort(F.collect_list("row"))), 256)
+    per_bucket = buckets.agg(bucket_digest.alias("part"), F.count(F.lit(1)).alias("rows"))
+    ordered = F.array_sort(F.collect_list(F.struct("begins", "part")))  # these field names are part of the digest
+    return per_bucket.groupBy("table").agg(F.sum("rows").alias("rows"), F.sha2(F.to_json(ordered), 256).alias("digest"))
 
 
-def _hashed(name: str, rows: DataFrame) -> DataFrame:
+def _row_hashes(name: str, rows: DataFrame) -> DataFrame:
     text = F.to_json(F.struct(*(CONTENT_COLUMNS if name == "content" else TABLES[name].names)))
     return rows.select(F.lit(name).alias("table"), F.sha2(text, 256).alias("row"))
 
 
 def _check(inputs: AuditInputs, invariant: Invariant) -> JsonRecord:
     counted = count_violations(invariant=invariant, inputs=tuple(map(inputs.node, invariant.inputs)))
-    [found] = inputs.evaluator.collect(counted).to_pylist()
-    return _check_record(invariant.id, invariant.description, **found)
+    [violations] = inputs.evaluator.collect(counted).to_pylist()
+    return _check_record(invariant.id, invariant.description, **violations)
 
 
 def _check_state(inputs: AuditInputs) -> list[JsonRecord]:
@@ -191,15 +191,18 @@ def _check_state(inputs: AuditInputs) -> list[JsonRecord]:
 
 def _check_state_tables(snapshot: Snapshot, materializer: Materializer) -> JsonRecord:
     # Concurrent maintenance may rewrite the latest versions, but not those that the round pins.
-    found = disagreements(replace(snapshot, as_found=False), materializer)
+    differences = disagreements(replace(snapshot, as_found=False), materializer)
     return _check_record(
-        "base", STATE_TABLES_CHECK, sum(each.rows for each in found), json.dumps(found[0].sample) if found else None
+        "base",
+        STATE_TABLES_CHECK,
+        sum(each.rows for each in differences),
+        json.dumps(differences[0].sample) if differences else None,
     )
 
 
-def _digests_record(found: list[Mismatch] | None) -> JsonRecord:
-    sample = json.dumps({"table": found[0].table, "round": found[0].round}) if found else None
-    return _check_record("facts", DIGEST_CHECK, None if found is None else sum(each.rounds for each in found), sample)
+def _digests_record(mismatched: list[Mismatch] | None) -> JsonRecord:
+    sample = json.dumps({"table": mismatched[0].table, "round": mismatched[0].round}) if mismatched else None
+    return _check_record("facts", DIGEST_CHECK, None if mismatched is None else sum(each.rounds for each in mismatched), sample)
 
 
 def _check_record(id: str, description: str, rows: int | None, sample: str | None = None) -> JsonRecord:

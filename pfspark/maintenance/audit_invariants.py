@@ -14,7 +14,7 @@ from pfspark.replication.directory import OrganizationConfig, directory, policie
 from pfspark.replication.loading import load_state, scan
 from pfspark.replication.restore_history import undone
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations
-from pfspark.replication.state_rebuild import creation_rounds, delivered, without_undone
+from pfspark.replication.state_rebuild import accepted_messages, creation_rounds, without_undone
 from pfspark.rules import history_invariants, invariants, items, state
 from pfspark.rules.transfer import INTACT
 from pfspark.spark.checkpoint import Materializer
@@ -93,9 +93,9 @@ def corrupt_bodies(content: DataFrame) -> DataFrame:
 
 
 @rule("org string, store string, folder string, object string, origin string, cn bigint, hash string")
-def missing_bodies(changes: DataFrame, *, table: DataFrame, replicas: DataFrame, content: DataFrame) -> DataFrame:
+def missing_bodies(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, content: DataFrame) -> DataFrame:
     """Return the visible versions and conflict losers whose body is not in `content` (I18)."""
-    applied = state.contents_of(table, replicas=items.open_to_readers(replicas))
+    applied = state.contents_of(state_table, replicas=items.open_to_readers(replicas))
     visible = items.versions(items.held_versions(changes, applied=applied)).where("not dominated and hash is not null")
     missing = visible.where(F.col("action") != Action.DELETE).join(content.select("hash"), "hash", "left_anti")
     return missing.select("org", "store", "folder", "object", "origin", "cn", "hash")
@@ -111,16 +111,16 @@ def _unequal_replicas(frames: Frames) -> DataFrame:
 
 
 def _dropped_changes(frames: Frames) -> DataFrame:
-    since = creation_rounds(frames["all replicas"]).withColumnRenamed("store", "recipient")
-    received = delivered(without_undone(frames["receipts"], undone=frames["undone"]), messages=frames["messages"])
-    accepted = received.join(since, ["org", "recipient", "folder"]).where("round >= since_round")
+    created = creation_rounds(frames["all replicas"]).withColumnRenamed("store", "recipient")
+    received = accepted_messages(without_undone(frames["receipts"], undone=frames["undone"]), messages=frames["messages"])
+    accepted = received.join(created, ["org", "recipient", "folder"]).where("round >= since_round")
     return history_invariants.accepted_not_applied(accepted, held=frames["state"].where(F.col("entry") == Entry.APPLIED))
 
 
-def _changes_unlike_edits(frames: Frames) -> DataFrame:
+def _edit_mismatches(frames: Frames) -> DataFrame:
     changes = frames["all changes"]
-    own = invariants.numbered_locally(changes, remote=frames["remote"], floors=frames["floors"])
-    ingested = history_invariants.ingested_locally(changes, own=own, receipts=frames["receipts after recovery"])
+    local_changes = invariants.numbered_locally(changes, remote=frames["remote"], floors=frames["floors"])
+    ingested = history_invariants.ingested_locally(changes, own=local_changes, receipts=frames["receipts after recovery"])
     return history_invariants.edit_mismatches(ingested, edits=frames["all edits"])
 
 
@@ -132,7 +132,7 @@ BODIES_PRESENT = Invariant(
     "every visible version and conflict loser has a body",
     ("changes", "state", "replicas", "content"),
     lambda frames: missing_bodies(
-        frames["changes"], table=frames["state"], replicas=frames["replicas"], content=frames["content"]
+        frames["changes"], state_table=frames["state"], replicas=frames["replicas"], content=frames["content"]
     ),
 )
 REPLICAS_EQUAL = Invariant(
@@ -184,7 +184,7 @@ INVARIANTS = (
         "edits",
         "every change matches its edit in name, size and hash",
         ("all changes", "all edits", "receipts after recovery", "remote", "floors"),
-        _changes_unlike_edits,
+        _edit_mismatches,
         spans_hosts=True,
     ),
     Invariant(

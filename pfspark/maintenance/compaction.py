@@ -29,7 +29,7 @@ from pfspark.replication.head import Head
 from pfspark.replication.hosts.bodies import content_of
 from pfspark.replication.loading import scan
 from pfspark.replication.restore_history import last_restores
-from pfspark.replication.state_rebuild import creation_rounds, open_array, pending_edits, per_store_rows, scheduled
+from pfspark.replication.state_rebuild import backfill_array, creation_rounds, pending_edits, pending_tasks, per_store_rows
 from pfspark.rules import transitions
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
@@ -58,16 +58,16 @@ Progress = Callable[[str], object]
 def maintain(head: Head, now: datetime | None, progress: Progress) -> tuple[dict[str, int], dict[str, str]]:
     """Run all steps. Return the number of rows removed per table, and the digest of each rewritten table."""
     tables, evaluator, started = head.snapshot.tables, head.state.evaluator, datetime.now(UTC)
-    snapshot, before = head.snapshot, {name: tables.count(name) for name in ROUND_TABLES}
+    snapshot, row_counts = head.snapshot, {name: tables.count(name) for name in ROUND_TABLES}
     _remove_uncommitted(snapshot, evaluator, progress)
-    compacted = _compacted_history(snapshot, evaluator) | _compacted_state(snapshot, evaluator, before)
+    compacted = _compacted_history(snapshot, evaluator) | _compacted_state(snapshot, evaluator, row_counts)
     digests = rewrite(snapshot, evaluator, compacted, progress)
     progress("bodies")
     bodies = _delete_bodies(head, now or started, started - BODY_GRACE)
     _compact_files(tables, digests, progress)
     _remove_old_snapshots(tables)
     scratch.sweep(tables)
-    removed = {name: rows - tables.count(name) for name, rows in before.items()} | {"content": bodies}
+    removed = {name: rows - tables.count(name) for name, rows in row_counts.items()} | {"content": bodies}
     return {name: rows for name, rows in removed.items() if rows}, digests
 
 
@@ -94,22 +94,33 @@ def merged_state(rows: DataFrame) -> DataFrame:
     return cnset.canonical(rows, CNSET_KEY).join(latest, list(CNSET_KEY)).select(*TABLES["state"].names)
 
 
-@rule(like="steps")
-def needed_steps(steps: DataFrame, *, table: DataFrame, replicas: DataFrame, receipts: DataFrame) -> DataFrame:
+@rule(like="backfill_events")
+def needed_backfill_events(
+    backfill_events: DataFrame, *, state_table: DataFrame, replicas: DataFrame, receipts: DataFrame
+) -> DataFrame:
     """Return the `backfill` events that compaction must keep (R105, R122).
 
     These are all events of replicas that still have gaps, each store's last request to each peer, and the requests that it sent
     since it last received a message from that peer.
     """
-    array = open_array(steps, table=table, replicas=newest(replicas, REPLICA_KEY, "round"), created=creation_rounds(replicas))
+    array = backfill_array(
+        backfill_events,
+        state_table=state_table,
+        replicas=newest(replicas, REPLICA_KEY, "round"),
+        created=creation_rounds(replicas),
+    )
     received = receipts.where(F.col("message_id").isNotNull() & (F.col("outcome") != Outcome.LOST))
-    last_received = received.groupBy(*STORE_KEY, cnset.store_of("sender").alias("peer")).agg(F.max("round").alias("heard"))
-    requests = steps.where("of is not null").withColumn("peer", F.col("of"))
-    timed = requests.withColumn("last", F.max("round").over(Window.partitionBy(*PEER_KEY))).join(
+    last_received = received.groupBy(*STORE_KEY, cnset.store_of("sender").alias("peer")).agg(
+        F.max("round").alias("received_round")
+    )
+    requests = backfill_events.where("of is not null").withColumn("peer", F.col("of"))
+    with_rounds = requests.withColumn("last_request_round", F.max("round").over(Window.partitionBy(*PEER_KEY))).join(
         last_received, list(PEER_KEY), "left"
     )
-    contacts = timed.where("round = last or round >= coalesce(heard, 0)").select(*steps.columns)
-    return steps.join(array.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").unionByName(contacts).distinct()
+    contacts = with_rounds.where("round = last_request_round or round >= coalesce(received_round, 0)").select(
+        *backfill_events.columns
+    )
+    return backfill_events.join(array.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").unionByName(contacts).distinct()
 
 
 @rule(like="rounds")
@@ -127,9 +138,16 @@ def _remove_uncommitted(snapshot: Snapshot, evaluator: Evaluator, progress: Prog
 
 
 def _compacted_history(snapshot: Snapshot, evaluator: Evaluator) -> dict[str, Relation]:
-    own = per_store_rows(lambda name: scan(snapshot, name).node, last_restores(snapshot).node)
-    steps = needed_steps(own["backfill"], table=own["state"], replicas=own["replicas"], receipts=scan(snapshot, "receipts").node)
-    return evaluator.run_all({"state": merged_state(own["state"]), "agenda": scheduled(own["agenda"]), "backfill": steps})
+    store_rows = per_store_rows(lambda name: scan(snapshot, name).node, last_restores(snapshot).node)
+    backfill_events = needed_backfill_events(
+        store_rows["backfill"],
+        state_table=store_rows["state"],
+        replicas=store_rows["replicas"],
+        receipts=scan(snapshot, "receipts").node,
+    )
+    return evaluator.run_all(
+        {"state": merged_state(store_rows["state"]), "agenda": pending_tasks(store_rows["agenda"]), "backfill": backfill_events}
+    )
 
 
 def _compacted_state(snapshot: Snapshot, evaluator: Evaluator, sizes: Mapping[str, int]) -> dict[str, Relation]:
@@ -154,14 +172,18 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
     state = head.state
     latest = replace(head.snapshot, people={})  # includes the edits that were submitted during maintenance
     defaults = (
-        {"org": org, "now": max(now, head.last.get(org, row["start"])), "retention_s": policy.deleted_item_retention // SECOND}
+        {
+            "org": org,
+            "now": max(now, head.last_round_at.get(org, row["start"])),
+            "retention_s": policy.deleted_item_retention // SECOND,
+        }
         for org, (row, policy) in head.policies.items()
     )
     policies, changes, replicas = Relation.of(defaults, retention.POLICIES).node, state.node("changes"), state.node("replicas")
     folders = retention.folder_retention(state.node("tree"), replicas=replicas, policies=policies)
     return (
         retention.retained(changes, policies=policies, folders=folders),
-        retention.in_use(changes, table=state.node("state"), replicas=replicas),
+        retention.in_use(changes, state_table=state.node("state"), replicas=replicas),
         pending_edits(scan(latest, "edits").node, receipts=scan(latest, "receipts").node),
         unpulled_bodies(head),
     )

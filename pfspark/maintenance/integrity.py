@@ -47,15 +47,15 @@ def mismatches(snapshot: Snapshot, evaluator: Evaluator) -> list[Mismatch]:
     Rows that maintenance rewrote are attributed to the maintenance round.
     """
     names, tables = pinned_tables(snapshot), snapshot.tables
-    found = _verify_digests(snapshot, evaluator, names)
+    mismatched = _verify_digests(snapshot, evaluator, names)
     if snapshot.as_found:
         # If maintenance is running or was killed, the ledger still describes the version before its rewrite.
-        suspects = {each.table for each in found} & {*REWRITTEN_TABLES}
-        if pending := sorted(name for name in suspects if tables.was_rewritten(name, snapshot.row.versions[name])):
-            found = [each for each in found if each.table not in pending]
-            found += _verify_digests(replace(snapshot, as_found=False), evaluator, pending)
-        found += beyond_ledger(tables, evaluator, names)
-    return sorted(found, key=lambda each: (names.index(each.table), each.round))
+        suspects = {each.table for each in mismatched} & {*REWRITTEN_TABLES}
+        if being_rewritten := sorted(name for name in suspects if tables.was_rewritten(name, snapshot.row.versions[name])):
+            mismatched = [each for each in mismatched if each.table not in being_rewritten]
+            mismatched += _verify_digests(replace(snapshot, as_found=False), evaluator, being_rewritten)
+        mismatched += beyond_ledger(tables, evaluator, names)
+    return sorted(mismatched, key=lambda each: (names.index(each.table), each.round))
 
 
 def beyond_ledger(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -> list[Mismatch]:
@@ -69,27 +69,27 @@ def beyond_ledger(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -
 def stored_rounds(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -> Relation:
     """Return the distinct (table, round) pairs in the latest versions of these tables, whether committed or not."""
 
-    def numbers(name: str) -> Relation:
+    def round_numbers(name: str) -> Relation:
         is_small = tables.uses_delta_rs and tables.count(name) <= limits.cache_rows()
         rows = tables.arrow(name, columns=["round"]) if is_small else None
         return Relation.lazy(tables.read_raw(name).select("round")) if rows is None else Relation.of(rows, "round bigint")
 
-    wanted = tuple(names)
-    return evaluator.run(_distinct_rounds(*(numbers(name).node for name in wanted), names=wanted))
+    table_names = tuple(names)
+    return evaluator.run(_distinct_rounds(*(round_numbers(name).node for name in table_names), names=table_names))
 
 
 def _verify_digests(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) -> list[Mismatch]:
     ledger = scan(snapshot, LEDGER).node
     rewrites, legacy = evaluator.run(_last_rewrites(ledger)), evaluator.run(_legacy_rounds(ledger))
     rows = (scan(snapshot, name).node for name in names)
-    found = _mismatched(*rows, names=tuple(names), ledger=ledger, rewrites=rewrites.node)
-    result = [Mismatch(**row) for row in evaluator.collect(found).to_pylist()]
+    mismatched = _mismatched(*rows, names=tuple(names), ledger=ledger, rewrites=rewrites.node)
+    result = [Mismatch(**row) for row in evaluator.collect(mismatched).to_pylist()]
     rewritten = {row["table"]: row["round"] for row in evaluator.collect(rewrites).to_pylist()}
     for page in evaluator.pages(legacy, ["round"]):
-        facts = {row["round"]: dict(row["facts"] or ()) for row in page.to_pylist()}
+        digests_by_round = {row["round"]: dict(row["facts"] or ()) for row in page.to_pylist()}
         for name in names:
             since = rewritten.get(name, 0)
-            expected = {number: each.get(name, EMPTY_DIGEST) for number, each in facts.items() if number >= since}
+            expected = {number: each.get(name, EMPTY_DIGEST) for number, each in digests_by_round.items() if number >= since}
             result += _verify_legacy(snapshot, evaluator, name, expected, since)
     return result
 
@@ -101,14 +101,14 @@ def _verify_legacy(
     if not expected:
         return
     appended = range(max(min(expected), rewritten + 1), max(expected) + 1)
-    found = legacy_digests.digests_by_round(name, paged(snapshot, evaluator, name, appended))
+    actual = legacy_digests.digests_by_round(name, paged(snapshot, evaluator, name, appended))
     if rewritten in expected:
-        found[rewritten] = legacy_digests.digest(name, paged(snapshot, evaluator, name, range(ALL_ROUNDS.start, rewritten + 1)))
-    if wrong := [number for number, digest in expected.items() if found.get(number, EMPTY_DIGEST) != digest]:
-        yield Mismatch(name, min(wrong), len(wrong))
+        actual[rewritten] = legacy_digests.digest(name, paged(snapshot, evaluator, name, range(ALL_ROUNDS.start, rewritten + 1)))
+    if mismatched := [number for number, digest in expected.items() if actual.get(number, EMPTY_DIGEST) != digest]:
+        yield Mismatch(name, min(mismatched), len(mismatched))
 
 
-def _recorded(ledger: DataFrame) -> DataFrame:
+def _recorded_digests(ledger: DataFrame) -> DataFrame:
     return ledger.select("round", F.explode("facts").alias("table", "expected"))
 
 
@@ -118,7 +118,7 @@ def _per_table(rounds: DataFrame) -> DataFrame:
 
 @rule(TABLE_ROUND)
 def _last_rewrites(ledger: DataFrame) -> DataFrame:
-    maintained = _recorded(ledger.where(F.col("kind") == RoundKind.MAINTAINED)).select("table", "round")
+    maintained = _recorded_digests(ledger.where(F.col("kind") == RoundKind.MAINTAINED)).select("table", "round")
     return maintained.unionByName(withdrawals(ledger)).groupBy("table").agg(F.max("round").alias("round"))
 
 
@@ -130,13 +130,13 @@ def _legacy_rounds(ledger: DataFrame) -> DataFrame:
 @rule(MISMATCHES, needs=("ledger",))
 def _mismatched(*tables: DataFrame, names: tuple[str, ...], ledger: DataFrame, rewrites: DataFrame) -> DataFrame:
     """Compare the tables with the ledger's digests, skipping rounds of formats 1 to 3, which use other digests or none."""
-    since = rewrites.withColumnRenamed("round", "rewritten")
+    last_rewrites = rewrites.withColumnRenamed("round", "rewritten")
     is_old = F.col("format") <= max(legacy_digests.FORMATS)
     hashes = union_all(*(row_hashes(rows, table=name) for name, rows in zip(names, tables, strict=True)))
-    covered = hashes.join(since, "table", "left").withColumn("round", F.greatest("round", "rewritten"))
-    found = digests(covered.join(ledger.where(is_old).select("round"), "round", "left_anti"), per_round=True)
-    recorded = _recorded(ledger.where(~is_old)).where(F.col("table").isin(*names)).join(since, "table", "left")
-    both = recorded.where("round >= coalesce(rewritten, 0)").join(found, ["table", "round"], "full")
+    covered = hashes.join(last_rewrites, "table", "left").withColumn("round", F.greatest("round", "rewritten"))
+    actual = digests(covered.join(ledger.where(is_old).select("round"), "round", "left_anti"), per_round=True)
+    recorded = _recorded_digests(ledger.where(~is_old)).where(F.col("table").isin(*names)).join(last_rewrites, "table", "left")
+    both = recorded.where("round >= coalesce(rewritten, 0)").join(actual, ["table", "round"], "full")
     return _per_table(both.where(F.coalesce("digest", F.lit(EMPTY_DIGEST)) != F.coalesce("expected", F.lit(EMPTY_DIGEST))))
 
 

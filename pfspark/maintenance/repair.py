@@ -88,11 +88,13 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
     inputs = AuditInputs(replace(tables.snapshot(), as_found=True), materializer)
     if files := _damaged_files(inputs):
         return files
-    first = (
-        [*_modified_tables(inputs), *_damaged_bodies(inputs)] or [*_wrong_state_tables(inputs)] or [*_new_incarnations(inputs)]
+    remedies = (
+        [*_modified_tables(inputs), *_damaged_bodies(inputs)]
+        or [*_inconsistent_state_tables(inputs)]
+        or [*_new_incarnations(inputs)]
     )
     # A body that no peer has would otherwise block the later kinds of repair forever.
-    return [*first, *_missing_bodies(inputs)]
+    return [*remedies, *_missing_bodies(inputs)]
 
 
 def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Remedy]:
@@ -129,10 +131,10 @@ def _modified_tables(inputs: AuditInputs) -> Iterator[Remedy]:
     if not newer:
         return
     # A killed writer also leaves a newer version, but its rows are not visible.
-    found, committed = (summaries(each, evaluator, newer) for each in (snapshot, replace(snapshot, as_found=False)))
-    ahead = {each.table for each in beyond_ledger(tables, evaluator, newer)}
+    latest, committed = (summaries(each, evaluator, newer) for each in (snapshot, replace(snapshot, as_found=False)))
+    with_future_rounds = {each.table for each in beyond_ledger(tables, evaluator, newer)}
     for name in newer:
-        if found[name] != committed[name] or name in ahead:
+        if latest[name] != committed[name] or name in with_future_rounds:
             version = last.versions[name]
             description = (
                 f"An external writer modified `{name}` after round {last.round}. Restore the table to version {version}."
@@ -166,14 +168,14 @@ def _missing_bodies(inputs: AuditInputs) -> Iterator[Remedy]:
         yield Remedy(FETCH_BODY, row["hash"], description, _repair_command(inputs.snapshot))
 
 
-def _wrong_state_tables(inputs: AuditInputs) -> Iterator[Remedy]:
+def _inconsistent_state_tables(inputs: AuditInputs) -> Iterator[Remedy]:
     snapshot, evaluator = replace(inputs.snapshot, as_found=False), inputs.evaluator
     if not snapshot.row.has_state_tables:
         return
-    wrong = {each.table for each in mismatches(snapshot, evaluator)}
-    if wrong.isdisjoint(HISTORY_TABLES):  # otherwise the history may be the side that is wrong
-        wrong |= {each.table for each in disagreements(snapshot, evaluator.materializer)}
-    for name in sorted(wrong.intersection(STATE_TABLES)):
+    inconsistent = {each.table for each in mismatches(snapshot, evaluator)}
+    if inconsistent.isdisjoint(HISTORY_TABLES):  # otherwise the history may be the side that is wrong
+        inconsistent |= {each.table for each in disagreements(snapshot, evaluator.materializer)}
+    for name in sorted(inconsistent.intersection(STATE_TABLES)):
         description = f"State table `{name}` does not match the committed rows. Rebuild it from the history tables."
         yield Remedy(REBUILD_TABLE, name, description, _repair_command(snapshot))
 
@@ -188,13 +190,13 @@ def _inconsistent_stores(*inputs: DataFrame, names: tuple[str, ...]) -> DataFram
     state = invariants.AuditedState.of(frames.__getitem__)
     reported = invariants.false_reports(state).withColumn("store", cnset.store_of("about"))
     arrays = invariants.unrecorded_gaps(state), invariants.applied_gaps(state), invariants.orphaned_gaps(state)
-    found = union_all(
+    stores = union_all(
         *(
             rows.select(*STORE_KEY)
             for rows in (reported, *arrays, CHANGES_RETAINED.violations(frames), REPLICAS_EQUAL.violations(frames))
         )
     )
-    return found.distinct().join(state.stores.where("not retired"), list(STORE_KEY), "left_semi")
+    return stores.distinct().join(state.stores.where("not retired"), list(STORE_KEY), "left_semi")
 
 
 def _new_incarnations(inputs: AuditInputs) -> Iterator[Remedy]:
@@ -214,21 +216,23 @@ def _new_incarnations(inputs: AuditInputs) -> Iterator[Remedy]:
 def apply(head: Head, remedies: Collection[Remedy], read_peers: PeerSource) -> dict[str, str]:
     """Roll back tables, replace files and bodies, and rebuild state tables. Return the digests of the rebuilt tables."""
     snapshot, tables, evaluator = head.snapshot, head.snapshot.tables, head.state.evaluator
-    modified, files, bodies, missing, wrong = (
+    modified, files, bodies, missing, inconsistent = (
         [each.target for each in remedies if each.what == action]
         for action in (ROLL_BACK_TABLE, REPLACE_FILE, REPLACE_BODY, FETCH_BODY, REBUILD_TABLE)
     )
     for name in modified:
         tables.restore_version(name, snapshot.row.versions[name])
     if files and content_files.remove(tables, evaluator, files, peers := read_peers()):
-        needed = _absent(*needed_bodies(head, datetime.now(UTC)), content=content_of(snapshot).node)
+        needed = _absent_hashes(*needed_bodies(head, datetime.now(UTC)), content=content_of(snapshot).node)
         fetch(evaluator, snapshot, evaluator.run(needed), peers)
     # Copies are appended first, so that an interruption leaves a duplicate instead of no body.
-    _recover(snapshot, evaluator, Relation.of(({"hash": each} for each in (*bodies, *missing)), "hash string"), read_peers)
+    _append_intact_copies(
+        snapshot, evaluator, Relation.of(({"hash": each} for each in (*bodies, *missing)), "hash string"), read_peers
+    )
     if bodies:
         tables.delete("content", f"{in_list('hash', bodies)} AND NOT ({INTACT})")
     history = load_state(snapshot, evaluator.materializer, from_history=True)
-    rebuilt = {table: history.table(name).materialized() for name, table in STORED_AS.items() if table in wrong}
+    rebuilt = {table: history.table(name).materialized() for name, table in STORED_AS.items() if table in inconsistent}
     # The rebuilt rows need the number of a committed round, and round 1 is always committed.
     rows = {name: each.with_constant("deleted", False).with_constant("round", 1) for name, each in rebuilt.items()}
     return rewrite(snapshot, evaluator, rows)
@@ -239,19 +243,24 @@ def recover_bodies(backup: SnapshotReader, current: Snapshot, store: str, at: da
 
     An audit reports the bodies that cannot be recovered.
     """
-    own = backup.replication.restricted(Relation.of([{"store": store}], "store string"))
+    store_state = backup.replication.restricted(Relation.of([{"store": store}], "store string"))
     missing = missing_bodies(
-        own.node("changes"), table=own.node("state"), replicas=own.node("replicas"), content=scan(current, "content").node
+        store_state.node("changes"),
+        state_table=store_state.node("state"),
+        replicas=store_state.node("replicas"),
+        content=scan(current, "content").node,
     )
-    _recover(current, own.evaluator, own.evaluator.run(hashes_except(missing, others=())), read_peers, at)
+    _append_intact_copies(
+        current, store_state.evaluator, store_state.evaluator.run(hashes_except(missing, others=())), read_peers, at
+    )
 
 
 @rule("hash string")
-def _absent(*needed: DataFrame, content: DataFrame) -> DataFrame:
+def _absent_hashes(*needed: DataFrame, content: DataFrame) -> DataFrame:
     return hashes_except(union_all(*(each.select("hash") for each in needed)).where("hash is not null"), others=(content,))
 
 
-def _recover(
+def _append_intact_copies(
     snapshot: Snapshot, evaluator: Evaluator, missing: Relation, read_peers: PeerSource, at: datetime | None = None
 ) -> None:
     """Append intact copies of the `missing` bodies: from the history of `content`, dated `at` if given, or else from peers."""
@@ -259,16 +268,16 @@ def _recover(
         return
     for row in evaluator.records(_content_versions(scan(snapshot, LEDGER).node), ["age"]):
         try:
-            found = evaluator.run(
-                _intact(Relation.lazy(snapshot.tables.read_raw("content", row["version"])).node, hashes=missing.node)
+            intact = evaluator.run(
+                _intact_bodies(Relation.lazy(snapshot.tables.read_raw("content", row["version"])).node, hashes=missing.node)
             )
         except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Ending the search for bodies, because version %d of `content` is unavailable: %r", row["version"], error)
             break
-        if not found.is_empty:
-            copies = found.frame(evaluator.spark)
+        if not intact.is_empty:
+            copies = intact.frame(evaluator.spark)
             snapshot.tables.append("content", copies if at is None else copies.withColumn("at", F.lit(at)))
-            missing = evaluator.run(hashes_except(missing.node, others=(found.node,)))
+            missing = evaluator.run(hashes_except(missing.node, others=(intact.node,)))
             if missing.is_empty:
                 return
     fetch(evaluator, snapshot, missing, read_peers())
@@ -280,5 +289,5 @@ def _content_versions(ledger: DataFrame) -> DataFrame:
 
 
 @rule(like="content")
-def _intact(content: DataFrame, *, hashes: DataFrame) -> DataFrame:
+def _intact_bodies(content: DataFrame, *, hashes: DataFrame) -> DataFrame:
     return content.join(hashes.select("hash"), "hash", "left_semi").where(INTACT).dropDuplicates(["hash"])

@@ -61,13 +61,13 @@ class RestorePlan:
         rows = [*self._evaluator.records(_by_folder(self._lost), ["folder"])]
         self._names.prefetch({row["folder"] for row in rows})
         common = {"org": self._org, "kind": "loss", "store": self._store}
-        found: list[JsonRecord] = [
+        records: list[JsonRecord] = [
             {**common, "folder": self._path(row), "id": row["folder"], "numbers": row["numbers"], "changes": row["size"]}
             for row in rows
         ]
-        return Losses(sorted(found, key=lambda record: record["folder"]), self._peers.unread if found else ())
+        return Losses(sorted(records, key=lambda record: record["folder"]), self._peers.unread if records else ())
 
-    def check_losses(self, agreed: Iterable[JsonRecord]) -> None:
+    def check_losses(self, expected: Iterable[JsonRecord]) -> None:
         """Compare the losses with an earlier result of `losses`. More rounds may have run since then.
 
         Raises:
@@ -75,12 +75,12 @@ class RestorePlan:
         """
         ranges = (
             {"org": self._org, "folder": record["id"], "origin": origin, "cn_min": first, "cn_max": last}
-            for record in agreed
+            for record in expected
             for origin, spans in cntext.parse(record["numbers"]).items()
             for first, last in spans
         )
-        accepted = Relation.of(ranges, "org string, folder string, origin string, cn_min bigint, cn_max bigint")
-        if row := self._first(restore_checks.unexpected_loss(self._lost, agreed=accepted.node)):
+        expected_ranges = Relation.of(ranges, "org string, folder string, origin string, cn_min bigint, cn_max bigint")
+        if row := self._first(restore_checks.unexpected_loss(self._lost, expected=expected_ranges.node)):
             raise RefusedError(
                 f"Store {self._store} would also lose {row['numbers']} in {self._path(row)}, which the preview did not "
                 "include. Nothing was changed. Preview the restore again."
@@ -153,7 +153,7 @@ class RestorePlan:
 
     @cached_property
     def _peers(self) -> PeerCopies:
-        if self._read_peers is None or self._lost_despite(self._local_copies).is_empty:
+        if self._read_peers is None or self._lost_given_copies(self._local_copies).is_empty:
             return PeerCopies()
         return self._read_peers()
 
@@ -163,13 +163,13 @@ class RestorePlan:
 
     @cached_property
     def _lost_ranges(self) -> Relation:
-        return self._lost_despite(self._copies)
+        return self._lost_given_copies(self._copies)
 
     @property
     def _lost(self) -> DataFrame:
         return self._lost_ranges.node
 
-    def _lost_despite(self, copies: DataFrame) -> Relation:
+    def _lost_given_copies(self, copies: DataFrame) -> Relation:
         content, backup = store_state.content(self._current), store_state.content(self._backup)
         return self._evaluator.run(losses.lost(content, backup=backup, copies=copies, restored=self._restored))
 

@@ -18,9 +18,9 @@ _INTAKE_ORDER = ("at", "place", "edit_id")
 
 
 @rule(_NUMBERS)
-def unexpected_loss(lost: DataFrame, *, agreed: DataFrame) -> DataFrame:
-    """Find lost changes outside the `agreed` ranges."""
-    return _first_set(cnset.subtract(lost, agreed, ORIGIN_KEY), "folder")
+def unexpected_loss(lost: DataFrame, *, expected: DataFrame) -> DataFrame:
+    """Find lost changes outside the `expected` ranges."""
+    return _first_cnset(cnset.subtract(lost, expected, ORIGIN_KEY), "folder")
 
 
 @rule(_NUMBERS, adds="store string, due timestamp")
@@ -28,7 +28,7 @@ def uncertain_loss(lost: DataFrame, *, copies: DataFrame, restored: DataFrame) -
     """Find lost changes that may still reach a new replica, where resubmitting would duplicate them."""
     uncertain = copies.where("not certain").join(restored, list(STORE_KEY), "left_anti")
     delivery = ("due", "store", "folder")
-    return _first_set(cnset.canonical(cnset.meet(uncertain, lost.drop("store"), ORIGIN_KEY), (*delivery, "origin")), *delivery)
+    return _first_cnset(cnset.canonical(cnset.meet(uncertain, lost.drop("store"), ORIGIN_KEY), (*delivery, "origin")), *delivery)
 
 
 @rule(_NUMBERS)
@@ -36,14 +36,14 @@ def loss_without_replica(lost: DataFrame, *, changes: DataFrame, replicas: DataF
     """Find lost changes in a folder without an active replica in the backup, unless the lost `changes` recreate it."""
     recreated = changes.where((F.col("folder") == HIERARCHY) & is_creation()).select("org", F.col("object").alias("folder"))
     content = _without_replica(lost.where(F.col("folder") != HIERARCHY), replicas)
-    return _first_set(content.join(recreated, list(FOLDER_KEY), "left_anti"), "folder")
+    return _first_cnset(content.join(recreated, list(FOLDER_KEY), "left_anti"), "folder")
 
 
 @rule(_NUMBERS)
 def loss_without_edit(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
     """Find lost `changes` whose edit is not among this lake's `edits`, because they were pulled from a peer."""
     pulled = edit_mismatches(changes, edits=edits).select(*ORIGIN_KEY, *cnset.alone())
-    return _first_set(cnset.canonical(pulled, ORIGIN_KEY), "folder")
+    return _first_cnset(cnset.canonical(pulled, ORIGIN_KEY), "folder")
 
 
 @rule(like="edits")
@@ -55,14 +55,14 @@ def due_edits(edits: DataFrame, *, clocks: DataFrame) -> DataFrame:
 @rule(_REFERENCE)
 def unknown_reference(edits: DataFrame, *, tree: DataFrame, content: DataFrame, changes: DataFrame) -> DataFrame:
     """Find an edit whose folder, parent or item is not in the backup's `tree` or `content`."""
-    references = F.posexplode(F.array("folder", F.col("properties")[PARENT])).alias("nth", "object")
+    references = F.posexplode(F.array("folder", F.col("properties")[PARENT])).alias("reference_index", "object")
     folders = edits.where(F.col("action").isin(*HIERARCHY_ACTIONS)).select("org", "action", *_INTAKE_ORDER, references)
-    items = edits.select(*FOLDER_KEY, "action", *_INTAKE_ORDER, F.lit(2).alias("nth"), F.col("item").alias("object"))
+    items = edits.select(*FOLDER_KEY, "action", *_INTAKE_ORDER, F.lit(2).alias("reference_index"), F.col("item").alias("object"))
     held = cnset.within(changes.select(*OBJECT_KEY, "origin", "cn"), content, ORIGIN_KEY)
     unknown = folders.join(tree.select("org", F.col("folder").alias("object")), ["org", "object"], "left_anti").unionByName(
         items.join(held, list(OBJECT_KEY), "left_anti").drop("folder")
     )
-    return unknown.where(_is_id("object")).orderBy(*_INTAKE_ORDER, "nth", "action", "object").limit(1)
+    return unknown.where(_is_id("object")).orderBy(*_INTAKE_ORDER, "reference_index", "action", "object").limit(1)
 
 
 @rule(_REFERENCE)
@@ -82,5 +82,5 @@ def _is_id(column: str) -> Column:
     return (F.col(column) != "") & ~F.col(column).startswith("@")
 
 
-def _first_set(ranges: DataFrame, *by: str) -> DataFrame:
+def _first_cnset(ranges: DataFrame, *by: str) -> DataFrame:
     return cnset.to_text(ranges, by, "numbers").orderBy(*by).limit(1)

@@ -19,17 +19,22 @@ POLICIES = "org string, now timestamp, retention_s bigint"
 FOREVER = 2**63 - 1
 
 
-@rule("org string, folder string, own_s bigint")
+@rule("org string, folder string, folder_retention_s bigint")
 def folder_retention(tree: DataFrame, *, replicas: DataFrame, policies: DataFrame) -> DataFrame:
     """Return the retention of each folder that overrides the policy, taking the longest among its live replicas.
 
     A replica that has not received the property uses the policy. A value that is not a number means forever.
     """
-    own = tree.where(F.col("property") == PROPERTY).select(*REPLICA_KEY, "value")
-    live = replicas.where(F.col("standing").isin(*LIVE)).join(own.select(*FOLDER_KEY), list(FOLDER_KEY), "left_semi")
+    overrides = tree.where(F.col("property") == PROPERTY).select(*REPLICA_KEY, "value")
+    live = replicas.where(F.col("standing").isin(*LIVE)).join(overrides.select(*FOLDER_KEY), list(FOLDER_KEY), "left_semi")
     parsed = F.coalesce(F.when(F.col("value").rlike(r"\A[0-9]+\z"), F.expr("try_cast(value as bigint)")), F.lit(FOREVER))
     seconds = F.when(F.col("value").isNull(), F.col("retention_s")).otherwise(parsed)
-    return live.join(own, list(REPLICA_KEY), "left").join(policies, "org").groupBy(*FOLDER_KEY).agg(F.max(seconds).alias("own_s"))
+    return (
+        live.join(overrides, list(REPLICA_KEY), "left")
+        .join(policies, "org")
+        .groupBy(*FOLDER_KEY)
+        .agg(F.max(seconds).alias("folder_retention_s"))
+    )
 
 
 @rule("hash string")
@@ -38,15 +43,17 @@ def retained(changes: DataFrame, *, policies: DataFrame, folders: DataFrame) -> 
 
     An organization without a policy keeps everything.
     """
-    timed = changes.join(policies, "org", "left").join(folders, list(FOLDER_KEY), "left")
-    recent = timed.where("now is null or (unix_micros(now) - unix_micros(at)) / 1000000 <= coalesce(own_s, retention_s)")
+    with_retention = changes.join(policies, "org", "left").join(folders, list(FOLDER_KEY), "left")
+    recent = with_retention.where(
+        "now is null or (unix_micros(now) - unix_micros(at)) / 1000000 <= coalesce(folder_retention_s, retention_s)"
+    )
     return changes.join(recent.select(*OBJECT_KEY), list(OBJECT_KEY), "left_semi").select("hash")
 
 
 @rule("hash string")
-def in_use(changes: DataFrame, *, table: DataFrame, replicas: DataFrame) -> DataFrame:
+def in_use(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame) -> DataFrame:
     """Return the hashes of the bodies that are visible at a replica, kept for a conflict, or may still be sent."""
-    held = items.held_versions(changes, applied=state.contents_of(table, replicas=replicas))
+    held = items.held_versions(changes, applied=state.contents_of(state_table, replicas=replicas))
     return items.versions(held).where("not dominated").select("hash")
 
 

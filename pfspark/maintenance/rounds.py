@@ -40,7 +40,7 @@ def run_restore_round(
     """
     started = datetime.now(UTC)
     with runner.exclusive() as (head, writer):
-        at = max(now or started, head.last.get(org, now or started))
+        at = max(now or started, head.last_round_at.get(org, now or started))
         check(head, at)
         recovery.restore_store(head.state, org, store, backup, at)
         if org in head.policies:
@@ -57,10 +57,10 @@ def run_maintenance_round(runner: Runner, work: Callable[[Head], tuple[T, Mappin
         result, digests = work(head)
         row, tables = head.snapshot.row, runner.tables
         # Advance these versions past compaction commits only, so that the next round still sees new user writes.
-        settled = {name: tables.last_equivalent_version(name, row.versions[name]) for name in (*DIRECTORY, "edits")}
+        user_versions = {name: tables.last_equivalent_version(name, row.versions[name]) for name in (*DIRECTORY, "edits")}
         maintained = LedgerRow(
             round=row.round + 1, kind=RoundKind.MAINTAINED, writer=writer.name, began=started, ended=datetime.now(UTC),
-            versions={**row.versions, **tables.versions((*ROUND_TABLES, "content")), **settled},
+            versions={**row.versions, **tables.versions((*ROUND_TABLES, "content")), **user_versions},
             cursors={**row.cursors, "edits": tables.last_equivalent_version("edits", row.cursors["edits"])},
             next_due=row.next_due, facts=digests,
         )  # fmt: skip

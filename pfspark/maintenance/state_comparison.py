@@ -50,16 +50,16 @@ def disagreements(snapshot: Snapshot, materializer: Materializer) -> list[Disagr
     snapshot = replace(snapshot, people={**snapshot.tables.versions(("edits", *DIRECTORY)), **snapshot.people})
     entries = directory(snapshot)
     runnable, _ = policies_of(**entries)
-    settled = runnable.keys() - reconfigured_since_last_round(snapshot, runnable, entries).keys()
-    pending = {*entries["organizations"]["org"].drop_null().to_pylist()} - settled
-    whole = {*object_merge_organizations(entries["organizations"])["org"].to_pylist()}
+    up_to_date = runnable.keys() - reconfigured_since_last_round(snapshot, runnable, entries).keys()
+    pending = {*entries["organizations"]["org"].drop_null().to_pylist()} - up_to_date
+    object_merge_orgs = {*object_merge_organizations(entries["organizations"])["org"].to_pylist()}
     current = load_state(snapshot, materializer)
-    follow_merge_policy(current, {org: "object" if org in whole else "property" for org in pending})
+    follow_merge_policy(current, {org: "object" if org in object_merge_orgs else "property" for org in pending})
     receipts = scan(snapshot, "receipts")
 
     def comparable(state: ReplicationState) -> dict[str, DataFrame]:
         return {name: state.node(name) for name in STORED_AS if name != "deferred"} | {
-            "lists": _applied_lists(state.node("lists"), settled=organizations(settled).node),
+            "lists": _applied_lists(state.node("lists"), up_to_date=organizations(up_to_date).node),
             # The history cannot tell a duplicate from its original, nor always a deferred edit from a new one.
             "deferred": pending_edits(state.node("edits"), receipts=receipts.node),
         }
@@ -73,30 +73,38 @@ def compare(evaluator: Evaluator, stored: Mapping[str, DataFrame], rebuilt: Mapp
 
     Row order, duplicates and the way ranges are split are ignored.
     """
-    found = _one_sided(stored=tuple(stored.values()), rebuilt=tuple(rebuilt[name] for name in stored), names=tuple(stored))
+    differences = _unmatched_rows(
+        stored=tuple(stored.values()), rebuilt=tuple(rebuilt[name] for name in stored), names=tuple(stored)
+    )
     return [
-        Disagreement(row["table"], row["rows"], {"table": row["table"], "row": json.loads(row["row"]), "kept": row["kept"]})
-        for row in evaluator.records(found, ["table"])
+        Disagreement(row["table"], row["rows"], {"table": row["table"], "row": json.loads(row["row"]), "kept": row["is_stored"]})
+        for row in evaluator.records(differences, ["table"])
     ]
 
 
 @rule(like="lists", inline=True)
-def _applied_lists(lists: DataFrame, *, settled: DataFrame) -> DataFrame:
+def _applied_lists(lists: DataFrame, *, up_to_date: DataFrame) -> DataFrame:
     """Drop the hierarchy's replica list in organizations with a pending directory change."""
-    marked = lists.join(settled.withColumn("settled", F.lit(True)), "org", "left")
-    return marked.where((F.col("folder") != HIERARCHY) | F.col("settled")).drop("settled")
+    marked = lists.join(up_to_date.withColumn("is_up_to_date", F.lit(True)), "org", "left")
+    return marked.where((F.col("folder") != HIERARCHY) | F.col("is_up_to_date")).drop("is_up_to_date")
 
 
-@rule("table string, rows bigint, row string, kept boolean")
-def _one_sided(*, stored: tuple[DataFrame, ...], rebuilt: tuple[DataFrame, ...], names: tuple[str, ...]) -> DataFrame:
+@rule("table string, rows bigint, row string, is_stored boolean")
+def _unmatched_rows(*, stored: tuple[DataFrame, ...], rebuilt: tuple[DataFrame, ...], names: tuple[str, ...]) -> DataFrame:
     sides = ((stored, True), (rebuilt, False))
-    rows = union_all(*(_as_json(name, each, kept) for side, kept in sides for name, each in zip(names, side, strict=True)))
-    single = rows.groupBy("table", "row").agg(F.min("kept").alias("kept"), F.max("kept").alias("other")).where("kept = other")
-    counted = single.groupBy("table").agg(F.count(F.lit(1)).alias("rows"), F.min(F.struct("row", "kept")).alias("sample"))
+    rows = union_all(
+        *(_as_json(name, each, is_stored) for side, is_stored in sides for name, each in zip(names, side, strict=True))
+    )
+    unmatched = (
+        rows.groupBy("table", "row")
+        .agg(F.min("is_stored").alias("is_stored"), F.max("is_stored").alias("any_stored"))
+        .where("is_stored = any_stored")
+    )
+    counted = unmatched.groupBy("table").agg(F.count(F.lit(1)).alias("rows"), F.min(F.struct("row", "is_stored")).alias("sample"))
     return counted.select("table", "rows", "sample.*")
 
 
-def _as_json(name: str, rows: DataFrame, kept: bool) -> DataFrame:
+def _as_json(name: str, rows: DataFrame, is_stored: bool) -> DataFrame:
     merged = cnset.canonical(rows, (*REPLICA_ORIGIN_KEY, "heard", "attempt", "asked")) if name == "array" else rows
     text = F.to_json(F.struct(*sorted(rows.columns)), EXACT_JSON)
-    return merged.select(F.lit(STORED_AS[name]).alias("table"), text.alias("row"), F.lit(kept).alias("kept"))
+    return merged.select(F.lit(STORED_AS[name]).alias("table"), text.alias("row"), F.lit(is_stored).alias("is_stored"))

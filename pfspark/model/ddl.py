@@ -29,13 +29,13 @@ def parse(text: str) -> T.StructType:
 def _tokenize(text: str) -> Iterator[str]:
     position = 0
     while position < len(text):
-        found = _TOKEN.match(text, position)
-        if found is None:
+        match = _TOKEN.match(text, position)
+        if match is None:
             raise ValueError(
                 f"Unexpected {text[position : position + 20]!r} in schema {text!r}. Use a name, a type or one of '<>:,'."
             )
-        yield found["quoted"] or found["word"] or found["sign"]
-        position = found.end()
+        yield match["quoted"] or match["word"] or match["sign"]
+        position = match.end()
 
 
 def _fields(tokens: Iterator[str], separator: str, end: str) -> T.StructType:

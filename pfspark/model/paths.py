@@ -64,8 +64,8 @@ def slash_path(path: str) -> str:
     return path.replace("/", escape_name("/")).replace("\\", "/") if path.startswith("\\") else path
 
 
-def ancestry(folder: Folder | None, seen: Container[object], parent_of: Callable[[Folder], Folder | None]) -> list[Folder]:
-    """Return a folder and its ancestors, nearest first, stopping before the first one that is not in `seen`.
+def ancestry(folder: Folder | None, known: Container[object], parent_of: Callable[[Folder], Folder | None]) -> list[Folder]:
+    """Return a folder and its ancestors, nearest first, stopping before the first one that is not in `known`.
 
     Concurrent moves can create a cycle. The result then ends before the first repeated folder.
 
@@ -74,7 +74,7 @@ def ancestry(folder: Folder | None, seen: Container[object], parent_of: Callable
     ['North', 'Sales']
     """
     chain: list[Folder] = []
-    while folder is not None and folder in seen and folder not in chain:
+    while folder is not None and folder in known and folder not in chain:
         chain.append(folder)
         folder = parent_of(folder)
     return chain

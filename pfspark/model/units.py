@@ -40,10 +40,10 @@ def parse_duration(text: object) -> timedelta:
     >>> parse_duration("1h30m")
     datetime.timedelta(seconds=5400)
     """
-    found = _DURATION.fullmatch(text.strip()) if isinstance(text, str) else None
-    if found is None or not any(found.groups()):
+    match = _DURATION.fullmatch(text.strip()) if isinstance(text, str) else None
+    if match is None or not any(match.groups()):
         raise invalid_value(text, "a duration such as 15m, 6h, 2d or 1h30m")
-    return timedelta(seconds=sum(int(count or 0) * unit for count, unit in zip(found.groups(), UNITS.values(), strict=True)))
+    return timedelta(seconds=sum(int(count or 0) * unit for count, unit in zip(match.groups(), UNITS.values(), strict=True)))
 
 
 def parse_wait(value: object) -> timedelta:
@@ -75,10 +75,10 @@ def show_duration(duration: timedelta) -> str:
     >>> show_duration(timedelta(hours=48))
     '2d'
     """
-    left = int(duration.total_seconds())
+    remaining = int(duration.total_seconds())
     text = ""
     for unit, seconds in UNITS.items():
-        count, left = divmod(left, seconds)
+        count, remaining = divmod(remaining, seconds)
         text += f"{count}{unit}" if count else ""
     return text or "0m"
 
@@ -132,8 +132,8 @@ def parse_size(text: object) -> int:
     >>> parse_size("4MB")
     4194304
     """
-    found = _SIZE.fullmatch(text.strip().upper()) if isinstance(text, str) else None
-    size = int(found[1]) * SIZES[found[2] or ""] if found else text
+    match = _SIZE.fullmatch(text.strip().upper()) if isinstance(text, str) else None
+    size = int(match[1]) * SIZES[match[2] or ""] if match else text
     if not isinstance(size, int) or isinstance(size, bool) or not 0 <= size < BIGINT_LIMIT:
         raise invalid_value(text, "a size such as 512, 1KB, 300KB or 4MB")
     return size
@@ -149,32 +149,32 @@ def show_size(size: int) -> str:
     return f"{size // SIZES[unit]}{unit}" if size else "0KB"
 
 
-def counted(count: int, what: str) -> str:
+def counted(count: int, noun: str) -> str:
     """Format a count with a singular or plural noun.
 
     >>> counted(1, "round"), counted(1200, "round")
     ('1 round', '1,200 rounds')
     """
-    return f"{count:,} {what}" if count == 1 else f"{count:,} {what}s"
+    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 def parse_clock(text: object) -> time:
     """Parse a UTC time of day such as `02:00`."""
     if isinstance(text, time) and not (text.second or text.microsecond):
         return text.replace(tzinfo=None)
-    found = _CLOCK.fullmatch(text.strip()) if isinstance(text, str) else None
-    if found is None:
+    match = _CLOCK.fullmatch(text.strip()) if isinstance(text, str) else None
+    if match is None:
         raise invalid_value(str(text) if isinstance(text, time) else text, "a time of day (UTC) such as 02:00")
-    return time(int(found[1]), int(found[2]))
+    return time(int(match[1]), int(match[2]))
 
 
-def did_you_mean(seen: object, known: Iterable[object]) -> str:
+def did_you_mean(value: object, known: Iterable[object]) -> str:
     """Return " Did you mean 'x'?" for the closest known name, or "" if there is none.
 
     >>> did_you_mean("relay", ["relay_status", "interval"])
     " Did you mean 'relay_status'?"
     """
-    matcher = difflib.SequenceMatcher(b=str(seen)[:MAX_REPR_LENGTH])
+    matcher = difflib.SequenceMatcher(b=str(value)[:MAX_REPR_LENGTH])
     best, best_ratio = "", -1.0
     for each in map(str, known):
         matcher.set_seq1(each)
@@ -183,26 +183,26 @@ def did_you_mean(seen: object, known: Iterable[object]) -> str:
     return f" Did you mean {best!r}?" if best else ""
 
 
-def invalid_value(seen: object, expected: str) -> UsageError:
+def invalid_value(value: object, expected: str) -> UsageError:
     """Build the error for an invalid value. Dates and times are formatted as they appear in a file."""
-    return UsageError(f"Invalid value {seen if isinstance(seen, date | time) else short_repr(seen)}. Use {expected}.")
+    return UsageError(f"Invalid value {value if isinstance(value, date | time) else short_repr(value)}. Use {expected}.")
 
 
-def short_repr(seen: object, most: int = MAX_REPR_LENGTH) -> str:
+def short_repr(value: object, max_length: int = MAX_REPR_LENGTH) -> str:
     """Return the `repr` of a value, truncated so that it does not hide the rest of an error message.
 
     >>> short_repr("x" * 1000) == "'" + "x" * (MAX_REPR_LENGTH - 1) + "…"
     True
     """
-    text = repr(seen[: most + 1] if isinstance(seen, str) else seen)
-    return text if len(text) <= most else f"{text[:most]}…"
+    text = repr(value[: max_length + 1] if isinstance(value, str) else value)
+    return text if len(text) <= max_length else f"{text[:max_length]}…"
 
 
-def unknown_name(what: str, seen: object, known: Iterable[object], where: str = "", *, expected: str = "") -> UsageError:
+def unknown_name(kind: str, value: object, known: Iterable[object], where: str = "", *, expected: str = "") -> UsageError:
     """Build the error for an unknown name, with the closest known name as a suggestion.
 
     >>> str(unknown_name("the store", "PFS", ["PFS1"], " in 'main'"))
     "Unknown store 'PFS' in 'main'. Did you mean 'PFS1'?"
     """
     valid = f" Valid values: {expected}." if expected else ""
-    return UsageError(f"Unknown {what.removeprefix('the ')} {short_repr(seen)}{where}.{valid}{did_you_mean(seen, known)}")
+    return UsageError(f"Unknown {kind.removeprefix('the ')} {short_repr(value)}{where}.{valid}{did_you_mean(value, known)}")

@@ -22,8 +22,8 @@ def deletions(changes: DataFrame) -> DataFrame:
 @rule("name string, object string")
 def former_names(changes: DataFrame, *, folders: DataFrame) -> DataFrame:
     """Return every name that a folder deleted at all stores has had, each with the ID of one such folder."""
-    dead = changes.join(folders.where("not dead").select(F.col("folder").alias("object")), "object", "left_anti")
-    names = dead.select("object", F.inline("properties")).where(F.col("name") == NAME)
+    deleted = changes.join(folders.where("not dead").select(F.col("folder").alias("object")), "object", "left_anti")
+    names = deleted.select("object", F.inline("properties")).where(F.col("name") == NAME)
     return names.groupBy("value").agg(F.max("object").alias("object")).withColumnRenamed("value", "name")
 
 

@@ -86,11 +86,11 @@ def _properties(tree: DataFrame) -> DataFrame:
 def _changed_values(before: DataFrame, after: DataFrame, *, what: str, name: str | None, value: str) -> DataFrame:
     """Return the values that were changed, removed or added."""
     named = F.col(name) if name else F.lit("")
-    one, other = (
+    old, new = (
         rows.select(*REPLICA_KEY, named.alias("name"), F.col(value).alias(side))
         for rows, side in ((before, "before"), (after, "after"))
     )
-    both = one.join(other, [*REPLICA_KEY, "name"], "full").where(~F.col("before").eqNullSafe(F.col("after")))
+    both = old.join(new, [*REPLICA_KEY, "name"], "full").where(~F.col("before").eqNullSafe(F.col("after")))
     return both.select(*REPLICA_KEY, F.lit(what).alias("what"), F.nullif("name", F.lit("")).alias("name"), "before", "after")
 
 

@@ -17,24 +17,28 @@ from pfspark.spark.dag import rule
 @rule("folder string, numbers string")
 def sole_copies(content: DataFrame, *, draining: DataFrame, stores: DataFrame) -> DataFrame:
     """Return the changes that the `draining` store holds and no other active store does. Messages in flight do not count."""
-    own, others = (content.join(keys, list(STORE_KEY), "left_semi") for keys in (draining, _remaining(stores, draining)))
-    return cnset.to_text(cnset.subtract(own, others, ORIGIN_KEY), ["folder"], "numbers")
+    at_draining, elsewhere = (
+        content.join(keys, list(STORE_KEY), "left_semi") for keys in (draining, _remaining_stores(stores, draining))
+    )
+    return cnset.to_text(cnset.subtract(at_draining, elsewhere, ORIGIN_KEY), ["folder"], "numbers")
 
 
 @rule("folder string, numbers string", needs=("content", "reported"))
 def unconfirmed_copies(content: DataFrame, *, reported: DataFrame, draining: DataFrame, stores: DataFrame) -> DataFrame:
     """Return the part of `sole_copies` that another active store has `reported` having."""
-    remaining = _remaining(stores, draining)
-    own, others = (content.join(keys, list(STORE_KEY), "left_semi") for keys in (draining, remaining))
-    claimed = reported.join(remaining, list(STORE_KEY), "left_semi")
-    return cnset.to_text(cnset.intersect(cnset.subtract(own, others, ORIGIN_KEY), claimed, ORIGIN_KEY), ["folder"], "numbers")
+    remaining = _remaining_stores(stores, draining)
+    at_draining, elsewhere = (content.join(keys, list(STORE_KEY), "left_semi") for keys in (draining, remaining))
+    reported_by_others = reported.join(remaining, list(STORE_KEY), "left_semi")
+    return cnset.to_text(
+        cnset.intersect(cnset.subtract(at_draining, elsewhere, ORIGIN_KEY), reported_by_others, ORIGIN_KEY), ["folder"], "numbers"
+    )
 
 
 @rule("ranges", needs=("reports", "unread"))
 def reported_content(reports: DataFrame, *, unread: DataFrame) -> DataFrame:
     """Return the changes that each `unread` store last reported having, given `store_state.reported_ranges`."""
-    theirs = reports.withColumn("store", F.col("peer")).join(unread, list(STORE_KEY), "left_semi")
-    applied, empty = (theirs.where(F.col("entry") == entry) for entry in (Entry.REPORTED, Entry.EMPTY))
+    from_unread = reports.withColumn("store", F.col("peer")).join(unread, list(STORE_KEY), "left_semi")
+    applied, empty = (from_unread.where(F.col("entry") == entry) for entry in (Entry.REPORTED, Entry.EMPTY))
     return cnset.subtract(applied, empty, REPLICA_ORIGIN_KEY)
 
 
@@ -53,7 +57,7 @@ def hosted(replicas: DataFrame, *, lists: DataFrame, draining: DataFrame, stores
     `is_listed` is true if the store's copy of the replica list includes the store, and `has_peer` if it includes another store
     that is not retired.
     """
-    peers = _remaining(stores, draining).select("org", F.col("store").alias("peer"), F.lit(True).alias("remains"))
+    peers = _remaining_stores(stores, draining).select("org", F.col("store").alias("peer"), F.lit(True).alias("remains"))
     listed = lists.where(F.col("listing") == Listing.LISTED).join(peers, ["org", "peer"], "left")
     own = replicas.where(F.col("folder") != HIERARCHY).join(draining, list(STORE_KEY), "left_semi")
     flags = F.expr("max(peer <=> store) as is_listed"), F.expr("max(remains is not null) as has_peer")
@@ -67,11 +71,13 @@ def planned_replicas(state: ReplicationState) -> DataFrame:
     `@<edit_id>`. Subfolders of a folder pending deletion are still included.
     """
     tables = {name: state.node(name) for name in ("folders", "replicas", "stores")}
-    return _planned(state.node("lists"), store_state.pending_edits(state), **tables)
+    return _planned_replicas(state.node("lists"), store_state.pending_edits(state), **tables)
 
 
 @rule("keys", adds="viewer string")
-def _planned(lists: DataFrame, edits: DataFrame, *, folders: DataFrame, replicas: DataFrame, stores: DataFrame) -> DataFrame:
+def _planned_replicas(
+    lists: DataFrame, edits: DataFrame, *, folders: DataFrame, replicas: DataFrame, stores: DataFrame
+) -> DataFrame:
     is_listed = F.col("listing") == Listing.LISTED
     alive = lists.where(is_listed & (F.col("folder") != HIERARCHY)).join(folders.where("dead"), list(REPLICA_KEY), "left_anti")
     # A store that knows of its own removal creates no replica, even if other stores still list it.
@@ -81,24 +87,28 @@ def _planned(lists: DataFrame, edits: DataFrame, *, folders: DataFrame, replicas
     pending = edits.where(F.col("action").isin(*HIERARCHY_ACTIONS) & F.col("at").isNotNull()).withColumns(
         {
             "folder": F.expr("coalesce(nullif(folder, ''), concat('@', edit_id))"),
-            "nth": F.struct("at", F.coalesce("place", F.lit(0)).alias("place"), "edit_id"),
+            "edit_order": F.struct("at", F.coalesce("place", F.lit(0)).alias("place"), "edit_id"),
         }
     )
-    entries = pending.select(*REPLICA_KEY, "nth", F.explode("properties").alias("key", "listing"))
+    entries = pending.select(*REPLICA_KEY, "edit_order", F.explode("properties").alias("key", "listing"))
     edited = entries.where(F.col("key").startswith(REPLICA_PREFIX)).withColumn("peer", edit_refs.peer_of(F.col("key")))
     both = current.unionByName(edited, allowMissingColumns=True)  # a null `nth` sorts before every edit
     latest = (
         both.groupBy(*REPLICA_KEY, "peer")
-        .agg(F.max(F.struct("nth", "listing")).alias("last"))
+        .agg(F.max(F.struct("edit_order", "listing")).alias("last"))
         .select(*REPLICA_KEY, "peer", "last.*")
     )
-    deletions = pending.where(F.col("action") == Action.DELETE_FOLDER).groupBy(*REPLICA_KEY).agg(F.max("nth").alias("deleted"))
-    listed = latest.where(is_listed).join(deletions, list(REPLICA_KEY), "left").where("deleted is null or deleted <= nth")
+    deletions = (
+        pending.where(F.col("action") == Action.DELETE_FOLDER).groupBy(*REPLICA_KEY).agg(F.max("edit_order").alias("deleted"))
+    )
+    listed = latest.where(is_listed).join(deletions, list(REPLICA_KEY), "left").where("deleted is null or deleted <= edit_order")
 
-    by_members = listed.join(stores.where("retired"), list(STORE_KEY), "left_anti")
-    planned = by_members.groupBy("org", "peer", "folder").agg(F.min("store").alias("viewer")).withColumnRenamed("peer", "store")
+    at_active_stores = listed.join(stores.where("retired"), list(STORE_KEY), "left_anti")
+    planned = (
+        at_active_stores.groupBy("org", "peer", "folder").agg(F.min("store").alias("viewer")).withColumnRenamed("peer", "store")
+    )
     return planned.join(replicas.where(F.col("standing") != ReplicaStatus.ERASED), list(REPLICA_KEY), "left_anti")
 
 
-def _remaining(stores: DataFrame, draining: DataFrame) -> DataFrame:
+def _remaining_stores(stores: DataFrame, draining: DataFrame) -> DataFrame:
     return stores.where("retired is not true").select(*STORE_KEY).join(draining, list(STORE_KEY), "left_anti")

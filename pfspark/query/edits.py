@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
 SOURCES = ("edits", "receipts", "changes")
 WAITING = "waiting"
-_ORDER = ("undated", "micros", "place", "tie")
+_ORDER = ("undated", "micros", "place", "tiebreaker")
 
 
 @rule(
     "org string, edit_id string, store string, at timestamp, action string, folder string, item string, name string, "
-    "outcome string, reason string, round bigint, number string, undated int, micros bigint, place bigint, tie int"
+    "outcome string, reason string, round bigint, number string, undated int, micros bigint, place bigint, tiebreaker int"
 )
 def outcomes(edits: DataFrame, *, receipts: DataFrame, changes: DataFrame, names: DataFrame, newest_first: bool) -> DataFrame:
     """Return each edit with its first receipt and change, and with the sort keys `_ORDER`.
@@ -34,14 +34,14 @@ def outcomes(edits: DataFrame, *, receipts: DataFrame, changes: DataFrame, names
     """
     valid = edits.where(F.col("store").isNotNull()).fillna({"place": 0})
     duplicates = Window.partitionBy(*EDIT_KEY).orderBy(F.asc_nulls_last("at"), "place", "written", "store", "action", "name")
-    first = valid.withColumn("nth", F.row_number().over(duplicates)).where("nth = 1")
+    first = valid.withColumn("duplicate_rank", F.row_number().over(duplicates)).where("duplicate_rank = 1")
     decisive = receipts.where(~F.col("reason").eqNullSafe(Reason.ALREADY_TAKEN_IN))
     receipt = decisive.groupBy(*EDIT_KEY).agg(F.min(F.struct("round", "outcome", "reason")).alias("receipt"))
     change = changes.groupBy(*EDIT_KEY).agg(F.min(F.struct("at", "origin", "cn", "folder", "object")).alias("change"))
     resolved = edit_refs.resolve_ids("item", names, edit_refs.resolve_ids("folder", names, first))
     is_folder_edit = F.col("change.folder") == HIERARCHY
-    tie = F.row_number().over(Window.partitionBy("org", "at", "place").orderBy("edit_id"))
-    keys = (F.col("at").isNull().cast("int"), F.unix_micros("at"), F.col("place"), tie)
+    tiebreaker = F.row_number().over(Window.partitionBy("org", "at", "place").orderBy("edit_id"))
+    keys = (F.col("at").isNull().cast("int"), F.unix_micros("at"), F.col("place"), tiebreaker)
     joined = resolved.join(receipt, list(EDIT_KEY), "left").join(change, list(EDIT_KEY), "left")
     return joined.select(
         *EDIT_KEY,

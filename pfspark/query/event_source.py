@@ -44,10 +44,10 @@ def logs(reader: SnapshotReader) -> Iterator[event_log.EventLog]:
         tables = {name: history(reader.snapshot, evaluator, name, org).node for name in SOURCES}
         incarnations = evaluator.collect(_first_incarnations(tables["replicas"])).to_pylist()
         origins = evaluator.collect(_first_origins(tables["changes"], tables["messages"])).to_pylist()
-        found = read_events(
+        events = read_events(
             evaluator, tables, names, remote=evaluator.matching(reader.replication.relation("remote"), organizations([org])).node
         )
-        yield event_log.EventLog(org, event_log.replids(incarnations, origins), found)
+        yield event_log.EventLog(org, event_log.replids(incarnations, origins), events)
 
 
 def event_records(reader: SnapshotReader) -> Iterator[JsonRecord]:
@@ -69,9 +69,9 @@ def read_events(
 
     def rows() -> Iterator[JsonRecord]:
         for page in evaluator.pages(result, [*_KEY, "origin", "cn"]):
-            found = page.to_pylist()
-            names.prefetch({(row["folder"] == HIERARCHY and row["object"]) or row["folder"] for row in found})
-            yield from found
+            page_rows = page.to_pylist()
+            names.prefetch({(row["folder"] == HIERARCHY and row["object"]) or row["folder"] for row in page_rows})
+            yield from page_rows
 
     for _, group in groupby(rows(), itemgetter(*_KEY)):
         parts = list(group)
@@ -122,8 +122,8 @@ def _replica_events(replicas: DataFrame) -> DataFrame:
     order = Window.partitionBy("store", "folder").orderBy("at", "life", "round", erased, "standing")
     restarted = ~F.lag(erased).over(order) & (F.col("life") > F.lag("life").over(order))
     event = F.when(erased, REMOVED).when(restarted, NEW_INCARNATION)
-    found = replicas.select("at", "store", F.lit(True).alias("outgoing"), event.alias("event"), "folder")
-    return found.where(F.col("event").isNotNull())
+    events = replicas.select("at", "store", F.lit(True).alias("outgoing"), event.alias("event"), "folder")
+    return events.where(F.col("event").isNotNull())
 
 
 @rule(f"{_EVENT}, {_CHANGE}")

@@ -47,11 +47,11 @@ def similar_paths(state: Source, org: str, store: str, folder: str) -> dict[str,
 def _paths(hierarchy: HierarchyRows, store: str) -> dict[str, list[str]]:
     """Index folder IDs by path. A folder's path after a pending rename or move is included unless it is in use now."""
     current = StoreView({name: hierarchy[name] for name in PATH_TABLES}, store)
-    found = {path: sorted(folders, key=id_sort_key) for path, folders in current.paths().items()}
+    by_path = {path: sorted(folders, key=id_sort_key) for path, folders in current.paths().items()}
     if hierarchy["edits"].num_rows:
         for path, folders in StoreView(hierarchy, store).paths().items():
-            found.setdefault(path, folders)
-    return found
+            by_path.setdefault(path, folders)
+    return by_path
 
 
 def resolve_folder(state: Source, org: str, store: str, folder: str) -> str | None:

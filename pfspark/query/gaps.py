@@ -17,23 +17,25 @@ from pfspark.spark.dag import rule
 BOUNDS = ("cn_min", "cn_max")
 
 
-def query(selection: Selection, *, steps: DataFrame, clock: DataFrame) -> Query:
+def query(selection: Selection, *, backfill_events: DataFrame, clock: DataFrame) -> Query:
     """Query the backfill arrays.
 
-    `steps` is a node of the `backfill` table, and `clock` is a node with each organization's policy.
+    `backfill_events` is a node of the `backfill` table, and `clock` is a node with each organization's policy.
     """
     replication = selection.state
     array = in_folders(replication.node("array"), selection.labels)
     applied, reported_ranges = store_state.held(replication), store_state.reported_ranges(replication)
-    timed = _timed(array, applied=applied, reported_ranges=reported_ranges, replicas=replication.node("replicas"), clock=clock)
-    node = labelled(gaps(array, steps=in_folders(steps, array), timed=timed), labels=selection.labels)
+    with_due = _with_due_time(
+        array, applied=applied, reported_ranges=reported_ranges, replicas=replication.node("replicas"), clock=clock
+    )
+    node = labelled(gaps(array, backfill_events=in_folders(backfill_events, array), with_due=with_due), labels=selection.labels)
     return selection.query(
         node, "origin", *BOUNDS, "heard", "attempt", "asked", "of", "due", order=(*REPLICA_ORIGIN_KEY, "cn_min")
     )
 
 
 @rule("timed_gaps")
-def _timed(
+def _with_due_time(
     array: DataFrame, *, applied: DataFrame, reported_ranges: DataFrame, replicas: DataFrame, clock: DataFrame
 ) -> DataFrame:
     """Return the gaps that a peer offers, with the time of their next request, which is null during a suspension."""
@@ -43,29 +45,29 @@ def _timed(
     return due.withColumn("due", F.when(~backfill.is_suspended(), F.col("due")))
 
 
-def requests_with_source(steps: DataFrame) -> DataFrame:
+def requests_with_source(backfill_events: DataFrame) -> DataFrame:
     """Return the `backfill` rows that record a request to a source."""
-    return steps.where((F.col("step") == BackfillStep.ASKED) & F.col("of").isNotNull())
+    return backfill_events.where((F.col("step") == BackfillStep.ASKED) & F.col("of").isNotNull())
 
 
 @rule("array", adds="of string, due timestamp")
-def gaps(array: DataFrame, *, steps: DataFrame, timed: DataFrame) -> DataFrame:
+def gaps(array: DataFrame, *, backfill_events: DataFrame, with_due: DataFrame) -> DataFrame:
     """Return each gap in the backfill `array`, with the source of its last request (`of`, or null) and `due`.
 
-    `due` is the time of the next request, from `timed`. It is null if no peer offers the range, and during a suspension. A range
-    that was split between two sources has a row for each part.
+    `due` is the time of the next request, from `with_due`. It is null if no peer offers the range, and during a suspension. A
+    range that was split between two sources has a row for each part.
     """
     key = [*REPLICA_ORIGIN_KEY, "asked"]
-    requests = requests_with_source(steps).withColumn("asked", F.col("at"))
+    requests = requests_with_source(backfill_events).withColumn("asked", F.col("at"))
     # Number the sources so that `cnset.coverage` can carry them as a sum. Requests made at the same time never overlap.
     by_source = Window.partitionBy(*REPLICA_KEY).orderBy("of")
     peers = requests.select(*REPLICA_KEY, "of").distinct().withColumn("peer", F.row_number().over(by_source))
     segments = cnset.coverage(
         key,
-        array.select(*key, *BOUNDS, F.lit(1).alias("open"), F.unix_micros("heard").alias("heard"), "attempt"),
+        array.select(*key, *BOUNDS, F.lit(1).alias("is_gap"), F.unix_micros("heard").alias("heard"), "attempt"),
         requests.join(peers, [*REPLICA_KEY, "of"]).select(*key, *BOUNDS, "peer"),
-        timed.select(*key, *BOUNDS, F.unix_micros("due").alias("due")),
-    ).where("open > 0")
+        with_due.select(*key, *BOUNDS, F.unix_micros("due").alias("due")),
+    ).where("is_gap > 0")
     merged = cnset.join_up(segments, key, ["heard", "attempt", "peer", "due"])
     return merged.join(peers, [*REPLICA_KEY, "peer"], "left").select(
         *REPLICA_RANGE_KEY,

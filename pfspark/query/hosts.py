@@ -50,17 +50,17 @@ def records(org: str, hosts: Hosts, snapshot: Snapshot, peers: Sequence[Peer]) -
         if name == hosts.local:
             yield record | {"reachable": True, "round": snapshot.row.round}
         else:
-            yield record | _recorded(peer) | (_observed(peer, hosts.local, snapshot) if name in by_name else {})
+            yield record | _cursor_fields(peer) | (_live_fields(peer, hosts.local, snapshot) if name in by_name else {})
 
 
-def _recorded(peer: Peer) -> JsonRecord:
+def _cursor_fields(peer: Peer) -> JsonRecord:
     if peer.record.cursor is None:
         return {}
     ended = cursors.from_micros(peer.record.read_at)
     return {"round_read": peer.record.cursor.round, "read_until": format_time(ended) if peer.record.read_at else None}
 
 
-def _observed(peer: Peer, local: str, snapshot: Snapshot) -> JsonRecord:
+def _live_fields(peer: Peer, local: str, snapshot: Snapshot) -> JsonRecord:
     is_awaited = peer.record.sent > peer.acknowledged
     outgoing = _lag(snapshot, cursors.key("sent", peer.org, peer.host), peer.acknowledged) if is_awaited else _NO_LAG
     record = {
@@ -117,11 +117,11 @@ def with_peers(state: ReplicationState, peers: Sequence[Peer], tables: Collectio
     combined, evaluator = state.restricted(scope), state.evaluator
     unread = evaluator.collect(state.relation("remote")).to_pylist()
     for org in sorted({peer.org for peer in peers}):
-        for host, theirs in readable_states(state, org, peers).items():
+        for host, peer_state in readable_states(state, org, peers).items():
             stores = [row for row in unread if (row["org"], row["host"]) == (org, host)]
-            own = theirs.restricted(scope).restricted(Relation.of(stores, "org string, store string"))
+            peer_rows = peer_state.restricted(scope).restricted(Relation.of(stores, "org string, store string"))
             try:  # materialized here, so that a damaged peer cannot fail the query that follows
-                rows = evaluator.run_all({name: own.node(name) for name in tables})
+                rows = evaluator.run_all({name: peer_rows.node(name) for name in tables})
             except READ_ERRORS as error:
                 logger.warning("Cannot read the state of host %s: %s. Run `pfspark audit` there.", host, short_cause(error))
                 continue
@@ -144,9 +144,9 @@ def kept_replicas(state: ReplicationState, org: str, peers: Sequence[Peer]) -> i
     released = evaluator.run(_released(state.restricted(organizations([org])).node("replicas")))
     if released.is_empty:
         return 0
-    everywhere = with_peers(state, peers, HOLDINGS, evaluator.run(_folder_keys(released.node)))
-    applied, empty = (store_state.held(everywhere, entry) for entry in (Entry.APPLIED, Entry.EMPTY))
-    erasable = evaluator.run(removal.erase(everywhere.node("replicas"), due=released.node, applied=applied, empty=empty))
+    all_hosts = with_peers(state, peers, HOLDINGS, evaluator.run(_folder_keys(released.node)))
+    applied, empty = (store_state.held(all_hosts, entry) for entry in (Entry.APPLIED, Entry.EMPTY))
+    erasable = evaluator.run(removal.erase(all_hosts.node("replicas"), due=released.node, applied=applied, empty=empty))
     return (released.count or 0) - (erasable.count or 0)
 
 
@@ -155,28 +155,28 @@ def equal_everywhere(state: ReplicationState, org: str, hosts: Hosts, peers: Seq
 
     The result is None if the readable hosts agree but a peer cannot be read.
     """
-    local, theirs = state.restricted(organizations([org])), readable_states(state, org, peers)
-    members = [store for host in theirs for store in hosts.stores_of(host) if store not in hosts.retired]
+    local, peer_states = state.restricted(organizations([org])), readable_states(state, org, peers)
+    remote_stores = [store for host in peer_states for store in hosts.stores_of(host) if store not in hosts.retired]
     try:
-        everyone = [local, *theirs.values()]
-        replicas, held = (union_all(*map(query, everyone)) for query in (store_state.replicas, store_state.held))
+        all_states = [local, *peer_states.values()]
+        replicas, held = (union_all(*map(query, all_states)) for query in (store_state.replicas, store_state.held))
         problems = (
             store_state.diverging(held, replicas=replicas, by=("origin", "cn_min", "cn_max")),
-            _without_hierarchy(store_keys({org: members}).node, replicas=replicas),
-            *(each.node("edits") for each in theirs.values()),
+            _without_hierarchy(store_keys({org: remote_stores}).node, replicas=replicas),
+            *(each.node("edits") for each in peer_states.values()),
         )
         if not state.evaluator.run(_any_row(*problems)).is_empty:
             return False
     except READ_ERRORS as error:
         logger.warning("Cannot compare the replicas of %s with its peers: %s", org, short_cause(error))
         return None
-    return True if theirs.keys() == {*hosts.peers} else None
+    return True if peer_states.keys() == {*hosts.peers} else None
 
 
 def has_unknown_folders(state: ReplicationState, peer: Snapshot, org: str) -> bool:
     """Return whether a peer has a folder that no local store knows."""
-    theirs = load_state(peer, state.materializer).restricted(organizations([org]))
-    return not state.evaluator.run(_unknown_folders(theirs.node("folders"), known=state.node("folders"))).is_empty
+    peer_state = load_state(peer, state.materializer).restricted(organizations([org]))
+    return not state.evaluator.run(_unknown_folders(peer_state.node("folders"), known=state.node("folders"))).is_empty
 
 
 @rule("keys")

@@ -55,11 +55,11 @@ class Lookup:
 
     def memoized(self, key: Hashable, compute: Callable[[], Relation]) -> Relation:
         """Materialize a relation that several lookups read."""
-        if (found := self._memo.get(key)) is None:
-            found = compute()
-            found = self.evaluator.run(found.node) if found.count is None else found
-            self._memo = {**(self._memo if len(self._memo) < MAX_MEMOIZED else {}), key: found}
-        return found
+        if (relation := self._memo.get(key)) is None:
+            relation = compute()
+            relation = self.evaluator.run(relation.node) if relation.count is None else relation
+            self._memo = {**(self._memo if len(self._memo) < MAX_MEMOIZED else {}), key: relation}
+        return relation
 
     def where(self, source: str | Relation, /, *columns: str, **matches: Match) -> Relation:
         """Return the matching rows, with the given columns or all of them."""
@@ -87,17 +87,17 @@ class Lookup:
         assert snapshot is not None
         if _matches_nothing(matches):
             return Relation.empty(schema)
-        keep = reduce(and_, (_condition(pc.field(name), match) for name, match in matches.items()))
-        if snapshot.is_at_hand(table) and (rows := snapshot.arrow(table, keep, columns)) is not None:
+        row_filter = reduce(and_, (_condition(pc.field(name), match) for name, match in matches.items()))
+        if snapshot.is_at_hand(table) and (rows := snapshot.arrow(table, row_filter, columns)) is not None:
             return Relation.of(rows, schema)
         return self.where(Relation(lambda _spark: snapshot.read(table), schema=schema_of(table)), *columns, **matches)
 
     def first(self, limit: int, source: str | Relation, /, *columns: str, **matches: Match) -> pa.Table:
         """Return at most `limit` matching rows, in no particular order."""
-        found = self.where(source, *columns, **matches)
-        if found.rows is not None:
-            return found.rows.slice(0, limit)
-        return conformed(found.frame(self.evaluator.spark).limit(limit).toArrow(), found.columns)
+        matching = self.where(source, *columns, **matches)
+        if matching.rows is not None:
+            return matching.rows.slice(0, limit)
+        return conformed(matching.frame(self.evaluator.spark).limit(limit).toArrow(), matching.columns)
 
     def exists(self, source: str | Relation, /, **matches: Match) -> bool:
         """Return whether any row matches."""
@@ -111,8 +111,8 @@ class Lookup:
 
     def table(self, source: str | Relation, /, *columns: str, **matches: Match) -> pa.Table:
         """Return all matching rows. The caller must restrict them to the subject of the user's request."""
-        found = self.where(source, *columns, **matches)
-        return pa.concat_tables([empty_table(found.columns), *self._pages(found)])
+        matching = self.where(source, *columns, **matches)
+        return pa.concat_tables([empty_table(matching.columns), *self._pages(matching)])
 
     def values(self, source: str | Relation, column: str, /, **matches: Match) -> set[str]:
         """Return the distinct non-null values of a column in the matching rows."""

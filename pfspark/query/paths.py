@@ -20,11 +20,11 @@ def folder_paths(state: ReplicationState) -> DataFrame:
     The traversal runs eagerly, with one self-join per doubling of the depth, because each join would double a lazy plan.
     """
     run = state.evaluator.run
-    partial, previous = run(_last_segments(state.node("tree"))), None
+    partial_paths, previous = run(_last_segments(state.node("tree"))), None
     # Stop when a step completes no path: the remaining folders cannot reach the root.
-    while (remaining := run(_incomplete(partial.node)).count) not in (0, previous):
-        partial, previous = run(_doubled(partial.node)), remaining
-    return _completed(partial.node, lists=state.node("lists"))
+    while (remaining := run(_incomplete_paths(partial_paths.node)).count) not in (0, previous):
+        partial_paths, previous = run(_prepend_ancestor_paths(partial_paths.node)), remaining
+    return _final_paths(partial_paths.node, lists=state.node("lists"))
 
 
 @rule(like="rows", adds="path string, id string", inline=True)
@@ -33,31 +33,36 @@ def with_paths(rows: DataFrame, *, paths: DataFrame) -> DataFrame:
     return rows.join(paths, list(REPLICA_KEY), "left").withColumn("path", F.coalesce("path", "folder"))
 
 
-@rule("keys", adds="segment string, path string, above string")
+@rule("keys", adds="segment string, path string, ancestor string")
 def _last_segments(tree: DataFrame) -> DataFrame:
-    """Start each folder's `path` with its own name. The path is relative to the ancestor `above`, initially the parent."""
+    """Start each folder's `path` with its own name. The path is relative to the ancestor `ancestor`, initially the parent."""
     name, parent = (F.max(F.when(F.col("property") == each, F.col("value"))) for each in (NAME, PARENT))
     segment = F.concat(F.lit("/"), F.coalesce(name, F.col("folder")))
-    above = F.coalesce(parent, F.lit(ROOT))
-    return tree.groupBy(*REPLICA_KEY).agg(segment.alias("segment"), segment.alias("path"), above.alias("above"))
+    ancestor = F.coalesce(parent, F.lit(ROOT))
+    return tree.groupBy(*REPLICA_KEY).agg(segment.alias("segment"), segment.alias("path"), ancestor.alias("ancestor"))
 
 
 @rule("keys")
-def _incomplete(partial: DataFrame) -> DataFrame:
-    return partial.where(F.col("above") != ROOT).select(*REPLICA_KEY)
+def _incomplete_paths(partial_paths: DataFrame) -> DataFrame:
+    return partial_paths.where(F.col("ancestor") != ROOT).select(*REPLICA_KEY)
 
 
-@rule(like="partial")
-def _doubled(partial: DataFrame) -> DataFrame:
-    ancestors = partial.selectExpr(*STORE_KEY, "folder as above", "path as prefix", "above as farther")
-    return partial.join(ancestors, [*STORE_KEY, "above"], "left").select(
-        *REPLICA_KEY, "segment", F.concat_ws("", "prefix", "path").alias("path"), F.coalesce("farther", "above").alias("above")
+@rule(like="partial_paths")
+def _prepend_ancestor_paths(partial_paths: DataFrame) -> DataFrame:
+    ancestors = partial_paths.selectExpr(*STORE_KEY, "folder as ancestor", "path as prefix", "ancestor as next_ancestor")
+    return partial_paths.join(ancestors, [*STORE_KEY, "ancestor"], "left").select(
+        *REPLICA_KEY,
+        "segment",
+        F.concat_ws("", "prefix", "path").alias("path"),
+        F.coalesce("next_ancestor", "ancestor").alias("ancestor"),
     )
 
 
 @rule("keys", adds="path string, id string")
-def _completed(partial: DataFrame, *, lists: DataFrame) -> DataFrame:
-    paths = partial.select(*REPLICA_KEY, F.when(F.col("above") == ROOT, F.col("path")).otherwise(F.col("segment")).alias("path"))
+def _final_paths(partial_paths: DataFrame, *, lists: DataFrame) -> DataFrame:
+    paths = partial_paths.select(
+        *REPLICA_KEY, F.when(F.col("ancestor") == ROOT, F.col("path")).otherwise(F.col("segment")).alias("path")
+    )
     live = lists.select(*REPLICA_KEY, F.lit(True).alias("live")).distinct()
     is_shared = F.count("live").over(Window.partitionBy(*STORE_KEY, "path")) > 1
     return paths.join(live, list(REPLICA_KEY), "left").select(

@@ -23,10 +23,10 @@ def edits(lookup: Lookup, org: str, **matches: Match) -> Relation:
 
     For cached edits, Spark runs only if one of them repeats or refers to an ingested edit.
     """
-    found = lookup.evaluator.cache_if_small(lookup.where("edits", org=org, **matches))
-    if found.is_empty:
-        return found
-    rows, node = found.rows, found.node
+    matching = lookup.evaluator.cache_if_small(lookup.where("edits", org=org, **matches))
+    if matching.is_empty:
+        return matching
+    rows, node = matching.rows, matching.node
     if lookup.snapshot is not None:
         if rows is None:
             receipts = scan(lookup.snapshot, "receipts")
@@ -34,7 +34,7 @@ def edits(lookup: Lookup, org: str, **matches: Match) -> Relation:
             receipts = lookup.history("receipts", *EDIT_KEY, "at", org=org, edit_id=rows["edit_id"].to_pylist())
         node = _not_ingested(node, ingested=scheduling.remembered_edit_ids(receipts.node, memory=lookup.edit_memory.node))
     changes = lookup.state.relation("changes") if rows is None else _changes(lookup, org, _referenced(rows))
-    return lookup.evaluator.run(store_state.with_ids(node, names=intake.referenced_ids(changes.node, edits=found.node)))
+    return lookup.evaluator.run(store_state.with_ids(node, names=intake.referenced_ids(changes.node, edits=matching.node)))
 
 
 def hierarchy_edits(lookup: Lookup, org: str) -> Relation:

@@ -154,11 +154,11 @@ class SnapshotReader:
                 due=self._next_round_time(org), now=now,
             )  # fmt: skip
             if org in self.hosts:
-                everywhere = record["equal"] and self.equal_everywhere(org)
+                all_equal = record["equal"] and self.equal_everywhere(org)
                 peers = [{key: each[key] for key in PEER_SUMMARY} for each in self.peer_records(org)]
                 record |= {
-                    "host": self.hosts[org].local, "equal_locally": record["equal"], "equal_everywhere": everywhere,
-                    "equal": bool(everywhere), "kept": hosts.kept_replicas(self.replication, org, self.peers), "peers": peers,
+                    "host": self.hosts[org].local, "equal_locally": record["equal"], "equal_everywhere": all_equal,
+                    "equal": bool(all_equal), "kept": hosts.kept_replicas(self.replication, org, self.peers), "peers": peers,
                 }  # fmt: skip
             yield record
 
@@ -249,7 +249,7 @@ class SnapshotReader:
     def gap_query(self, selection: records.Selection) -> records.Query:
         """Return the query behind `gaps`."""
         clock = Relation.of(self.clock(self.at), schema_of("clock"))
-        return gaps.query(selection, steps=scan(self.snapshot, "backfill").node, clock=clock.node)
+        return gaps.query(selection, backfill_events=scan(self.snapshot, "backfill").node, clock=clock.node)
 
     def versions(self) -> DataFrame:
         """Return the item versions that clients can read at each store; see `rules.items.versions`."""
@@ -288,8 +288,8 @@ class SnapshotReader:
 
     def rounds(self) -> Iterator[JsonRecord]:
         """Yield the rows of the ledger, which is read in pages."""
-        found = (page.to_pylist() for page in paged(self.snapshot, self.replication.evaluator, "rounds"))
-        for row in (LedgerRow.read(each) for rows in found for each in rows):
+        pages = (page.to_pylist() for page in paged(self.snapshot, self.replication.evaluator, "rounds"))
+        for row in (LedgerRow.read(each) for rows in pages for each in rows):
             yield {
                 "kind": "round", "round": row.round, "what": row.kind, "writer": row.writer,
                 "turns": {org: json_records.format_time(now) for org, now in row.turns.items()},

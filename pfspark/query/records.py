@@ -105,7 +105,7 @@ class Selection:
         labels = _labels(folder_paths(viewers), viewers.node("replicas"), times=times(at).node)
         if folders is not None:
             names = Relation.of(({"org": org, "name": name} for org, name in folders), "org string, name string")
-            labels = _named(labels, names=names.node)
+            labels = _matching_names(labels, names=names.node)
         self.labels = run(labels).node
         if folders is not None:
             self.scope = run(_folder_keys(self.labels))
@@ -114,10 +114,10 @@ class Selection:
     def query(self, node: DataFrame, *values: str, order: tuple[str, ...] = _BY_PATH) -> Query:
         """Return a query that outputs the organization, time, store and folder of each row, then the columns `values`."""
         columns = {"org": "org", "at": "at", "store": "store", "folder": "path", "id": "id"}
-        return Query(self.state.evaluator, node, columns | _same(*values), order)
+        return Query(self.state.evaluator, node, columns | _unrenamed(*values), order)
 
 
-def _same(*names: str) -> dict[str, str]:
+def _unrenamed(*names: str) -> dict[str, str]:
     return {name: name for name in names}
 
 
@@ -127,7 +127,7 @@ def _labels(paths: DataFrame, replicas: DataFrame, *, times: DataFrame) -> DataF
 
 
 @rule(like="labels")
-def _named(labels: DataFrame, *, names: DataFrame) -> DataFrame:
+def _matching_names(labels: DataFrame, *, names: DataFrame) -> DataFrame:
     return labels.join(names, "org").where("name in (path, folder)").drop("name").distinct()
 
 
@@ -153,16 +153,16 @@ def _label_order(label: Column) -> dict[str, Column]:
 
 
 @rule("ranges", adds="peer string", inline=True)
-def _reported(rows: DataFrame, *, replicas: DataFrame, lives: DataFrame) -> DataFrame:
+def _reported_by_peer(rows: DataFrame, *, replicas: DataFrame, lives: DataFrame) -> DataFrame:
     reported = state_rules.current_only(state_rules.peer_reports(rows, replicas=replicas), incarnations=lives)
     return reported.where(F.col("entry") == Entry.REPORTED).select(*REPLICA_RANGE_KEY, cnset.store_of("about").alias("peer"))
 
 
-def _sets(state: ReplicationState, replicas: DataFrame) -> DataFrame:
+def _replica_cnsets(state: ReplicationState, replicas: DataFrame) -> DataFrame:
     rows = state.node("state")
     return _canonical_sets(
         state_rules.own_rows(rows, replicas=replicas),
-        _reported(rows, replicas=replicas, lives=state.node("lives")),
+        _reported_by_peer(rows, replicas=replicas, lives=state.node("lives")),
         store_state.gaps(state),
         holders=status.holders(store_state.replica_lists(state)),
     )
@@ -183,8 +183,8 @@ def _canonical_sets(own: DataFrame, reported: DataFrame, gaps: DataFrame, *, hol
 def ranges(selection: Selection) -> Query:
     """Query the CNSets of each replica as ranges."""
     state = selection.state
-    node = _sortable_ranges(_sets(state, store_state.replicas(state)), labels=selection.labels)
-    columns = _same(*REPLICA_KEY, "id", "entry", "about", "origin", "cn_min", "cn_max") | {"folder": "path"}
+    node = _sortable_ranges(_replica_cnsets(state, store_state.replicas(state)), labels=selection.labels)
+    columns = _unrenamed(*REPLICA_KEY, "id", "entry", "about", "origin", "cn_min", "cn_max") | {"folder": "path"}
     return Query(state.evaluator, node, columns, (*_BY_PATH, "position", "about", "label_store", "label_life", "cn_min"))
 
 
@@ -199,7 +199,7 @@ def cnsets(selection: Selection) -> Query:
     state = selection.state
     present = store_state.replicas(state)
     holders = status.holders(store_state.replica_lists(state))
-    node = _cnset_texts(present, sets=_sets(state, present), holders=holders, labels=selection.labels)
+    node = _cnset_texts(present, sets=_replica_cnsets(state, present), holders=holders, labels=selection.labels)
     return selection.query(node, "applied", "empty", "sent", "reported", "missing", "lost", "life", "standing")
 
 
@@ -208,8 +208,8 @@ def _cnset_texts(replicas: DataFrame, *, sets: DataFrame, holders: DataFrame, la
     is_reported = F.col("entry") == Entry.REPORTED
     texts = cnset.to_text(sets, (*REPLICA_KEY, "entry", "about")).withColumn("peer", F.when(is_reported, F.col("about")))
     # A holder that has reported nothing is listed with the empty set.
-    silent = holders.select(*_PEER, F.lit(str(Entry.REPORTED)).alias("entry"), F.lit("").alias("text"))
-    entries = union_all(texts, silent).groupBy(*_PEER, "entry").agg(F.max("text").alias("text"))
+    without_reports = holders.select(*_PEER, F.lit(str(Entry.REPORTED)).alias("entry"), F.lit("").alias("text"))
+    entries = union_all(texts, without_reports).groupBy(*_PEER, "entry").agg(F.max("text").alias("text"))
     own = (F.coalesce(F.max(F.when(F.col("entry") == name, F.col("text"))), F.lit("")).alias(name) for name in _OWN_SETS)
     by_replica = replicas.join(entries, list(REPLICA_KEY), "left").groupBy(*REPLICA_KEY, "life", "standing")
     return labelled(by_replica.agg(*own, _by_peer(F.col("text")).alias("reported")), labels=labels)
@@ -226,15 +226,19 @@ def replicas(selection: Selection) -> Query:
     At a host, the peers include the replicas of other hosts. If one of their lakes cannot be read, `truth` and `lacks` are null.
     """
     state = selection.state
-    known = selection.load_everywhere(selection.scope) if selection.load_everywhere else state
-    present, content, applied = store_state.replicas(known), materialized(store_state.content(known)), store_state.held(known)
+    all_hosts = selection.load_everywhere(selection.scope) if selection.load_everywhere else state
+    present, content, applied = (
+        store_state.replicas(all_hosts),
+        materialized(store_state.content(all_hosts)),
+        store_state.held(all_hosts),
+    )
     selected = in_folders(present, selection.labels)
-    if known is not state:
+    if all_hosts is not state:
         holders = in_folders(status.holders(store_state.replica_lists(state)), selected)
         directory = {name: state.node(name) for name in ("remote", "stores")}
-        present = _with_listed(present, holders, unread=known.node("remote"), **directory)
-    pairs = _pairs(selected, others=present, contacts=state.node("contacts"))
-    reported = _reported(state.node("state"), replicas=selected, lives=state.node("lives"))
+        present = _with_listed(present, holders, unread=all_hosts.node("remote"), **directory)
+    pairs = _replica_pairs(selected, others=present, contacts=state.node("contacts"))
+    reported = _reported_by_peer(state.node("state"), replicas=selected, lives=state.node("lives"))
     node = _replica_status(
         selected,
         content=content,
@@ -243,12 +247,12 @@ def replicas(selection: Selection) -> Query:
         lags=_lags(pairs, content=content, applied=applied, reported=reported),
         labels=selection.labels,
     )
-    if known is not state:
-        node = _with_unknowns(node, unread=known.node("remote"))
+    if all_hosts is not state:
+        node = _with_unknowns(node, unread=all_hosts.node("remote"))
     return selection.query(node, "standing", "holds", "missing", "lost", "since", "lacks", "peers")
 
 
-def _size() -> Column:
+def _range_size() -> Column:
     return F.col("cn_max") - F.col("cn_min") + 1
 
 
@@ -280,7 +284,7 @@ def _with_unknowns(statuses: DataFrame, *, unread: DataFrame) -> DataFrame:
 
 
 @rule("recipients", adds="heard timestamp")
-def _pairs(replicas: DataFrame, *, others: DataFrame, contacts: DataFrame) -> DataFrame:
+def _replica_pairs(replicas: DataFrame, *, others: DataFrame, contacts: DataFrame) -> DataFrame:
     pairs = (
         replicas.select(*REPLICA_KEY)
         .join(others.selectExpr(*FOLDER_KEY, "store as peer"), list(FOLDER_KEY))
@@ -301,7 +305,7 @@ def _lags(pairs: DataFrame, *, content: DataFrame, applied: DataFrame, reported:
         (*REPLICA_ORIGIN_KEY, "peer"),
         *(rows.select(*REPLICA_RANGE_KEY, "peer", F.lit(1).alias(name)) for name, rows in layers.items()),
     )
-    sums = (F.sum(F.when(F.col(name) == 0, _size()).otherwise(0)).alias(name) for name in ("believed", "truth"))
+    sums = (F.sum(F.when(F.col(name) == 0, _range_size()).otherwise(0)).alias(name) for name in ("believed", "truth"))
     return pairs.join(segments.where("own > 0"), list(_PEER), "left").groupBy(*pairs.columns).agg(*sums)
 
 
@@ -313,11 +317,11 @@ def _lags(pairs: DataFrame, *, content: DataFrame, applied: DataFrame, reported:
 def _replica_status(
     replicas: DataFrame, *, content: DataFrame, gaps: DataFrame, lacking: DataFrame, lags: DataFrame, labels: DataFrame
 ) -> DataFrame:
-    missing, lost = F.when(~F.col("lost"), _size()), F.when(F.col("lost"), _size())
+    missing, lost = F.when(~F.col("lost"), _range_size()), F.when(F.col("lost"), _range_size())
     amounts = union_all(
-        content.select(*REPLICA_KEY, _size().alias("holds")),
+        content.select(*REPLICA_KEY, _range_size().alias("holds")),
         gaps.select(*REPLICA_KEY, missing.alias("missing"), lost.alias("lost"), F.col("heard").alias("since")),
-        lacking.select(*REPLICA_KEY, _size().alias("lacks")),
+        lacking.select(*REPLICA_KEY, _range_size().alias("lacks")),
         lags,
     )
     sums = (F.coalesce(F.sum(name), F.lit(0)).alias(name) for name in ("holds", "missing", "lost", "lacks"))
@@ -336,7 +340,9 @@ def folders(selection: Selection) -> Query:
     """Query the live folders of each store, with their replica lists."""
     state = selection.state
     node = _folder_lists(_live_lists(state.node("lists"), stores=state.node("stores")), labels=selection.labels)
-    return Query(state.evaluator, node, _same("org", "at", "store", "path", "id", "replicas", "properties") | {"id": "folder"})
+    return Query(
+        state.evaluator, node, _unrenamed("org", "at", "store", "path", "id", "replicas", "properties") | {"id": "folder"}
+    )
 
 
 @rule("keys", adds=f"{_LABEL}, replicas map<string,string>, properties map<string,string>")
@@ -371,7 +377,7 @@ def _referrals(labels: DataFrame, *, lists: DataFrame, replicas: DataFrame, stor
 def winning_changes(selection: Selection, conflict_methods: Mapping[str, int]) -> Query:
     """Query each item at each store with all columns of its winning change, in no particular order."""
     node = _items_with_paths(_items(selection, conflict_methods), labels=selection.labels)
-    return Query(selection.state.evaluator, node, _same(*_ITEM_COLUMNS) | {"item": "object"}, order=())
+    return Query(selection.state.evaluator, node, _unrenamed(*_ITEM_COLUMNS) | {"item": "object"}, order=())
 
 
 def items(selection: Selection, conflict_methods: Mapping[str, int]) -> Query:

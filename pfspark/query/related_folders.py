@@ -56,11 +56,11 @@ class RelatedFolders:
 
     def of_path(self, path: str) -> HierarchyRows:
         """Select the folders that may be at this path, with their ancestors."""
-        steps = path.split("/")[1:]
+        segments = path.split("/")[1:]
         with_slashes = {name for name in self._find(NAME, "value", value=Contains("/")) if name in path}
         # A folder that cannot reach the root is shown at the top level, whatever its parent.
-        top = self._named({steps[0], *with_slashes})
-        lower = self._named(set(steps[1:]))
+        top = self._named({segments[0], *with_slashes})
+        lower = self._named(set(segments[1:]))
         return self.of_folders(top | self._children_among(lower, top | lower), PATH_TABLES)
 
     def near_path(self, path: str) -> HierarchyRows:

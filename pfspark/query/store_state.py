@@ -31,11 +31,11 @@ LAST_WRITER_WINS = "1"
 
 def replicas(state: ReplicationState) -> DataFrame:
     """Return the replicas that are not erased. A retired store has no replica of the hierarchy."""
-    return _present(state.node("replicas"), stores=state.node("stores"))
+    return _existing_replicas(state.node("replicas"), stores=state.node("stores"))
 
 
 @rule(like="replicas")
-def _present(replicas: DataFrame, *, stores: DataFrame) -> DataFrame:
+def _existing_replicas(replicas: DataFrame, *, stores: DataFrame) -> DataFrame:
     retired = stores.where("retired").select(*STORE_KEY, F.lit(HIERARCHY).alias("folder"))
     return replicas.where(F.col("standing") != ReplicaStatus.ERASED).join(retired, list(REPLICA_KEY), "left_anti")
 
@@ -70,17 +70,17 @@ def reported_ranges(state: ReplicationState) -> DataFrame:
 
 def gaps(state: ReplicationState) -> DataFrame:
     """Return the gaps in each backfill array, with their detection time (`heard`) and whether no peer offers them (`lost`)."""
-    return _classified(state.node("array"), replicas=replicas(state), reported=reported_ranges(state))
+    return _classify_gaps(state.node("array"), replicas=replicas(state), reported=reported_ranges(state))
 
 
 @rule("ranges", adds="heard timestamp, lost boolean")
-def _classified(array: DataFrame, *, replicas: DataFrame, reported: DataFrame) -> DataFrame:
+def _classify_gaps(array: DataFrame, *, replicas: DataFrame, reported: DataFrame) -> DataFrame:
     segments = cnset.coverage(
         REPLICA_ORIGIN_KEY,
-        in_folders(array, replicas).select(*REPLICA_RANGE_KEY, F.lit(1).alias("open"), F.unix_micros("heard").alias("heard")),
+        in_folders(array, replicas).select(*REPLICA_RANGE_KEY, F.lit(1).alias("is_gap"), F.unix_micros("heard").alias("heard")),
         source_ranking.offered_ranges(reported).select(*REPLICA_RANGE_KEY, F.lit(1).alias("offers")),
     )
-    marked = segments.where("open > 0").withColumns({"heard": F.timestamp_micros("heard"), "lost": F.col("offers") == 0})
+    marked = segments.where("is_gap > 0").withColumns({"heard": F.timestamp_micros("heard"), "lost": F.col("offers") == 0})
     return cnset.join_up(marked, REPLICA_ORIGIN_KEY, ["heard", "lost"])
 
 
@@ -161,9 +161,9 @@ def summary(state: ReplicationState) -> DataFrame:
 def diverging(rows: DataFrame, *, replicas: DataFrame, by: tuple[str, ...]) -> DataFrame:
     """Return the active replicas of each folder whose replicas disagree on `rows`, compared by the columns `by`."""
     active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY)
-    having = in_folders(rows, active).groupBy(*FOLDER_KEY, *by).count()
-    partial = having.join(active.groupBy(*FOLDER_KEY).count(), [*FOLDER_KEY, "count"], "left_anti")
-    return active.join(partial.select(*FOLDER_KEY), list(FOLDER_KEY), "left_semi")
+    replica_counts = in_folders(rows, active).groupBy(*FOLDER_KEY, *by).count()
+    not_at_all_replicas = replica_counts.join(active.groupBy(*FOLDER_KEY).count(), [*FOLDER_KEY, "count"], "left_anti")
+    return active.join(not_at_all_replicas.select(*FOLDER_KEY), list(FOLDER_KEY), "left_semi")
 
 
 @rule(f"org string, {', '.join(f'{name} bigint' for name in COUNTS)}, equal boolean")
@@ -181,8 +181,8 @@ def _totals(replicas: DataFrame, gaps: DataFrame, edits: DataFrame, mail: DataFr
 @rule(like="totals", adds="converged boolean")
 def _with_convergence(totals: DataFrame, *, winners: DataFrame, tree: DataFrame, stores: DataFrame) -> DataFrame:
     members = stores.where("not retired").select(*STORE_KEY)
-    viewers = tree.join(members, list(STORE_KEY), "left_semi").groupBy(*FOLDER_KEY, "property", "value").count()
-    disputed = viewers.join(members.groupBy("org").count(), ["org", "count"], "left_anti")
-    diverged = union_all(disputed.select("org"), winners.select("org")).distinct().withColumn("diverged", F.lit(True))
+    store_counts = tree.join(members, list(STORE_KEY), "left_semi").groupBy(*FOLDER_KEY, "property", "value").count()
+    differing = store_counts.join(members.groupBy("org").count(), ["org", "count"], "left_anti")
+    diverged = union_all(differing.select("org"), winners.select("org")).distinct().withColumn("diverged", F.lit(True))
     converged = F.col("equal") & F.col("diverged").isNull()
     return totals.join(diverged, "org", "left").select(*totals.columns, converged.alias("converged"))

@@ -25,13 +25,13 @@ READERS = 4
 """Tables that are read concurrently."""
 
 
-def advance(state: ReplicationState, turns: Clocks) -> ArrowTables:
+def advance(state: ReplicationState, clocks: Clocks) -> ArrowTables:
     """Run a round and apply it to `state`. Return its outputs (`round_data.RoundOutputs`) and the new rows of the state tables.
 
-    `turns` has the time and policy of each organization that takes part.
+    `clocks` has the time and policy of each organization that takes part.
     """
     outputs = vars(pipeline.graph())
-    results = preview(state, turns, outputs | {f"next {name}": update for name, update in update_state().items()})
+    results = preview(state, clocks, outputs | {f"next {name}": update for name, update in update_state().items()})
     updates = {name: results[f"next {name}"] for name in update_state()}
     state.replace("edits", updates.pop("edits"))
     state.replace("taken", ())
@@ -50,22 +50,22 @@ def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFra
     follow_merge_policy(state, {org: columns["hierarchy_merge"] for org, columns in clocks.items()})
     evaluator, clock = state.evaluator, clock_rows(clocks)
     state.table("mail").materialized()
-    unscoped = _read(state, SCHEMAS, state.relation) | {"clock": clock}
+    unscoped = _read_tables(state, SCHEMAS, state.relation) | {"clock": clock}
     if all(unscoped[name].is_cached and unscoped[name].largest <= UNSCOPED_ROWS for name in BY_FOLDER):
         return evaluator.run_all(nodes, unscoped)
 
     round_scope = evaluator.run_all(find_scope(), unscoped)
     # The changes of the hierarchy grow with the number of folders, so they are read only if the hierarchy has work.
-    scoped = _read(
+    scoped = _read_tables(
         state, BY_FOLDER, lambda name: state.table(name).in_folders(round_scope["work" if name == "changes" else "all"])
     )
-    missed = scope.orgs_outside_scope(
+    out_of_scope = scope.orgs_outside_scope(
         pipeline.graph().tree,
         scope=round_scope["work"].node,
-        hierarchy_orgs=round_scope["reshaped"].node,
+        hierarchy_orgs=round_scope["hierarchy_orgs"].node,
         folders=unscoped["folders"].node,
     )
-    results = evaluator.run_all({**nodes, "unforeseen": missed}, unscoped | scoped)
+    results = evaluator.run_all({**nodes, "unforeseen": out_of_scope}, unscoped | scoped)
     if results.pop("unforeseen").is_empty:
         return results
     participants = state.restricted(organizations(clocks))
@@ -84,19 +84,19 @@ def clock_rows(clocks: Clocks) -> Relation:
 def find_scope() -> dict[str, DataFrame]:
     """Return the graph that selects the folders for a round to read.
 
-    `work` has the folders with work, `all` adds each organization's hierarchy, and `reshaped` has the organizations whose
+    `work` has the folders with work, `all` adds each organization's hierarchy, and `hierarchy_orgs` has the organizations whose
     hierarchy may change.
     """
     clock, changes, folders = source("clock"), source("changes"), source("folders")
     mentions = scope.mentioned_folders(source("mail"), source("agenda"), source("edits"), clock=clock)
-    reshaped = scope.orgs_with_hierarchy_work(mentions)
-    in_flight = scope.hierarchy_messages(source("mail"), orgs=reshaped, clock=clock)
+    hierarchy_orgs = scope.orgs_with_hierarchy_work(mentions)
+    in_flight = scope.hierarchy_messages(source("mail"), orgs=hierarchy_orgs, clock=clock)
     announced = scope.mentioned_by_changes(
         in_ranges(tree_rebuild.of_hierarchy(changes), receiving.unpack_ranges(in_flight)), in_flight=in_flight, folders=folders
     )
-    named = union_all(mentions, scope.resolve_references(scope.references(mentions), changes=changes), announced)
-    work = scope.with_relatives(named, edges=scope.parent_edges(folders, orgs=reshaped))
-    return {"work": work, "all": scope.with_hierarchy(work, clock=clock), "reshaped": reshaped}
+    referenced_folders = union_all(mentions, scope.resolve_references(scope.references(mentions), changes=changes), announced)
+    work = scope.with_relatives(referenced_folders, edges=scope.parent_edges(folders, orgs=hierarchy_orgs))
+    return {"work": work, "all": scope.with_hierarchy(work, clock=clock), "hierarchy_orgs": hierarchy_orgs}
 
 
 @cache
@@ -129,7 +129,7 @@ def update_state() -> dict[str, DataFrame]:
     }
 
 
-def _read(state: ReplicationState, names: Collection[str], read: Callable[[str], Relation]) -> dict[str, Relation]:
+def _read_tables(state: ReplicationState, names: Collection[str], read: Callable[[str], Relation]) -> dict[str, Relation]:
     if all(state.table(name).is_cached for name in names):
         return {name: read(name) for name in names}
     with inheriting_thread_pool(state.evaluator.session, READERS) as threads:

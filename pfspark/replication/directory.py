@@ -38,7 +38,7 @@ def directory(snapshot: Snapshot, names: Iterable[str] = DIRECTORY) -> dict[str,
 
 def latest(snapshot: Snapshot, names: Iterable[str]) -> dict[str, pa.Table]:
     """Return the current entries of the named tables. The directory is configuration, and the driver holds all of it."""
-    return {name: entries(_stored_rows(snapshot, name), DIRECTORY[name]) for name in names}
+    return {name: latest_per_key(_stored_rows(snapshot, name), DIRECTORY[name]) for name in names}
 
 
 def _stored_rows(snapshot: Snapshot, name: str) -> pa.Table:
@@ -46,22 +46,22 @@ def _stored_rows(snapshot: Snapshot, name: str) -> pa.Table:
     return snapshot.read(name).toArrow() if rows is None else rows
 
 
-def entries(rows: pa.Table, key: Sequence[str]) -> pa.Table:
+def latest_per_key(rows: pa.Table, key: Sequence[str]) -> pa.Table:
     """Return the latest row of each key. Ties go to the row whose values sort last, with nulls after all others.
 
     Rows with an incomplete key are ignored. So are rows dated outside the supported years, which could never be corrected.
     """
-    dated = _within_calendar(rows, "at")
+    dated = _null_unsupported_times(rows, "at")
     complete = dated.filter(reduce(pc.and_, [pc.is_valid(dated[name]) for name in ("at", *key)]))
     ordered = complete.sort_by([(name, "ascending") for name in ("at", *rows.column_names)])
-    last = {tuple(row.values()): position for position, row in enumerate(ordered.select(list(key)).to_pylist())}
-    current = ordered.take(pa.array(sorted(last.values()), pa.int64()))
+    last_positions = {tuple(row.values()): position for position, row in enumerate(ordered.select(list(key)).to_pylist())}
+    current = ordered.take(pa.array(sorted(last_positions.values()), pa.int64()))
     if "retired" in current.column_names:
         current = current.set_column(current.column_names.index("retired"), "retired", pc.fill_null(current["retired"], False))
-    return _within_calendar(current, "start") if "start" in current.column_names else current
+    return _null_unsupported_times(current, "start") if "start" in current.column_names else current
 
 
-def _within_calendar(rows: pa.Table, column: str) -> pa.Table:
+def _null_unsupported_times(rows: pa.Table, column: str) -> pa.Table:
     """Replace times outside the supported years with null."""
     times = rows[column].combine_chunks()
     valid = pc.and_(
@@ -72,16 +72,16 @@ def _within_calendar(rows: pa.Table, column: str) -> pa.Table:
 
 def changed_organizations(before: TablesByName, after: TablesByName) -> dict[str, set[str]]:
     """Return the organizations with added, changed or removed entries, each with its stores that are no longer retired."""
-    changed = {dict(row)["org"] for name in DIRECTORY for row in {*_hashable(before[name])} ^ {*_hashable(after[name])}}
-    reactivated = _retired(before["stores"]) - _retired(after["stores"])
+    changed = {dict(row)["org"] for name in DIRECTORY for row in {*_hashable_rows(before[name])} ^ {*_hashable_rows(after[name])}}
+    reactivated = _retired_stores(before["stores"]) - _retired_stores(after["stores"])
     return {org: {store for store_org, store in reactivated if store_org == org} for org in changed}
 
 
-def _retired(stores: pa.Table) -> set[tuple[str, str]]:
+def _retired_stores(stores: pa.Table) -> set[tuple[str, str]]:
     return {(row["org"], row["store"]) for row in stores.filter(stores["retired"]).to_pylist()}
 
 
-def _hashable(rows: pa.Table) -> Iterator[tuple[tuple[str, Any], ...]]:
+def _hashable_rows(rows: pa.Table) -> Iterator[tuple[tuple[str, Any], ...]]:
     return (tuple(row.items()) for row in rows.to_pylist())
 
 
@@ -157,12 +157,14 @@ def policies_of(
     return {org: config for org, config in policies.items() if org not in errors}, errors
 
 
-def clock_columns(row: Mapping[str, Any], policy: Policy, now: datetime, last: datetime | None = None) -> dict[str, Any]:
+def clock_columns(row: Mapping[str, Any], policy: Policy, now: datetime, last_round_at: datetime | None = None) -> dict[str, Any]:
     """Return an organization's `clock` columns, except `org`, for a round at `now`.
 
-    `row` is its directory entry and `last` is the time of its previous round. Skipped idle rounds are treated as if they had run.
+    `row` is its directory entry and `last_round_at` is the time of its previous round. Skipped idle rounds are treated as if they
+    had run.
     """
-    night = is_maintenance_due(policy.maintenance_at, max(row["start"], now - policy.interval, last or row["start"]), now)
+    since = max(row["start"], now - policy.interval, last_round_at or row["start"])
+    night = is_maintenance_due(policy.maintenance_at, since, now)
     return {"now": now, "start": row["start"], "suspended": bool(row["suspended"]), "night": night, **policy.columns()}
 
 

@@ -17,7 +17,7 @@ from pfspark.model.schemas import TABLES
 from pfspark.replication.head import Head
 from pfspark.replication.recovery import admit
 from pfspark.replication.state import ReplicationState
-from pfspark.replication.state_table import combined
+from pfspark.replication.state_table import combine_updates
 from pfspark.spark.relation import ArrowTables, Relation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 
@@ -40,7 +40,9 @@ def execute_round(
             raise _violation_error(next(state.evaluator.records(violations, violations.columns.names)), violations.largest)
     state.replace("conditions", ())  # a disconnection lasts for one round
     state.replace("confirmed", ())
-    return outputs | {"replicas": combined(state.evaluator, admitted, outputs["replicas"].select(admitted.columns), REPLICA_KEY)}
+    return outputs | {
+        "replicas": combine_updates(state.evaluator, admitted, outputs["replicas"].select(admitted.columns), REPLICA_KEY)
+    }
 
 
 def prepare(head: Head, state: ReplicationState, round_times: Mapping[str, datetime], disconnected: Iterable[str]) -> Relation:

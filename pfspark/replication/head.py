@@ -36,7 +36,7 @@ class Head:
     Attributes:
         snapshot: The last round, with the versions of `edits` and the directory that have been read.
         state: The replication state.
-        last: The time of each organization's last round.
+        last_round_at: The time of each organization's last round.
         policies: The directory entry and policy of each organization that can run.
         config_errors: The configuration error of each organization that cannot run.
         entries: The directory.
@@ -49,7 +49,7 @@ class Head:
         """Read the directory at `versions`. The state is read when it is used."""
         self.snapshot = replace(snapshot, people=versions)
         self.state = load_state(self.snapshot, materializer)
-        self.last = last_round_times(self.snapshot)
+        self.last_round_at = last_round_times(self.snapshot)
         self._work: dict[str, Work] | None = None
         self._next_edits: dict[str, datetime] | None = None
         self._read_directory()
@@ -58,7 +58,7 @@ class Head:
         self.state.merge_policies = {org: self.policies[org].policy.hierarchy_merge for org in unchanged}
 
     @property
-    def is_recorded(self) -> bool:
+    def is_next_due_current(self) -> bool:
         """Whether the ledger's `next_due` is up to date.
 
         It is not trusted in older formats, where simulations left out the stores that were down.
@@ -67,34 +67,34 @@ class Head:
         is_unchanged = self.snapshot.people.items() <= row.versions.items() and not self.reconfigured
         return row.has_state_tables and is_unchanged
 
-    def follow(self, versions: Mapping[str, int]) -> None:
+    def catch_up(self, versions: Mapping[str, int]) -> None:
         """Read the directory changes and edits up to `versions`.
 
         Raises:
             PySparkException: If the history of `edits` no longer covers these versions.
         """
-        previous, self.snapshot = self.snapshot.people, replace(self.snapshot, people=versions)
-        if any(versions[name] != previous[name] for name in DIRECTORY):
-            entries = self.entries
+        previous_versions, self.snapshot = self.snapshot.people, replace(self.snapshot, people=versions)
+        if any(versions[name] != previous_versions[name] for name in DIRECTORY):
+            previous_entries = self.entries
             self._read_directory()
-            for org, stores in changed_organizations(entries, self.entries).items():
+            for org, stores in changed_organizations(previous_entries, self.entries).items():
                 self.reconfigured.setdefault(org, set()).update(stores)
             self._work = self._next_edits = None
-        if versions["edits"] > previous["edits"]:
+        if versions["edits"] > previous_versions["edits"]:
             self._next_edits = None
             if self.state.table("edits").is_cached:
                 self.state.append(
-                    "edits", submitted_edits(self.snapshot, self.state.evaluator, previous["edits"], versions["edits"])
+                    "edits", submitted_edits(self.snapshot, self.state.evaluator, previous_versions["edits"], versions["edits"])
                 )
             else:
                 self.state.load_from("edits", partial(Loader(self.snapshot, self.state.evaluator).load, "edits"))
 
-    def advanced(self, round_times: Mapping[str, datetime]) -> None:
+    def mark_advanced(self, round_times: Mapping[str, datetime]) -> None:
         """Note that a round or a restore has changed the state."""
-        self.last |= round_times
+        self.last_round_at |= round_times
         self._work = self._next_edits = None
 
-    def committed(self, row: LedgerRow) -> None:
+    def mark_committed(self, row: LedgerRow) -> None:
         """Advance the snapshot to the ledger row that committed this state. Uncached tables are then read from Delta."""
         self.snapshot = self.snapshot.after(row)
         loader = Loader(self.snapshot, self.state.evaluator)
@@ -107,12 +107,12 @@ class Head:
         work = {org: each.prompt if org in without_timeouts else each.due for org, each in self._pending_work().items()}
         due = {org: at for org, at in work.items() if at and org in self.policies}
         due |= {org: min(at, due.get(org, at)) for org, at in self._pending_edits().items()}
-        return due | {org: now for org, now in self._times().items() if org in self.reconfigured}
+        return due | {org: now for org, now in self._current_times().items() if org in self.reconfigured}
 
-    def cycle(self, org: str, moment: datetime) -> datetime:
+    def next_cycle(self, org: str, moment: datetime) -> datetime:
         """Return the organization's first cycle that is after its last round and not before `moment`."""
         row, policy = self.policies[org]
-        return RoundGrid(row["start"], policy.interval).next_round(moment, self.last.get(org))
+        return RoundGrid(row["start"], policy.interval).next_round(moment, self.last_round_at.get(org))
 
     def is_quiet(self, org: str) -> bool:
         """Return whether the organization has no pending work except the nightly expiry."""
@@ -126,11 +126,11 @@ class Head:
 
     def time_of(self, org: str) -> datetime:
         """Return the time of the organization's last round, or its start time if it has had none."""
-        return self.last.get(org) or self.policies[org].row["start"]
+        return self.last_round_at.get(org) or self.policies[org].row["start"]
 
     def clocks_at(self, round_times: Mapping[str, datetime]) -> dict[str, dict[str, Any]]:
         """Return the `clock` columns of each organization in a round."""
-        return {org: clock_columns(*self.policies[org], now, self.last.get(org)) for org, now in round_times.items()}
+        return {org: clock_columns(*self.policies[org], now, self.last_round_at.get(org)) for org, now in round_times.items()}
 
     def duplicates(self, state: ReplicationState, round_times: Mapping[str, datetime]) -> Relation:
         """Return the IDs of pending edits that were already ingested within their organization's `edit_memory`.
@@ -141,18 +141,18 @@ class Head:
         if ids.is_empty:
             return ids
         receipts = evaluator.matching(scan(self.snapshot, "receipts").select(INGESTED), ids)
-        if hosted := {org: now for org, now in round_times.items() if org in self.hosts}:
-            due = evaluator.run(transfer.due_edit_ids(state.node("edits"), clocks=times(hosted).node))
-            receipts = receipts.union(evaluator.matching(state.relation("changes").select(INGESTED), due))
-        memory = Relation.of(self.edit_memory(), "org string, since timestamp")
-        return evaluator.run(scheduling.remembered_edit_ids(receipts.node, memory=memory.node))
+        if times_with_hosts := {org: now for org, now in round_times.items() if org in self.hosts}:
+            due_ids = evaluator.run(transfer.due_edit_ids(state.node("edits"), clocks=times(times_with_hosts).node))
+            receipts = receipts.union(evaluator.matching(state.relation("changes").select(INGESTED), due_ids))
+        windows = Relation.of(self.edit_memory(), "org string, since timestamp")
+        return evaluator.run(scheduling.remembered_edit_ids(receipts.node, memory=windows.node))
 
     def edit_memory(self) -> Iterable[dict[str, Any]]:
         """Yield the start of each organization's window for detecting duplicate edits."""
         for org, (_, policy) in self.policies.items():
-            yield {"org": org, "since": time_before(self.last.get(org, MIN_TIME), policy.edit_memory)}
+            yield {"org": org, "since": time_before(self.last_round_at.get(org, MIN_TIME), policy.edit_memory)}
 
-    def _times(self) -> dict[str, datetime]:
+    def _current_times(self) -> dict[str, datetime]:
         return {org: self.time_of(org) for org in self.policies}
 
     def _pending_work(self) -> dict[str, Work]:
@@ -162,7 +162,7 @@ class Head:
 
     def _pending_edits(self) -> dict[str, datetime]:
         if self._next_edits is None:
-            due = scheduling.next_edit(self.state.node("edits"), clocks=times(self._times()).node)
+            due = scheduling.next_edit(self.state.node("edits"), clocks=times(self._current_times()).node)
             self._next_edits = {row["org"]: row["due"] for row in self.state.evaluator.collect(due).to_pylist()}
         return self._next_edits
 

@@ -80,7 +80,7 @@ def rebuild(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) ->
     entries = directory(snapshot)
     inputs = {
         "stores": Relation.of(entries["stores"], SCHEMAS["stores"]),
-        "whole": Relation.of(object_merge_organizations(entries["organizations"]), "org string"),
+        "object_merge": Relation.of(object_merge_organizations(entries["organizations"]), "org string"),
         "remote": Relation.of(topology.remote_stores(topology.by_organization(entries)), SCHEMAS["remote"]),
         "restored": last_restores(snapshot),
         "undone": undone(snapshot),
@@ -101,10 +101,10 @@ def submitted_edits(snapshot: Snapshot, evaluator: Evaluator, after: int, last: 
     if isinstance(feed, DataFrame):
         return evaluator.cache_if_small(Relation.lazy(intake.well_formed(feed)).select(SCHEMAS["edits"]))
     rows = Relation.of(feed, SCHEMAS["edits"])
-    return rows if _is_clean(feed) else evaluator.run(intake.well_formed(rows.node))
+    return rows if _is_well_formed(feed) else evaluator.run(intake.well_formed(rows.node))
 
 
-def _is_clean(edits: pa.Table) -> bool:
+def _is_well_formed(edits: pa.Table) -> bool:
     """Return whether `intake.well_formed` has nothing to do, so that Spark need not be started for it."""
     bounds = pc.min_max(edits["at"].cast(pa.int64())).as_py().values()
     in_range = all(each is not None and MIN_TIME.timestamp() < each / 10**6 < MAX_TIME.timestamp() for each in bounds)
@@ -171,7 +171,7 @@ class Loader:
                 rows = state_rebuild.since_erased(self._since_restored(name), replicas=self._since_restored("replicas"))
                 return self._evaluator.view(state_rules.compacted(rows))
             case "agenda":
-                return self._evaluator.view(state_rebuild.scheduled(self._since_restored(name)))
+                return self._evaluator.view(state_rebuild.pending_tasks(self._since_restored(name)))
         return self._scan(name)
 
     def _scan(self, name: str) -> Relation:

@@ -16,7 +16,7 @@ _PREFIXES = f"^({REINGESTED_PREFIX})+"
 
 
 @rule("ranges", adds="due timestamp, certain boolean", inline=True)
-def copies(table: DataFrame, mail: DataFrame, *, replicas: DataFrame) -> DataFrame:
+def copies(state_table: DataFrame, mail: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the surviving copies of changes: the ranges that a live replica has applied, or that are in flight to one.
 
     A change without a copy is lost. An expired change counts as applied. A delivery to a store without a replica is included but
@@ -25,11 +25,11 @@ def copies(table: DataFrame, mail: DataFrame, *, replicas: DataFrame) -> DataFra
     Source: R132, F8.
     """
     is_live = F.col("standing").isin(*LIVE)
-    applied = state.ranges_of(state.own_rows(table, replicas=replicas.where(is_live)), entry=Entry.APPLIED)
+    applied = state.ranges_of(state.own_rows(state_table, replicas=replicas.where(is_live)), entry=Entry.APPLIED)
     deliveries = mail.where("lost is null").select(*FOLDER_KEY, F.col("recipient").alias("store"), "due", F.inline("carries"))
     present = replicas.where(F.col("standing") != ReplicaStatus.ERASED).select(*REPLICA_KEY, is_live.alias("live"))
-    addressed = deliveries.join(present, list(REPLICA_KEY), "left").where("live is not false")
-    in_flight = addressed.select(*REPLICA_RANGE_KEY, "due", F.col("live").isNotNull().alias("certain"))
+    deliverable = deliveries.join(present, list(REPLICA_KEY), "left").where("live is not false")
+    in_flight = deliverable.select(*REPLICA_RANGE_KEY, "due", F.col("live").isNotNull().alias("certain"))
     return in_flight.unionByName(applied.withColumn("certain", F.lit(True)), allowMissingColumns=True)
 
 
@@ -104,14 +104,14 @@ def resubmitted(
     recreated = changes.where(is_creation()).join(ids, list(EDIT_KEY))
     rows = rows.withColumn("parent", F.col("properties")[PARENT])
     for column, container in (("folder", F.lit(HIERARCHY)), ("parent", F.lit(HIERARCHY)), ("item", F.col("change.folder"))):
-        rows = _redirected(rows, column, container, recreated)
+        rows = _redirect_references(rows, column, container, recreated)
     properties = F.transform_values(
         F.coalesce(F.map_from_entries(entries), F.create_map().cast("map<string, string>")),
         lambda name, value: F.when(name == PARENT, F.col("parent")).otherwise(value),
     )
     replaced = {"edit_id": F.col("new_id"), "at": F.col("now"), "written": F.col("now"), "properties": properties}
-    placed = rows if restored is None else rows.drop("store").join(restored, "org")
-    return placed.join(clocks, "org").withColumns(replaced).select(*edits.columns)
+    with_store = rows if restored is None else rows.drop("store").join(restored, "org")
+    return with_store.join(clocks, "org").withColumns(replaced).select(*edits.columns)
 
 
 def is_creation() -> Column:
@@ -119,10 +119,12 @@ def is_creation() -> Column:
     return F.col("object") == cnset.number_of("origin", "cn")
 
 
-def _redirected(rows: DataFrame, column: str, container: Column, recreated: DataFrame) -> DataFrame:
+def _redirect_references(rows: DataFrame, column: str, container: Column, recreated: DataFrame) -> DataFrame:
     """Point references to a lost folder or item at the edit that recreates it. An ID is unique only within its `container`."""
-    by_id = recreated.select("org", F.col("folder").alias("_in"), F.col("object").alias(column), "new_id")
-    by_edit = recreated.select("org", F.lit("@").alias("_in"), F.concat(F.lit("@"), "edit_id").alias(column), "new_id")
-    scoped = rows.withColumn("_in", F.when(F.col(column).startswith("@"), "@").otherwise(container))
-    joined = scoped.join(by_id.unionByName(by_edit).distinct().withColumnRenamed("new_id", "_id"), ["org", "_in", column], "left")
-    return joined.withColumn(column, F.coalesce(F.concat(F.lit("@"), "_id"), column)).drop("_in", "_id")
+    by_id = recreated.select("org", F.col("folder").alias("_container"), F.col("object").alias(column), "new_id")
+    by_edit = recreated.select("org", F.lit("@").alias("_container"), F.concat(F.lit("@"), "edit_id").alias(column), "new_id")
+    scoped = rows.withColumn("_container", F.when(F.col(column).startswith("@"), "@").otherwise(container))
+    joined = scoped.join(
+        by_id.unionByName(by_edit).distinct().withColumnRenamed("new_id", "_new_id"), ["org", "_container", column], "left"
+    )
+    return joined.withColumn(column, F.coalesce(F.concat(F.lit("@"), "_new_id"), column)).drop("_container", "_new_id")

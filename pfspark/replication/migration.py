@@ -25,15 +25,15 @@ def migrate(head: Head, writer: LedgerWriter) -> LedgerRow:
     Raises:
         LakeError: If the name of a state table is taken, or Spark fails.
     """
-    tables, state, opened, began = head.snapshot.tables, head.state, head.snapshot.row, datetime.now(UTC)
+    tables, state, opened_row, began = head.snapshot.tables, head.state, head.snapshot.row, datetime.now(UTC)
     table_creation.add_tables(tables, STATE_TABLES)
     with reporting_failures():
         _require_no_committed_rows(head)
         rows = {table: state.table(name).materialized().with_constant("deleted", False) for name, table in STORED_AS.items()}
-        appended = append_round(tables, state.evaluator, opened.round + 1, rows)
+        appended = append_round(tables, state.evaluator, opened_row.round + 1, rows)
     migrated = replace(
-        opened, round=opened.round + 1, kind=RoundKind.MAINTAINED, format=FORMAT, began=began, ended=datetime.now(UTC),
-        versions={**opened.versions, **tables.versions(STATE_TABLES)}, facts=appended.digests, next_due=head.due_times(),
+        opened_row, round=opened_row.round + 1, kind=RoundKind.MAINTAINED, format=FORMAT, began=began, ended=datetime.now(UTC),
+        versions={**opened_row.versions, **tables.versions(STATE_TABLES)}, facts=appended.digests, next_due=head.due_times(),
     )  # fmt: skip
     return writer.record(migrated)
 

@@ -33,14 +33,16 @@ def admit(state: ReplicationState, round_times: Mapping[str, datetime], reconfig
     clocks, stores = times(changed).node, state.restricted(organizations(changed)).node("stores")
     keys = Relation.of(({"org": org, "folder": HIERARCHY} for org in changed), "org string, folder string")
     hierarchies, lists = (state.table(name).in_folders(keys).node for name in ("replicas", "lists"))
-    remote, returned = state.node("remote"), store_keys(reconfigured).node
-    local = transfer.local_only(stores, remote=remote)
+    remote, reactivated = state.node("remote"), store_keys(reconfigured).node
+    local_stores = transfer.local_only(stores, remote=remote)
     updates = state.evaluator.run_all(
         {
             "replicas": startup.new_hierarchy_replicas(
-                local, hierarchies=hierarchies, floors=state.node("floors"), clocks=clocks
+                local_stores, hierarchies=hierarchies, floors=state.node("floors"), clocks=clocks
             ),
-            "agenda": startup.join_requests(local, hierarchies=hierarchies, remote=remote, reactivated=returned, clocks=clocks),
+            "agenda": startup.join_requests(
+                local_stores, hierarchies=hierarchies, remote=remote, reactivated=reactivated, clocks=clocks
+            ),
             "lists": transitions.difference(lists, startup.hierarchy_lists(stores), key=REPLACEMENT_KEYS["lists"]),
         }
     )
@@ -56,8 +58,12 @@ def review_replicas(state: ReplicationState, round_times: Mapping[str, datetime]
 
 def restart(state: ReplicationState, org: str, stores: Iterable[str], now: datetime, *, only_gaps: bool) -> None:
     """Make restarted stores request status, for all folders or only for those with gaps (R133, R134)."""
-    own = state.restricted(store_keys({org: stores}))
-    replicas = startup.with_gaps(own.node("replicas"), array=own.node("array")) if only_gaps else own.node("replicas")
+    store_state = state.restricted(store_keys({org: stores}))
+    replicas = (
+        startup.with_gaps(store_state.node("replicas"), array=store_state.node("array"))
+        if only_gaps
+        else store_state.node("replicas")
+    )
     state.update({"agenda": state.evaluator.run(startup.status_requests(replicas, clocks=times({org: now}).node))})
 
 
@@ -75,17 +81,17 @@ def restore_store(state: ReplicationState, org: str, store: str, backup: Replica
         "contacts": restore.contacts(current.node("contacts"), backup=saved.node("contacts")),
         "lists": restore.lists(saved.node("lists"), current.node("lists")),
     }
-    _rewrite(state, current, restored)
+    _replace_rows(state, current, restored)
     state.merge_policies.pop(org, None)  # the backup may predate a change of the policy
 
 
 def restored_rows(state: ReplicationState, org: str, stores: Iterable[str], now: datetime) -> dict[str, Relation]:
     """Return the rows that record a restore in a lake. They supersede all earlier rows of the stores in the history tables."""
-    own, clocks = state.restricted(store_keys({org: stores})), times({org: now}).node
+    store_state, clocks = state.restricted(store_keys({org: stores})), times({org: now}).node
     history = {
-        **{name: restore.with_restore_time(own.node(name), clocks=clocks) for name in ("state", "agenda")},
-        "replicas": own.node("replicas"),
-        "backfill": restore.backfill_events(own.node("array"), own.node("contacts")),
+        **{name: restore.with_restore_time(store_state.node(name), clocks=clocks) for name in ("state", "agenda")},
+        "replicas": store_state.node("replicas"),
+        "backfill": restore.backfill_events(store_state.node("array"), store_state.node("contacts")),
     }
     return state.evaluator.run_all(history) | state.take_unsaved()
 
@@ -100,11 +106,16 @@ def follow_merge_policy(state: ReplicationState, policies: Mapping[str, str]) ->
         tree_rebuild.outdated(state.restricted(organizations(unchecked)).node("tree"), by_object=object_merge)
     )
     if not outdated.is_empty:
-        own = state.restricted(outdated)
+        org_state = state.restricted(outdated)
         trees = tree_rebuild.rebuild(
-            own.node("changes"), table=own.node("state"), replicas=own.node("replicas"), by_object=object_merge
+            org_state.node("changes"),
+            state_table=org_state.node("state"),
+            replicas=org_state.node("replicas"),
+            by_object=object_merge,
         )
-        _rewrite(state, own, vars(trees) | {"lists": union_all(trees.lists, tree_rebuild.of_hierarchy(own.node("lists")))})
+        _replace_rows(
+            state, org_state, vars(trees) | {"lists": union_all(trees.lists, tree_rebuild.of_hierarchy(org_state.node("lists")))}
+        )
     state.merge_policies |= policies
 
 
@@ -119,7 +130,7 @@ def stores_with_replicas(replicas: DataFrame) -> DataFrame:
     return replicas.select(*STORE_KEY).distinct()
 
 
-def _rewrite(state: ReplicationState, part: ReplicationState, rows: Mapping[str, DataFrame]) -> None:
+def _replace_rows(state: ReplicationState, part: ReplicationState, rows: Mapping[str, DataFrame]) -> None:
     """Replace a part of the state with other rows."""
     updates = {name: transitions.difference(part.node(name), after, key=REPLACEMENT_KEYS[name]) for name, after in rows.items()}
     state.update(state.evaluator.run_all(updates))

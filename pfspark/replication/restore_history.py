@@ -21,11 +21,11 @@ def undone(snapshot: Snapshot) -> Relation:
     """Return the spans of rounds that restores undid. A restore to a point before an earlier restore undoes that one too."""
     effective = []
     for restores in _by_store(snapshot):
-        horizon = snapshot.row.round
+        last_effective_round = snapshot.row.round
         for each in reversed(restores):
-            if each["restored"] <= horizon:
+            if each["restored"] <= last_effective_round:
                 effective.append(each)
-                horizon = each["to"]
+                last_effective_round = each["to"]
     return Relation.of(effective, RESTORES)
 
 

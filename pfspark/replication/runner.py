@@ -75,14 +75,14 @@ class Runner:
             LakeError: If the round cannot be written. It is then not committed.
         """
         self.exchange.reset()
-        return self._round(now or datetime.now(UTC), dry_run, ahead=True)
+        return self._run_round(now or datetime.now(UTC), dry_run, advance_clock=True)
 
     def preview(self, now: datetime | None, disconnected: frozenset[str], inspect: Callable[[ReplicationState, Clocks], T]) -> T:
         """Call `inspect` with a copy of the state and the clocks of the round that would run at `now`."""
         with self._scratch:
             head = self._refresh()
             peers = self.exchange.peers(head)
-            round_times = round_times_at(head, exchange.peer_work(head, peers), now or datetime.now(UTC), ahead=True)
+            round_times = round_times_at(head, exchange.peer_work(head, peers), now or datetime.now(UTC), advance_clock=True)
             self._validate_session()
             state = head.state.copy()
             self.exchange.pull(head, state, peers, round_times, dry_run=True)
@@ -119,15 +119,15 @@ class Runner:
             while (result := self._run_selected(on_grid)).turns:
                 yield result
             return
-        reported: object = None
+        last_reported: object = None
         while True:
-            result = self._round(datetime.now(UTC))
+            result = self._run_round(datetime.now(UTC))
             if result.turns:
                 yield result
                 continue
             due = self.due()
-            if (current := (due, self.exchange.problems)) != reported:
-                reported = current
+            if (current := (due, self.exchange.problems)) != last_reported:
+                last_reported = current
                 on_idle(due)
             time.sleep(POLL_INTERVAL_S)
 
@@ -149,7 +149,7 @@ class Runner:
     def due(self) -> dict[str, datetime]:
         """Return when work is next due, for each organization that has any."""
         head = self._refresh()
-        return dict(head.snapshot.row.next_due) if head.is_recorded else head.due_times()
+        return dict(head.snapshot.row.next_due) if head.is_next_due_current else head.due_times()
 
     def head(self) -> Head:
         """Return the state after the last round, with the edits and directory changes made since."""
@@ -176,7 +176,7 @@ class Runner:
         """Return whether the ledger alone shows that no round is due by `end`, so that Spark need not be started."""
         head = self._refresh()
         snapshot = head.snapshot
-        is_idle = head.is_recorded and (not snapshot.row.next_due or self._is_idle(snapshot, snapshot.people, end))
+        is_idle = head.is_next_due_current and (not snapshot.row.next_due or self._is_idle(snapshot, snapshot.people, end))
         return is_idle and not self._has_unread(head)
 
     def _has_unread(self, head: Head) -> bool:
@@ -205,7 +205,7 @@ class Runner:
     def _catch_up(self, head: Head, user_versions: Mapping[str, int]) -> Head:
         """Apply the edits and directory changes up to `user_versions` to the head, and cache it."""
         try:
-            head.follow(user_versions)
+            head.catch_up(user_versions)
         except SPARK_ERRORS as error:
             logger.info("Reloading the state, because the new edits cannot be read from the change feed: %r", error)
             self._head = None
@@ -218,7 +218,7 @@ class Runner:
 
     # Running a round
 
-    def _round(self, at: datetime, dry_run: bool = False, *, ahead: bool = False) -> RoundResult:
+    def _run_round(self, at: datetime, dry_run: bool = False, *, advance_clock: bool = False) -> RoundResult:
         prefetched = None
         if self._head is None:
             prefetched = self.tables.snapshot(), self._user_versions()
@@ -226,7 +226,7 @@ class Runner:
             if self._is_idle(*prefetched, at) and not (is_host and self._has_unread(self._refresh(prefetched))):
                 return RoundResult()
         execute = self._dry_run if dry_run else self._run_selected
-        return execute(partial(round_times_at, now=at, ahead=ahead), prefetched)
+        return execute(partial(round_times_at, now=at, advance_clock=advance_clock), prefetched)
 
     @contextmanager
     def _writing(self) -> Iterator[LedgerWriter]:
@@ -245,13 +245,15 @@ class Runner:
         began = datetime.now(UTC)
         select = reporting_failures()(select)  # scheduling runs on Spark too
         with self._scratch:
-            seen = self._refresh(prefetched) if self._writer is None else None
-            peers = self.exchange.peers(seen) if seen else []
-            if seen and not select(seen, exchange.peer_work(seen, peers)):  # idle: take no lock and keep the cached head
+            unlocked_head = self._refresh(prefetched) if self._writer is None else None
+            peers = self.exchange.peers(unlocked_head) if unlocked_head else []
+            if unlocked_head and not select(
+                unlocked_head, exchange.peer_work(unlocked_head, peers)
+            ):  # idle: take no lock and keep the cached head
                 return RoundResult()
             with self._writing() as writer:
-                head = self._take_over(seen or self._refresh(), writer)
-                peers = peers if head is seen else self.exchange.peers(head)
+                head = self._take_over(unlocked_head or self._refresh(), writer)
+                peers = peers if head is unlocked_head else self.exchange.peers(head)
                 round_times = select(head, exchange.peer_work(head, peers))
                 while self._recover(head, writer, peers, round_times):
                     head = self._refresh()
@@ -266,8 +268,8 @@ class Runner:
             with reporting_failures():
                 recovery = self.exchange.recover(head, org, peers, now)
             if recovery:
-                outputs, restored, positions, rewritten = recovery
-                self.record(head, writer, {org: now}, outputs, began, restored, positions, rewritten)
+                outputs, restored, new_cursors, rewritten = recovery
+                self.record(head, writer, {org: now}, outputs, began, restored, new_cursors, rewritten)
                 return True
         return False
 
@@ -280,10 +282,10 @@ class Runner:
             if not round_times:
                 return RoundResult()
             self._validate_session()
-            trial = head.state.copy()
-            incoming = self.exchange.pull(head, trial, peers, round_times, dry_run=True)
-            outputs = incoming.added_to(execute_round(head, trial, round_times, self.disconnected))
-            return RoundResult.of(None, round_times, outputs, trial)
+            state_copy = head.state.copy()
+            incoming = self.exchange.pull(head, state_copy, peers, round_times, dry_run=True)
+            outputs = incoming.added_to(execute_round(head, state_copy, round_times, self.disconnected))
+            return RoundResult.of(None, round_times, outputs, state_copy)
 
     def _take_over(self, head: Head, writer: LedgerWriter) -> Head:
         """Before the first write, fence out other writers and migrate an older format. Return the updated head."""
@@ -296,7 +298,7 @@ class Runner:
             user_versions = self._user_versions()
             head = self._catch_up(Head(snapshot, user_versions, self.materializer), user_versions)
         if not snapshot.row.has_state_tables:
-            head.committed(migrate(head, writer))
+            head.mark_committed(migrate(head, writer))
         return head
 
     def _commit(
@@ -309,8 +311,8 @@ class Runner:
             outputs = execute_round(head, head.state, round_times, self.disconnected)
             head.reconfigured = {org: stores for org, stores in head.reconfigured.items() if org not in round_times}
             with reporting_failures():
-                positions = exchange.cursors_after(head, incoming, outputs["messages"], round_times)
-            return self.record(head, writer, round_times, incoming.added_to(outputs), began, positions=positions)
+                new_cursors = exchange.cursors_after(head, incoming, outputs["messages"], round_times)
+            return self.record(head, writer, round_times, incoming.added_to(outputs), began, new_cursors=new_cursors)
 
     def _validate_session(self) -> None:
         """Validate the session if it has started. Otherwise it is validated when it starts."""
@@ -325,41 +327,41 @@ class Runner:
         outputs: Mapping[str, Relation],
         began: datetime,
         restored: tuple[RestoredStore, ...] = (),
-        positions: cursors.Cursors | None = None,
+        new_cursors: cursors.Cursors | None = None,
         rewritten: Mapping[str, tuple[int, str]] | None = None,
     ) -> RoundResult:
         """Append the outputs to their tables, and then the ledger row that commits them.
 
-        `positions` replaces the ledger's `cursors`. `rewritten` has the number of removed rows and the digest of each table that
-        the caller has rewritten.
+        `new_cursors` replaces the ledger's `cursors`. `rewritten` has the number of removed rows and the digest of each table
+        that the caller has rewritten.
         """
         removals = rewritten or {}
-        tables, before, user_versions = self.tables, head.snapshot.row, head.snapshot.people
-        number = before.round + 1
-        head.advanced(round_times)
+        tables, previous, user_versions = self.tables, head.snapshot.row, head.snapshot.people
+        number = previous.round + 1
+        head.mark_advanced(round_times)
         with reporting_failures():
             next_due = head.due_times()
             appended = append_round(tables, head.state.evaluator, number, outputs)
         # A catalog needs one query per table, so refresh all versions only periodically. The refresh is still needed, because
         # external maintenance removes the files of old versions.
         digests = appended.digests | {name: digest for name, (_, digest) in removals.items()}
-        changing = ROUND_TABLES if tables.folder is not None or number % VERSION_REFRESH_ROUNDS == 0 else digests
-        ingested = {} if restored else {"edits": user_versions["edits"]}  # a restore ingests nothing
+        tables_to_refresh = ROUND_TABLES if tables.folder is not None or number % VERSION_REFRESH_ROUNDS == 0 else digests
+        edits_cursor = {} if restored else {"edits": user_versions["edits"]}  # a restore ingests nothing
         row = LedgerRow(
             round=number,
             kind=RoundKind.RESTORED if restored else RoundKind.PLAYED,
             writer=writer.name,
             turns=round_times,
             began=began,
-            versions={**before.versions, **tables.versions([*changing, "content"]), **user_versions},
+            versions={**previous.versions, **tables.versions([*tables_to_refresh, "content"]), **user_versions},
             ended=datetime.now(UTC),
-            cursors={**(positions or before.cursors), **ingested},
+            cursors={**(new_cursors or previous.cursors), **edits_cursor},
             counts=appended.counts | {name: -rows for name, (rows, _) in removals.items()},
             next_due=next_due,
             restored=restored,
             facts=digests,
         )
-        head.committed(writer.record(row))
+        head.mark_committed(writer.record(row))
         stored = {name: _read_back(head.snapshot, name, outputs[name]) for name in appended.digests}
         return RoundResult.of(number, round_times, {**outputs, **stored}, head.state)
 

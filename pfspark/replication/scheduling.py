@@ -25,20 +25,20 @@ class PeerWork(NamedTuple):
     waiting: frozenset[str]
 
 
-def round_times_at(head: Head, peers: PeerWork, now: datetime, ahead: bool) -> dict[str, datetime]:
+def round_times_at(head: Head, peers: PeerWork, now: datetime, advance_clock: bool) -> dict[str, datetime]:
     """Return the round time of each organization that has work due by `now`, or something to pull.
 
-    With `ahead`, an organization whose clock has already reached `now` also advances to its next due cycle, unless only the
-    nightly expiry is pending.
+    With `advance_clock`, an organization whose clock has already reached `now` also advances to its next due cycle, unless only
+    the nightly expiry is pending.
     """
     round_times = {}
     for org, due in (head.due_times() | {org: head.time_of(org) for org in peers.unread}).items():
         is_due = due <= now or org in head.reconfigured or org in peers.unread
-        if org not in head.last or head.last[org] < now:
+        if org not in head.last_round_at or head.last_round_at[org] < now:
             if is_due:
                 round_times[org] = now
-        elif is_due or (ahead and not head.is_quiet(org)):
-            round_times[org] = head.cycle(org, due)
+        elif is_due or (advance_clock and not head.is_quiet(org)):
+            round_times[org] = head.next_cycle(org, due)
     return {org: at for org, at in round_times.items() if at <= MAX_TIME}
 
 
@@ -58,13 +58,13 @@ def round_times_on_grid(
     for org, due in due_times.items():
         if until_quiet and head.is_quiet(org) and org not in peers.unread:
             continue
-        at, last = head.cycle(org, due), head.last.get(org)
+        at, last_round_at = head.next_cycle(org, due), head.last_round_at.get(org)
         if now:  # an organization whose clock has reached `now` may run one more cycle, for the work that is already due
-            ahead = last is not None and last >= now
-            end = deadlines.setdefault(org, head.cycle(org, now) if ahead else now)
-            at = now if due <= now < at and not ahead else at
+            is_clock_ahead = last_round_at is not None and last_round_at >= now
+            end = deadlines.setdefault(org, head.next_cycle(org, now) if is_clock_ahead else now)
+            at = now if due <= now < at and not is_clock_ahead else at
         else:  # do not skip ahead to work that is far beyond both the system time and the organization's clock
-            clock = max(datetime.now(UTC), last or head.policies[org].row["start"])
+            clock = max(datetime.now(UTC), last_round_at or head.policies[org].row["start"])
             end = until or deadlines.setdefault(org, min(at, clock) + QUIET_HORIZON)
         if at <= min(end, MAX_TIME):
             round_times[org] = at

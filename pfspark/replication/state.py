@@ -18,7 +18,7 @@ from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.round_data import RoundInputs
 from pfspark.model.schemas import STORED_AS
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
-from pfspark.replication.state_table import StateTable, combined
+from pfspark.replication.state_table import StateTable, combine_updates
 from pfspark.rules import scheduling
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.conversion import Session, schema_of, struct
@@ -159,7 +159,9 @@ class ReplicationState(WithAliases):
             self._tables[name] = self._tables[name].updated(update)
             if name in STORED_AS:
                 earlier = self._unsaved.get(name)
-                self._unsaved[name] = combined(self.evaluator, earlier, update, REPLACEMENT_KEYS[name]) if earlier else update
+                self._unsaved[name] = (
+                    combine_updates(self.evaluator, earlier, update, REPLACEMENT_KEYS[name]) if earlier else update
+                )
 
     def take_unsaved(self) -> dict[str, Relation]:
         """Return the updates since the last call, by the name of the Delta table to which they must be appended."""

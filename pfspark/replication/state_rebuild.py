@@ -34,25 +34,27 @@ def in_flight(messages: DataFrame, *, receipts: DataFrame) -> DataFrame:
 
 
 @rule("array")
-def open_array(steps: DataFrame, *, table: DataFrame, replicas: DataFrame, created: DataFrame) -> DataFrame:
+def backfill_array(backfill_events: DataFrame, *, state_table: DataFrame, replicas: DataFrame, created: DataFrame) -> DataFrame:
     """Rebuild the backfill array: each replica's unfilled gaps, recorded since it was last created.
 
-    `steps` has the `backfill` events, and `created` the round (`since_round`) in which each replica was last created. In the
-    result, `heard` is when the gap was recorded, `attempt` counts the requests, and `asked` is the time of the last one. `asked`
-    is computed as a sum, in which each request adds the time since the previous one.
+    `backfill_events` has the `backfill` events, and `created` the round (`since_round`) in which each replica was last created.
+    In the result, `heard` is when the gap was recorded, `attempt` counts the requests, and `asked` is the time of the last one.
+    `asked` is computed as a sum, in which each request adds the time since the previous one.
     """
-    current = steps.join(created, list(REPLICA_KEY)).where("round >= since_round")
-    heard = current.where(F.col("step") == BackfillStep.HEARD).select(
-        *REPLICA_RANGE_KEY, F.lit(1).alias("open"), F.unix_micros("at").alias("heard")
+    current = backfill_events.join(created, list(REPLICA_KEY)).where("round >= since_round")
+    detected = current.where(F.col("step") == BackfillStep.HEARD).select(
+        *REPLICA_RANGE_KEY, F.lit(1).alias("is_gap"), F.unix_micros("at").alias("heard")
     )
     requested = current.where(F.col("step") == BackfillStep.ASKED).select(
         *REPLICA_RANGE_KEY,
         F.lit(1).alias("attempt"),
         (F.unix_micros("at") - F.coalesce(F.unix_micros("since"), F.lit(0))).alias("asked"),
     )
-    applied = state.own_rows(table, replicas=replicas).where(F.col("entry") == Entry.APPLIED)
-    coverage = cnset.coverage(REPLICA_ORIGIN_KEY, heard, requested, applied.select(*REPLICA_RANGE_KEY, F.lit(1).alias("applied")))
-    gaps = cnset.join_up(coverage.where("open > 0 and applied = 0"), REPLICA_ORIGIN_KEY, backfill.TIMING_COLUMNS)
+    applied = state.own_rows(state_table, replicas=replicas).where(F.col("entry") == Entry.APPLIED)
+    coverage = cnset.coverage(
+        REPLICA_ORIGIN_KEY, detected, requested, applied.select(*REPLICA_RANGE_KEY, F.lit(1).alias("applied"))
+    )
+    gaps = cnset.join_up(coverage.where("is_gap > 0 and applied = 0"), REPLICA_ORIGIN_KEY, backfill.TIMING_COLUMNS)
     return gaps.select(
         *REPLICA_RANGE_KEY,
         F.timestamp_micros("heard").alias("heard"),
@@ -61,41 +63,43 @@ def open_array(steps: DataFrame, *, table: DataFrame, replicas: DataFrame, creat
     )
 
 
-@rule(like="steps", inline=True)
-def creation_rounds(steps: DataFrame) -> DataFrame:
+@rule(like="replica_history", inline=True)
+def creation_rounds(replica_history: DataFrame) -> DataFrame:
     """Return the round (`since_round`) in which each replica was created, or last re-added after its removal."""
     removed = F.col("standing").isin(ReplicaStatus.DELETE_NOW, ReplicaStatus.ERASED)
     last_removed = F.coalesce(F.max(F.when(removed, F.col("round"))).over(Window.partitionBy(*REPLICA_KEY)), F.lit(0))
-    since = steps.withColumn("last_gone", last_removed).where("round > last_gone")
-    return since.groupBy(*REPLICA_KEY).agg(F.min("round").alias("since_round"))
+    since_removal = replica_history.withColumn("last_removed", last_removed).where("round > last_removed")
+    return since_removal.groupBy(*REPLICA_KEY).agg(F.min("round").alias("since_round"))
 
 
 @rule("contacts")
-def contacts(receipts: DataFrame, steps: DataFrame) -> DataFrame:
+def contacts(receipts: DataFrame, backfill_events: DataFrame) -> DataFrame:
     """Rebuild `contacts`: when each store last received a message from each peer, and last sent it a request.
 
     Rounds maintain the same view incrementally in `rules.source_ranking`.
     """
     peer = cnset.store_of("sender").alias("peer")
     received = receipts.where(F.col("message_id").isNotNull() & (F.col("outcome") != Outcome.LOST)).select(
-        *STORE_KEY, peer, "round", "at", F.when(F.col("type").isin(*CHANGE_MESSAGE_TYPES), F.col("round")).alias("carrying")
+        *STORE_KEY, peer, "round", "at", F.when(F.col("type").isin(*CHANGE_MESSAGE_TYPES), F.col("round")).alias("changes_round")
     )
-    heard = received.groupBy(*PEER_KEY).agg(
-        F.max("round").alias("heard_round"),
+    last_received = received.groupBy(*PEER_KEY).agg(
+        F.max("round").alias("received_round"),
         F.max_by("at", "round").alias("heard"),
-        F.max_by(F.when(F.col("carrying").isNotNull(), F.col("at")), "carrying").alias("sent"),
+        F.max_by(F.when(F.col("changes_round").isNotNull(), F.col("at")), "changes_round").alias("sent"),
     )
     to_peer = F.col("step").isin(BackfillStep.ASKED, BackfillStep.NAMED) & F.col("of").isNotNull()
-    requests = steps.where(to_peer).withColumnRenamed("of", "peer")
+    requests = backfill_events.where(to_peer).withColumnRenamed("of", "peer")
     last_request = requests.groupBy(*PEER_KEY).agg(F.max_by("at", "round").alias("asked"))
-    silent = (
+    unanswered = (
         requests.where("due is not null")
-        .join(heard.select(*PEER_KEY, "heard_round"), list(PEER_KEY), "left")
-        .where("round >= coalesce(heard_round, 0)")
+        .join(last_received.select(*PEER_KEY, "received_round"), list(PEER_KEY), "left")
+        .where("round >= coalesce(received_round, 0)")
         .groupBy(*PEER_KEY)
         .agg(F.min("due").alias("silent"))
     )
-    peers = heard.drop("heard_round").join(last_request, list(PEER_KEY), "full").join(silent, list(PEER_KEY), "left")
+    peers = (
+        last_received.drop("received_round").join(last_request, list(PEER_KEY), "full").join(unanswered, list(PEER_KEY), "left")
+    )
     return peers.select(*PEER_KEY, "heard", "sent", "asked", "silent")
 
 
@@ -107,7 +111,7 @@ def pending_edits(edits: DataFrame, *, receipts: DataFrame) -> DataFrame:
 
 
 @rule(like="messages", inline=True)
-def delivered(receipts: DataFrame, *, messages: DataFrame) -> DataFrame:
+def accepted_messages(receipts: DataFrame, *, messages: DataFrame) -> DataFrame:
     """Return the accepted messages, each with its recipient and the round of delivery."""
     accepted = receipts.where("message_id is not null and reason is null")
     recipients = accepted.select("org", "message_id", F.col("store").alias("recipient"), "round")
@@ -117,9 +121,9 @@ def delivered(receipts: DataFrame, *, messages: DataFrame) -> DataFrame:
 @rule(drives=("undone",), amends="receipts", inline=True)
 def without_undone(receipts: DataFrame, *, undone: DataFrame) -> DataFrame:
     """Drop the receipts that a restored store wrote between its restore point and the restore."""
-    received, spans = receipts.alias("had"), undone.alias("gone")
-    same_store = (F.col("had.org") == F.col("gone.org")) & (F.col("had.store") == F.col("gone.store"))
-    return received.join(spans, same_store & F.expr("had.round > gone.to and had.round < gone.restored"), "left_anti")
+    received, spans = receipts.alias("receipt"), undone.alias("span")
+    same_store = (F.col("receipt.org") == F.col("span.org")) & (F.col("receipt.store") == F.col("span.store"))
+    return received.join(spans, same_store & F.expr("receipt.round > span.to and receipt.round < span.restored"), "left_anti")
 
 
 @rule(drives=("restored",), amends="rows", inline=True)
@@ -141,7 +145,7 @@ def _newest(rows: DataFrame, *, key: Sequence[str]) -> DataFrame:
 
 
 @rule(like="agenda")
-def scheduled(agenda: DataFrame) -> DataFrame:
+def pending_tasks(agenda: DataFrame) -> DataFrame:
     """Return the latest row of each task that is still pending."""
     return newest(agenda, TASK_KEY, "round").where("due is not null")
 
@@ -154,27 +158,29 @@ def lists_of(stores: DataFrame, *, tree: DataFrame, folders: DataFrame) -> DataF
 
 def per_store_rows(read: Callable[[str], DataFrame], restored: DataFrame) -> dict[str, DataFrame]:
     """Return the rows of `state`, `replicas`, `backfill` and `agenda` that no restore or erasure has superseded."""
-    own = {name: since_restored(read(name), restored=restored) for name in PER_STORE_TABLES}
-    return own | {"state": since_erased(own["state"], replicas=own["replicas"])}
+    store_rows = {name: since_restored(read(name), restored=restored) for name in PER_STORE_TABLES}
+    return store_rows | {"state": since_erased(store_rows["state"], replicas=store_rows["replicas"])}
 
 
 @cache
 def graph() -> dict[str, DataFrame]:
     """Return the graph that rebuilds the state tables from the history tables."""
     restored = source("restored")
-    own = per_store_rows(source, restored)
-    table, replicas = state.compacted(own["state"]), _newest(own["replicas"], key=REPLICA_KEY)
-    accepted = delivered(without_undone(source("receipts"), undone=source("undone")), messages=source("messages"))
-    trees = tree_rebuild.rebuild(source("changes"), table=table, replicas=replicas, by_object=source("whole"))
+    store_rows = per_store_rows(source, restored)
+    state_table, replicas = state.compacted(store_rows["state"]), _newest(store_rows["replicas"], key=REPLICA_KEY)
+    accepted = accepted_messages(without_undone(source("receipts"), undone=source("undone")), messages=source("messages"))
+    trees = tree_rebuild.rebuild(source("changes"), state_table=state_table, replicas=replicas, by_object=source("object_merge"))
     unreceived = in_flight(source("messages"), receipts=source("receipts"))
     return {
         "mail": transfer.local_only(unreceived, remote=source("remote"), column="recipient"),
-        "contacts": contacts(source("receipts"), own["backfill"]),
+        "contacts": contacts(source("receipts"), store_rows["backfill"]),
         "lives": state.peer_incarnations(
             accepted, statuses=source("messages"), incarnations=Relation.empty(schema_of("lives")).node
         ),
         "tree": trees.tree,
-        "array": open_array(own["backfill"], table=table, replicas=replicas, created=creation_rounds(own["replicas"])),
+        "array": backfill_array(
+            store_rows["backfill"], state_table=state_table, replicas=replicas, created=creation_rounds(store_rows["replicas"])
+        ),
         "folders": trees.folders,
         "lists": lists_of(source("stores"), tree=trees.tree, folders=trees.folders),
     }

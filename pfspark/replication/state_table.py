@@ -59,7 +59,7 @@ class StateTable:
         """Return the current rows. A large table is returned as a query plan."""
         self.stored_rows = self.stored_rows() if callable(self.stored_rows) else self.stored_rows
         self._merge_cached()
-        rows = reduce(self._layered, self.updates, self.stored_rows)
+        rows = reduce(self._apply_lazily, self.updates, self.stored_rows)
         if len(self.updates) > MAX_LAYERS:
             self.stored_rows, self.updates = self.evaluator.run(rows.node), ()
             return self.stored_rows
@@ -80,17 +80,17 @@ class StateTable:
         if rows.count is None:
             rows = self.evaluator.run(rows.node) if self.key else self.evaluator.cache_if_small(rows)
             if rows.is_cached and folders.is_cached:
-                self._remember(WorkingSet(folders.rows, rows.rows))
+                self._add_to_working_set(WorkingSet(folders.rows, rows.rows))
         return rows
 
     def updated(self, update: Relation) -> StateTable:
         """Return the table after an update, without running a query."""
         cached = self.working_set if update.is_cached else None
         if cached:
-            cached = cached._replace(rows=self._applied(cached.rows, semi_join(update.rows, cached.folders, FOLDER_KEY)))
+            cached = cached._replace(rows=self._apply_cached(cached.rows, semi_join(update.rows, cached.folders, FOLDER_KEY)))
         updates = (*self.updates, update)
-        if self.updates and _fit_together(*updates[-2:]):
-            updates = (*updates[:-2], combined(self.evaluator, updates[-2], update, self.key))
+        if self.updates and _can_cache_both(*updates[-2:]):
+            updates = (*updates[:-2], combine_updates(self.evaluator, updates[-2], update, self.key))
         table = replace(self, updates=updates, working_set=cached if cached and limits.can_cache(*cached) else None)
         table._merge_cached()
         return table
@@ -99,7 +99,7 @@ class StateTable:
         """Return the table after its updates were committed. Cached rows stay, and everything else is read from storage."""
         return self if self.is_cached else replace(self, stored_rows=cache(load), updates=())
 
-    def _remember(self, fetched: WorkingSet) -> None:
+    def _add_to_working_set(self, fetched: WorkingSet) -> None:
         cached = self.working_set
         if cached and limits.can_cache(*cached, *fetched):
             pairs = zip(cached, fetched, strict=True)
@@ -107,14 +107,18 @@ class StateTable:
         self.working_set = fetched
 
     def _merge_cached(self) -> None:
-        while self.updates and isinstance(self.stored_rows, Relation) and _fit_together(self.stored_rows, self.updates[0]):
-            self.stored_rows = Relation.of(self._applied(self.stored_rows.rows, self.updates[0].rows), self.stored_rows.columns)
+        while self.updates and isinstance(self.stored_rows, Relation) and _can_cache_both(self.stored_rows, self.updates[0]):
+            self.stored_rows = Relation.of(
+                self._apply_cached(self.stored_rows.rows, self.updates[0].rows), self.stored_rows.columns
+            )
             self.updates = self.updates[1:]
 
-    def _applied(self, rows: pa.Table, update: pa.Table) -> pa.Table:
-        return pa.concat_tables([anti_join(rows, update, self.key) if self.key else rows, _live(update)]).combine_chunks()
+    def _apply_cached(self, rows: pa.Table, update: pa.Table) -> pa.Table:
+        return pa.concat_tables(
+            [anti_join(rows, update, self.key) if self.key else rows, _without_tombstones(update)]
+        ).combine_chunks()
 
-    def _layered(self, rows: Relation, update: Relation) -> Relation:
+    def _apply_lazily(self, rows: Relation, update: Relation) -> Relation:
         return (
             self.evaluator.plan(transitions.apply_update(rows.node, update.node, key=self.key))
             if self.key
@@ -122,11 +126,11 @@ class StateTable:
         )
 
 
-def combined(evaluator: Evaluator, first: Relation, second: Relation, key: Sequence[str]) -> Relation:
+def combine_updates(evaluator: Evaluator, first: Relation, second: Relation, key: Sequence[str]) -> Relation:
     """Return one update that has the effect of two."""
     if not key:
         return first.union(second)
-    if _fit_together(first, second):
+    if _can_cache_both(first, second):
         return Relation.of(anti_join(first.rows, second.rows, key), first.columns).union(second)
     return evaluator.run(upsert(first.node, second.node, key=key))
 
@@ -142,9 +146,9 @@ def current_rows(evaluator: Evaluator, log: Relation, key: Sequence[str]) -> Rel
     return Relation.of(semi_join(log.rows, latest, [*key, "round"]).filter(~pc.field("deleted")), log.columns)
 
 
-def _fit_together(first: Relation, second: Relation) -> bool:
+def _can_cache_both(first: Relation, second: Relation) -> bool:
     return first.rows is not None and second.rows is not None and limits.can_cache(first.rows, second.rows)
 
 
-def _live(update: pa.Table) -> pa.Table:
+def _without_tombstones(update: pa.Table) -> pa.Table:
     return update.filter(pc.invert(update["deleted"])).drop_columns("deleted")

@@ -15,12 +15,12 @@ from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
 
-def rebuild(changes: DataFrame, *, table: DataFrame, replicas: DataFrame, by_object: DataFrame) -> Hierarchy:
-    """Build each store's hierarchy from the canonical replication state `table`.
+def rebuild(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, by_object: DataFrame) -> Hierarchy:
+    """Build each store's hierarchy from the canonical `state_table`.
 
     `by_object` lists the organizations that merge whole objects.
     """
-    held = state.contents_of(table, replicas=replicas)
+    held = state.contents_of(state_table, replicas=replicas)
     empty = Relation.empty(schema_of("tree")).node
     tree = hierarchy.merge(empty, materialized(items.held_versions(of_hierarchy(changes), applied=held)), by_object=by_object)
     folders = hierarchy.folders(tree)
@@ -33,9 +33,9 @@ def outdated(tree: DataFrame, *, by_object: DataFrame) -> DataFrame:
 
     A tree built by merging whole objects is recognized by its `WHOLE_OBJECT` property.
     """
-    built = tree.groupBy(*STORE_KEY).agg(F.max(F.col("property") == WHOLE_OBJECT).alias("built_whole"))
-    compared = built.join(by_object.withColumn("whole", F.lit(True)), "org", "left")
-    return compared.where("built_whole != coalesce(whole, false)").select("org").distinct()
+    per_store = tree.groupBy(*STORE_KEY).agg(F.max(F.col("property") == WHOLE_OBJECT).alias("built_by_object"))
+    compared = per_store.join(by_object.withColumn("merges_objects", F.lit(True)), "org", "left")
+    return compared.where("built_by_object != coalesce(merges_objects, false)").select("org").distinct()
 
 
 @rule(like="rows", inline=True)

@@ -77,7 +77,7 @@ def first_difference(rows: DataFrame, *, variants: DataFrame, baseline: str) -> 
     paired = distinct.withColumn("in_baseline", F.array_contains("found_in", baseline)).crossJoin(variants)
     different = paired.where(F.array_contains("found_in", F.col("org")) != F.col("in_baseline"))
     order = Window.partitionBy("org").orderBy("at", "in_baseline", *(_text_order(name, dtype) for name, dtype in compared))
-    return different.withColumn("nth", F.row_number().over(order)).where("nth = 1").select(*rows.columns, "in_baseline")
+    return different.withColumn("rank", F.row_number().over(order)).where("rank = 1").select(*rows.columns, "in_baseline")
 
 
 def _text_order(name: str, dtype: str) -> Column:

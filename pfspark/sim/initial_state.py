@@ -56,16 +56,16 @@ def build(scenario: Scenario) -> dict[str, list[Row]]:
     rows["stores"] = [_store(scenario, store) for store in scenario.stores]
     rows["links"] = links(scenario)
     rows["replicas"] = [_replica(scenario, name, HIERARCHY, 1) for name in names]
-    numbers: cntext.CnSet = {names[0]: ((1, len(scenario.folders)),)} if scenario.folders else {}
-    rows["state"] += _converged_state(scenario, HIERARCHY, {name: 1 for name in names}, numbers)
+    hierarchy_cnset: cntext.CnSet = {names[0]: ((1, len(scenario.folders)),)} if scenario.folders else {}
+    rows["state"] += _converged_state(scenario, HIERARCHY, {name: 1 for name in names}, hierarchy_cnset)
     ids = {folder.path: f"{names[0]}:{cn}" for cn, folder in enumerate(scenario.folders, 1)}
-    creations = [_folder_creation(scenario, folder, place, ids) for place, folder in enumerate(scenario.folders, 1)]
+    creations = [_folder_creation(scenario, folder, cn, ids) for cn, folder in enumerate(scenario.folders, 1)]
     rows["changes"] = [*creations]
     for folder in scenario.folders:
         for name, new_rows in _replica_rows(scenario, folder, ids[folder.path]):
             rows[name] += new_rows
-    for viewer in names:
-        for name, new_rows in _hierarchy_rows(scenario, viewer, creations):
+    for viewing_store in names:
+        for name, new_rows in _hierarchy_rows(scenario, viewing_store, creations):
             rows[name] += new_rows
     return rows
 
@@ -106,15 +106,15 @@ def _replica_rows(scenario: Scenario, folder: Folder, folder_id: str) -> Iterato
     }
     yield "replicas", [_replica(scenario, store, folder_id, incarnation) for store, incarnation in incarnations.items()]
     yield "state", _converged_state(scenario, folder_id, incarnations, folder.holds)
-    yield "changes", _items(scenario, folder_id, folder.holds)
+    yield "changes", _initial_items(scenario, folder_id, folder.holds)
     if folder.properties.get("age_limit", scenario.policy.age_limit):
         yield "agenda", [_expiry_task(scenario, store, folder_id) for store in folder.replicas]
 
 
-def _hierarchy_rows(scenario: Scenario, viewer: str, creations: list[Row]) -> Iterator[tuple[str, Iterable[Row]]]:
+def _hierarchy_rows(scenario: Scenario, viewing_store: str, creations: list[Row]) -> Iterator[tuple[str, Iterable[Row]]]:
     """Yield one store's view of the hierarchy and replica lists, as (view, rows) pairs."""
     for change in creations:
-        key = {"org": scenario.name, "store": viewer, "folder": change["object"]}
+        key = {"org": scenario.name, "store": viewing_store, "folder": change["object"]}
         properties = {each["name"]: each["value"] for each in change["properties"]}
         lists = {
             name.removeprefix(REPLICA_PREFIX): value for name, value in properties.items() if name.startswith(REPLICA_PREFIX)
@@ -126,7 +126,7 @@ def _hierarchy_rows(scenario: Scenario, viewer: str, creations: list[Row]) -> It
         yield "tree", [{**key, "property": p["name"], "value": p["value"], "stamp": p["stamp"]} for p in stamped]
         yield "folders", [{**key, "parent": properties[PARENT], "dead": False}]
         yield "lists", [{**key, "peer": peer, "listing": listing} for peer, listing in lists.items()]
-    hierarchy_entry = {"org": scenario.name, "store": viewer, "folder": HIERARCHY, "listing": str(Listing.LISTED)}
+    hierarchy_entry = {"org": scenario.name, "store": viewing_store, "folder": HIERARCHY, "listing": str(Listing.LISTED)}
     yield "lists", [{**hierarchy_entry, "peer": store.name} for store in scenario.stores]
 
 
@@ -156,10 +156,10 @@ def _expiry_task(scenario: Scenario, store: str, folder: str) -> Row:
     }
 
 
-def _converged_state(scenario: Scenario, folder: str, incarnations: dict[str, int], numbers: cntext.CnSet) -> Iterator[Row]:
+def _converged_state(scenario: Scenario, folder: str, incarnations: dict[str, int], applied: cntext.CnSet) -> Iterator[Row]:
     """Yield the `state` rows of a converged folder.
 
-    Every replica has applied `numbers`, has sent its own changes, and knows that its peers have applied the same set.
+    Every replica has applied `applied`, has sent its own changes, and knows that its peers have applied the same set.
     """
 
     def rows(store: str, entry: Entry, about: str, ranges: cntext.CnSet) -> Iterator[Row]:
@@ -179,12 +179,12 @@ def _converged_state(scenario: Scenario, folder: str, incarnations: dict[str, in
                 }
 
     for store in incarnations:
-        own = {label: spans for label, spans in numbers.items() if cntext.split_label(label)[0] == store}
-        yield from rows(store, Entry.APPLIED, store, numbers)
+        own = {label: spans for label, spans in applied.items() if cntext.split_label(label)[0] == store}
+        yield from rows(store, Entry.APPLIED, store, applied)
         yield from rows(store, Entry.SENT, store, own)
         for peer in incarnations:
             if peer != store:
-                yield from rows(store, Entry.REPORTED, peer, numbers)
+                yield from rows(store, Entry.REPORTED, peer, applied)
 
 
 def _folder_creation(scenario: Scenario, folder: Folder, cn: int, ids: dict[str, str]) -> Row:
@@ -208,7 +208,7 @@ def _folder_creation(scenario: Scenario, folder: Folder, cn: int, ids: dict[str,
     }
 
 
-def _items(scenario: Scenario, folder: str, holds: cntext.CnSet) -> Iterator[Row]:
+def _initial_items(scenario: Scenario, folder: str, holds: cntext.CnSet) -> Iterator[Row]:
     for origin, spans in holds.items():
         for low, high in spans:
             for cn in range(low, high + 1):
@@ -233,10 +233,10 @@ def edits(scenario: Scenario, steps: Iterable[Step]) -> Iterator[Row]:
     """Yield the edits of the steps in order, skipping steps that are not edits. `place` encodes the step number."""
     for step in steps:
         if step.verb in EDIT_ACTIONS:
-            yield from _edit(scenario, step)
+            yield from _step_edits(scenario, step)
 
 
-def _edit(scenario: Scenario, step: Step) -> Iterator[Row]:
+def _step_edits(scenario: Scenario, step: Step) -> Iterator[Row]:
     args = step.args
     row: Row = {
         "org": scenario.name,
@@ -250,11 +250,11 @@ def _edit(scenario: Scenario, step: Step) -> Iterator[Row]:
     }
     match step.verb:
         case "post":
-            for nth in range(1, args["count"] + 1):
+            for item_number in range(1, args["count"] + 1):
                 yield {
                     **row,
-                    "edit_id": edit_id(scenario, step.number, nth),
-                    "place": edit_position(step.number, nth),
+                    "edit_id": edit_id(scenario, step.number, item_number),
+                    "place": edit_position(step.number, item_number),
                     "name": args["item"],
                     "size": args["size"],
                 }
@@ -266,18 +266,18 @@ def _edit(scenario: Scenario, step: Step) -> Iterator[Row]:
             yield {**row, "place": edit_position(step.number)}
 
 
-def edit_id(scenario: Scenario, step: int, nth: int = 1) -> str:
-    """Return the ID of a step's edit, or of its `nth` edit if it posts several items."""
-    return f"{scenario.edits} {step}" if nth == 1 else f"{scenario.edits} {step}.{nth}"
+def edit_id(scenario: Scenario, step: int, item_number: int = 1) -> str:
+    """Return the ID of a step's edit, or of its `item_number` edit if it posts several items."""
+    return f"{scenario.edits} {step}" if item_number == 1 else f"{scenario.edits} {step}.{item_number}"
 
 
 POSITIONS_PER_STEP = 2**40
 """The number of edit positions reserved for each step. It exceeds the number of items that a step can post."""
 
 
-def edit_position(step: int, nth: int = 0) -> int:
+def edit_position(step: int, item_number: int = 0) -> int:
     """Return the `place` value that orders an edit among the edits with the same time."""
-    return step * POSITIONS_PER_STEP + nth
+    return step * POSITIONS_PER_STEP + item_number
 
 
 def step_number(position: int) -> int:
@@ -332,11 +332,17 @@ def faults(scenario: Scenario, now: datetime) -> Iterator[Row]:
         }
 
 
-def clock_row(scenario: Scenario, now: datetime, *, suspended: bool, before: datetime | None = None) -> Row:
+def clock_row(scenario: Scenario, now: datetime, *, suspended: bool, previous_round_at: datetime | None = None) -> Row:
     """Return the scenario's `clock` row at `now`.
 
-    `before` is the clock time of the previous round, whether that round ran or was skipped.
+    `previous_round_at` is the clock time of the previous round, whether that round ran or was skipped.
     """
-    since = now - scenario.interval if before is None else before
+    since = now - scenario.interval if previous_round_at is None else previous_round_at
     night = is_maintenance_due(scenario.policy.maintenance_at, max(scenario.start, since), now)
-    return {"now": now, "start": scenario.start, "suspended": suspended, "night": night, **scenario.policy.columns()}
+    return {
+        "now": now,
+        "start": scenario.start,
+        "suspended": suspended,
+        "night": night,
+        **scenario.policy.columns(),
+    }

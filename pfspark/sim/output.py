@@ -42,7 +42,7 @@ def _refused(receipts: DataFrame) -> DataFrame:
 
 def show_records(state: ReplicationState, runs: Mapping[str, ScenarioRun]) -> Iterator[JsonRecord]:
     """Yield the results of a round's `show` steps, in the order of the organizations and their steps."""
-    for batch in _ascending_runs(org for org, run in runs.items() if run.shows):
+    for batch in _ascending_batches(org for org, run in runs.items() if run.shows):
         queries: dict[tuple[str, int], dict[str, int]] = defaultdict(dict)
         for org in batch:
             kinds = runs[org].shows
@@ -52,17 +52,17 @@ def show_records(state: ReplicationState, runs: Mapping[str, ScenarioRun]) -> It
         yield from (record for _, record in heapq.merge(*streams, key=lambda each: each[0]))
 
 
-def _ascending_runs(names: Iterable[str]) -> Sequence[Sequence[str]]:
+def _ascending_batches(names: Iterable[str]) -> Sequence[Sequence[str]]:
     """Split names into consecutive ascending batches.
 
     Query results are sorted by organization, so each batch can share one query without buffering.
     """
-    runs: list[list[str]] = []
+    batches: list[list[str]] = []
     for name in names:
-        if not runs or name < runs[-1][-1]:
-            runs.append([])
-        runs[-1].append(name)
-    return runs
+        if not batches or name < batches[-1][-1]:
+            batches.append([])
+        batches[-1].append(name)
+    return batches
 
 
 def _show(

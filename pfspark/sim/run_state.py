@@ -108,4 +108,4 @@ class ScenarioRun:
 
     def turn(self) -> JsonRecord:
         """Return the `clock` row of the current round, without `org`."""
-        return initial_state.clock_row(self.scenario, self.now, suspended=self.suspended, before=self.before)
+        return initial_state.clock_row(self.scenario, self.now, suspended=self.suspended, previous_round_at=self.before)

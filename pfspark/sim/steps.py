@@ -232,8 +232,8 @@ def _folder_ref(tree: _PathResolver, name: str, store: str) -> FolderRef:
 
 def _register_item(items: dict[str, int | str], name: str, count: int, number: int) -> None:
     if name in items:
-        by = f"step {items[name]}" if isinstance(items[name], int) else f"item {items[name]}"
-        raise UsageError(f"Item name {name!r} is already used by {by}. Choose a name that is unique in the folder.")
+        owner = f"step {items[name]}" if isinstance(items[name], int) else f"item {items[name]}"
+        raise UsageError(f"Item name {name!r} is already used by {owner}. Choose a name that is unique in the folder.")
     if cntext.is_number(name):
         raise UsageError(f"Item name {name!r} has the form of an item ID. Choose another name.")
     if count > 1:

@@ -133,9 +133,9 @@ def _simulate(
 
 def _copy_per_variant(state: ReplicationState, org: str, scenarios: Mapping[str, Scenario]) -> ReplicationState:
     """Return a state with one copy of the organization for each scenario, under its name and with its links."""
-    evaluator, own = state.evaluator, state.restricted(organizations([org]))
+    evaluator, org_state = state.evaluator, state.restricted(organizations([org]))
     variants = Relation.of(({"org": org, "variant": name} for name in scenarios), "org string, variant string").node
-    copies = {name: _copied(own.node(name), variants=variants) for name in SCHEMAS if name != "links"}
+    copies = {name: _copy_for_variants(org_state.node(name), variants=variants) for name in SCHEMAS if name != "links"}
     changes = evaluator.view(copies.pop("changes"))  # the largest table, of which rounds read only a few folders
     links = [row for name, scenario in scenarios.items() for row in initial_state.links(replace(scenario, name=name))]
     return ReplicationState(
@@ -144,7 +144,7 @@ def _copy_per_variant(state: ReplicationState, org: str, scenarios: Mapping[str,
 
 
 @rule(like="rows")
-def _copied(rows: DataFrame, *, variants: DataFrame) -> DataFrame:
+def _copy_for_variants(rows: DataFrame, *, variants: DataFrame) -> DataFrame:
     return rows.join(variants, "org").withColumn("org", F.col("variant")).drop("variant")
 
 
@@ -187,7 +187,7 @@ def _metrics(history: History, names: Mapping[str, FolderNames], start: datetime
         }
     )
     summaries = {row["org"]: row for row in evaluator.collect(results["summary"]).to_pylist()}
-    last = {row["org"]: max(row["at"], start) for row in evaluator.collect(results["last"]).to_pylist()}
+    last_change_at = {row["org"]: max(row["at"], start) for row in evaluator.collect(results["last"]).to_pylist()}
     counts, totals = ({name: defaultdict[str, Counter[str]](Counter) for name in names} for _ in range(2))
     for row in evaluator.records(results["totals"], ["org", "measure", "key"]):
         counts[row["org"]][row["measure"]][row["key"]] = row["count"]
@@ -197,7 +197,7 @@ def _metrics(history: History, names: Mapping[str, FolderNames], start: datetime
         summary, total, (peak, peak_at) = summaries.get(name, store_state.EMPTY_SUMMARY), totals[name], history.peaks[name]
         yield name, {
             "rounds": history.rounds[name], "converged": summary["converged"],
-            "equal": json_records.format_time(last.get(name, start)) if summary["converged"] else None,
+            "equal": json_records.format_time(last_change_at.get(name, start)) if summary["converged"] else None,
             "missing": summary["missing"], "most": peak, "most_at": json_records.format_optional_time(peak_at),
             "messages": count["type"].total(), "letters": count["sent"].total(), "bytes": total["sent"].total(),
             "types": {key: {"messages": count["type"][key], "bytes": size} for key, size in total["type"].items()},

@@ -58,12 +58,12 @@ class WhyHistory:
         """Replace the history of a store's state with what it has after a restore."""
         if org in self._scenarios:
             key = Relation.of([{"org": org, "store": store}], "org string, store string")
-            self._history["state"] = self._evaluator.run(_of_other_stores(self._history["state"].node, stores=key.node))
+            self._history["state"] = self._evaluator.run(_without_stores(self._history["state"].node, stores=key.node))
             self._record_state(key, {org: now})
 
     def _record_state(self, keys: Relation, at: Mapping[str, datetime]) -> None:
         rows = self._state.restricted(keys).node("state")
-        self._append("state", self._evaluator.run(_dated(rows, times=times(at).node)))
+        self._append("state", self._evaluator.run(_with_time(rows, times=times(at).node)))
 
     def _append(self, name: str, rows: Relation) -> None:
         if not rows.is_empty:
@@ -101,18 +101,18 @@ class WhyHistory:
         batches: list[dict[Replica, JsonRecord]] = []
         for step in self._evaluator.records(resolved, ["place"]):
             replica = step["org"], step["store"], step["folder"]
-            free = next((batch for batch in batches if replica not in batch), None)
-            if free is None:
-                batches.append(free := {})
-            free[replica] = step
+            open_batch = next((batch for batch in batches if replica not in batch), None)
+            if open_batch is None:
+                batches.append(open_batch := {})
+            open_batch[replica] = step
         return batches
 
 
 @rule(like="rows", adds="at timestamp")
-def _dated(rows: DataFrame, *, times: DataFrame) -> DataFrame:
+def _with_time(rows: DataFrame, *, times: DataFrame) -> DataFrame:
     return rows.join(times.withColumnRenamed("now", "at"), "org")
 
 
 @rule(like="rows")
-def _of_other_stores(rows: DataFrame, *, stores: DataFrame) -> DataFrame:
+def _without_stores(rows: DataFrame, *, stores: DataFrame) -> DataFrame:
     return rows.join(stores, list(STORE_KEY), "left_anti")

@@ -36,12 +36,12 @@ class Evaluator:
     def __init__(self, spark: Session, materializer: Materializer = CHECKPOINTS) -> None:
         """`spark` is a session or a function that starts one."""
         self._spark, self.materializer = spark, materializer
-        self._starting = Lock()
+        self._session_lock = Lock()
 
     @property
     def spark(self) -> SparkSession:
         """The session."""
-        with self._starting:
+        with self._session_lock:
             if callable(self._spark):
                 self._spark = self._spark()
             return self._spark

@@ -104,9 +104,12 @@ class _Plan:
 
     def __init__(self, jvm: _Jvm, step: Step) -> None:
         inputs = [*enumerate(step.inputs)]
-        self._parameters = {nth: _Parameter(jvm, each.schema) for nth, each in inputs if each.rows.num_rows}
+        self._parameters = {position: _Parameter(jvm, each.schema) for position, each in inputs if each.rows.num_rows}
         self._frame = step.build(
-            [self._parameters[nth].frame if nth in self._parameters else jvm.empty(each.schema, nth) for nth, each in inputs]
+            [
+                self._parameters[position].frame if position in self._parameters else jvm.empty(each.schema, position)
+                for position, each in inputs
+            ]
         )
         self._physical = self._frame._jdf.queryExecution().executedPlan()
         operators = self._physical.toString()
@@ -114,8 +117,8 @@ class _Plan:
         self._shuffles = "Exchange" in operators
 
     def collect(self, step: Step) -> pa.Table:
-        for nth, parameter in self._parameters.items():
-            parameter.bind(step.inputs[nth].rows)
+        for position, parameter in self._parameters.items():
+            parameter.bind(step.inputs[position].rows)
         if self._caches:
             result = self._frame.select("*").toArrow()  # a new physical plan from the analyzed one
         else:

@@ -53,7 +53,7 @@ def non_empty(rows: DataFrame, *, filters: _Filters) -> DataFrame:
         return cast(DataFrame, step.call(filtered)) if _is_probed(step) else rows
 
     matches = (filtered(each).select(F.lit(position).alias("position")).limit(1) for position, each in enumerate(filters.nodes))
-    return reduce(lambda above, below: above.union(below), matches)
+    return reduce(lambda left, right: left.union(right), matches)
 
 
 def _is_probed(step: Node) -> bool:

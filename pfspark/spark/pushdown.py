@@ -28,12 +28,12 @@ def narrowed(table: Relation, keys: Relation, join: Pushdown) -> Relation:
         within = (column(join.column) >= low) & (column(join.column) <= high)
         return reduce(operator.and_, (column(name) == row[name] for name in join.equal), within)
 
-    def for_any(column: Callable[[str], Any]) -> Any:
+    def matches_any_key(column: Callable[[str], Any]) -> Any:
         return any_of([matches(column, row) for row in rows])
 
     if table.rows is not None:
-        return Relation.of(table.rows.filter(for_any(pc.field)), table.columns)
-    return Relation(lambda spark: table.frame(spark).where(for_any(F.col)), schema=table.schema, scratch=table.scratch)
+        return Relation.of(table.rows.filter(matches_any_key(pc.field)), table.columns)
+    return Relation(lambda spark: table.frame(spark).where(matches_any_key(F.col)), schema=table.schema, scratch=table.scratch)
 
 
 def any_of(conditions: Sequence[Any]) -> Any:

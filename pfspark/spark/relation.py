@@ -118,17 +118,17 @@ class Relation:
 
     def union(self, other: Relation) -> Relation:
         """Return the rows of both relations, in the columns of this one."""
-        more = other.select(self.columns)
-        if self.is_empty or more.is_empty:
-            return more if self.is_empty else self
-        if self.rows is not None and more.rows is not None and limits.can_cache(self.rows, more.rows):
-            return Relation.of(pa.concat_tables([self.rows, more.rows]).combine_chunks(), self.columns)
-        count = None if self.count is None or more.count is None else self.count + more.count
+        aligned = other.select(self.columns)
+        if self.is_empty or aligned.is_empty:
+            return aligned if self.is_empty else self
+        if self.rows is not None and aligned.rows is not None and limits.can_cache(self.rows, aligned.rows):
+            return Relation.of(pa.concat_tables([self.rows, aligned.rows]).combine_chunks(), self.columns)
+        count = None if self.count is None or aligned.count is None else self.count + aligned.count
         return Relation(
-            lambda spark: self.frame(spark).unionByName(more.frame(spark)),
+            lambda spark: self.frame(spark).unionByName(aligned.frame(spark)),
             schema=self.schema,
             count=count,
-            scratch=self.scratch | more.scratch,
+            scratch=self.scratch | aligned.scratch,
         )
 
 

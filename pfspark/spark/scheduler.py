@@ -48,10 +48,12 @@ def evaluate(
     If `spark` is a function, it is called only when a step needs a session. Jobs run in the caller's job group. The first error
     of a step is raised unchanged.
     """
-    rules = sum(step.rule is not None for step in steps(outputs.values()))  # preparing a thread takes several calls to the JVM
+    rule_count = sum(
+        step.rule is not None for step in steps(outputs.values())
+    )  # preparing a thread takes several calls to the JVM
     with (
         small.keeping_active_session(),
-        inheriting_thread_pool(spark, min(MAX_CONCURRENT_STEPS, max(rules, len(outputs), 1))) as pool,
+        inheriting_thread_pool(spark, min(MAX_CONCURRENT_STEPS, max(rule_count, len(outputs), 1))) as pool,
     ):
         execution = Execution(spark, sources, pool, materializer)
         try:
@@ -101,7 +103,7 @@ class Execution:
         materializer: Materializer = CHECKPOINTS,
     ) -> None:
         self._spark, self._materializer = spark, materializer
-        self._starting = Lock()
+        self._session_lock = Lock()
         self._sources = sources
         self._label = labels.prefix()
         self._probes: dict[Node, Probe] = {}
@@ -241,7 +243,7 @@ class Execution:
 
     def _session(self) -> SparkSession:
         """Return the session, starting it on first use: a graph whose steps are all skipped needs none."""
-        with self._starting:
+        with self._session_lock:
             if callable(self._spark):
                 self._spark = self._spark()
             return self._spark

@@ -21,15 +21,15 @@ def is_large(where: str | os.PathLike[str]) -> bool:
     """Return whether at least `LARGE_BACKLOG` edits arrived since the last round, or False if counting them needs Spark."""
     from pfspark.storage.tables import Tables
 
-    folder = locations.local_folder(where)
-    if folder is None or not delta_rs.can_access(folder):
+    lake_dir = locations.local_folder(where)
+    if lake_dir is None or not delta_rs.can_access(lake_dir):
         return False
     with suppress(LakeError):
-        current = delta_rs.measure(folder / "edits", None)
+        current = delta_rs.measure(lake_dir / "edits", None)
         if current is None or current[0] < LARGE_BACKLOG:
             return False
-        cursor = Tables(_no_session, f"file:{folder}").snapshot().row.cursors["edits"]
-        processed = delta_rs.measure(folder / "edits", cursor)
+        cursor = Tables(_no_session, f"file:{lake_dir}").snapshot().row.cursors["edits"]
+        processed = delta_rs.measure(lake_dir / "edits", cursor)
         return processed is not None and current[0] - processed[0] >= LARGE_BACKLOG
     return False
 

@@ -14,21 +14,21 @@ from uuid import uuid4
 from pfspark.storage.sidecar_files import CERTIFICATE
 
 
-def save(folder: Path, certificate: Mapping[str, Any], at: datetime) -> None:
+def save(lake_dir: Path, certificate: Mapping[str, Any], at: datetime) -> None:
     """Atomically replace the stored certificate. Do nothing if the directory is not writable."""
-    temporary = folder / f"{CERTIFICATE}.{uuid4().hex}.tmp"
+    temporary = lake_dir / f"{CERTIFICATE}.{uuid4().hex}.tmp"
     try:
         temporary.write_text(json.dumps({"at": at.isoformat(), **certificate}), "utf-8")
-        os.replace(temporary, folder / CERTIFICATE)
+        os.replace(temporary, lake_dir / CERTIFICATE)
     except OSError:  # An audit must also work with read-only access.
         with suppress(OSError):
             temporary.unlink()
 
 
-def load(folder: Path) -> dict[str, Any] | None:
+def load(lake_dir: Path) -> dict[str, Any] | None:
     """Return the stored certificate with its time in `at`, or None if it is missing or malformed."""
     with suppress(OSError, ValueError, KeyError, AttributeError, TypeError):
-        stored = json.loads((folder / CERTIFICATE).read_text("utf-8"))
+        stored = json.loads((lake_dir / CERTIFICATE).read_text("utf-8"))
         checks = {str(id): None if rows is None else int(rows) for id, rows in stored["checks"].items()}
         datetime.fromisoformat(stored["at"])
         return {**stored, "round": int(stored["round"]), "checks": checks}

@@ -138,18 +138,20 @@ def _schema_mode(table: DeltaTable, rows: pa.Table) -> Literal["merge"] | None:
     return None if {field.name for field in table.schema().fields} == {*rows.column_names} else "merge"
 
 
-def read(table_dir: Path, schema: pa.Schema, version: int | None = None, keep: pc.Expression | None = None) -> pa.Table | None:
-    """Read the rows that match the filter `keep`, or return None if the table cannot be read.
+def read(
+    table_dir: Path, schema: pa.Schema, version: int | None = None, row_filter: pc.Expression | None = None
+) -> pa.Table | None:
+    """Read the rows that match the filter `row_filter`, or return None if the table cannot be read.
 
     The result has the given schema. Columns that the table lacks are null.
     """
-    if keep is None:
+    if row_filter is None:
         with attempt("read", table_dir), open_plain(table_dir, version) as table:
             has_columns = any(field.name in schema.names for field in table.schema().fields)
             return _read(lambda path: read_file(path, schema), _paths(table_dir, table), schema) if has_columns else None
         return None
     source = dataset(table_dir, version)
-    return None if source is None else scan(source, schema, keep)
+    return None if source is None else scan(source, schema, row_filter)
 
 
 def paths(table_dir: Path, version: int | None = None) -> list[Path] | None:
@@ -173,7 +175,7 @@ def dataset(table_dir: Path, version: int | None = None) -> ds.Dataset | None:
     return None
 
 
-def scan(source: ds.Dataset, schema: pa.Schema, keep: pc.Expression | None = None) -> pa.Table | None:
+def scan(source: ds.Dataset, schema: pa.Schema, row_filter: pc.Expression | None = None) -> pa.Table | None:
     """Read a dataset like `read`, skipping files by the statistics in the Delta log.
 
     This avoids Arrow's dataset scanner and, for small files, Arrow's threads. The scanner submits every batch to a thread pool,
@@ -181,11 +183,13 @@ def scan(source: ds.Dataset, schema: pa.Schema, keep: pc.Expression | None = Non
     read by Python threads instead, which use a different wait mechanism.
     """
     with attempt("scan", source.filesystem.base_path):
-        needed = pa.schema([field for field in source.schema if field.name in schema.names or _is_referenced(field.name, keep)])
-        fragments = [*source.get_fragments(filter=keep)]
+        needed = pa.schema(
+            [field for field in source.schema if field.name in schema.names or _is_referenced(field.name, row_filter)]
+        )
+        fragments = [*source.get_fragments(filter=row_filter)]
 
         def read_one(fragment: ds.ParquetFileFragment) -> pa.Table:
-            return _conform(_filter(read_file(fragment.filesystem.base_path + fragment.path, needed), keep), schema)
+            return _conform(_filter(read_file(fragment.filesystem.base_path + fragment.path, needed), row_filter), schema)
 
         return _read(read_one, fragments, schema) if needed.names else None
     return None
@@ -199,20 +203,20 @@ def _read(read_one: Callable[[T], pa.Table], files: Sequence[T], schema: pa.Sche
         return pa.concat_tables([schema.empty_table(), *threads.map(read_one, files)])
 
 
-def _filter(rows: pa.Table, keep: pc.Expression | None) -> pa.Table:
+def _filter(rows: pa.Table, row_filter: pc.Expression | None) -> pa.Table:
     """Filter like `Table.filter`, but in the calling thread."""
-    if keep is None:
+    if row_filter is None:
         return rows
     import pyarrow.acero as acero
 
-    source, filtering = acero.TableSourceNodeOptions(rows), acero.FilterNodeOptions(keep)
+    source, filtering = acero.TableSourceNodeOptions(rows), acero.FilterNodeOptions(row_filter)
     steps = [acero.Declaration("table_source", source), acero.Declaration("filter", filtering)]
     return acero.Declaration.from_sequence(steps).to_table(use_threads=False)
 
 
-def _is_referenced(name: str, keep: pc.Expression | None) -> bool:
+def _is_referenced(name: str, row_filter: pc.Expression | None) -> bool:
     """Return whether the filter may reference a column. A false positive only costs reading that column."""
-    return keep is not None and re.search(rf"\b{name}\b", str(keep)) is not None
+    return row_filter is not None and re.search(rf"\b{name}\b", str(row_filter)) is not None
 
 
 def read_file(path: Path | str, schema: pa.Schema) -> pa.Table:
@@ -348,7 +352,7 @@ def commits(table_dir: Path, limit: int) -> list[dict[str, Any]] | None:
     return None
 
 
-def added(table_dir: Path, schema: pa.Schema, first: int, last: int) -> pa.Table | None:
+def read_appended(table_dir: Path, schema: pa.Schema, first: int, last: int) -> pa.Table | None:
     """Return the rows appended after version `first` up to `last`, or None if they cannot be read within the cache limits."""
     before, after = measure(table_dir, first), measure(table_dir, last)
     if before is None or after is None or after[0] - before[0] > limits.cache_rows():
@@ -380,8 +384,8 @@ def create(
     except DeltaRsUnsupportedError:
         log.rmdir()  # Spark would take it for an existing table
         raise
-    described = pa.schema([field.with_metadata({"comment": comments[field.name]}) for field in schema])
-    DeltaTable.create(table_dir, Schema.from_arrow(described), description=description, configuration=dict(properties))
+    with_comments = pa.schema([field.with_metadata({"comment": comments[field.name]}) for field in schema])
+    DeltaTable.create(table_dir, Schema.from_arrow(with_comments), description=description, configuration=dict(properties))
 
 
 def _conform(rows: pa.Table, schema: pa.Schema) -> pa.Table:

@@ -45,9 +45,9 @@ def open_table(table_dir: Path, version: int | None = None) -> Iterator[DeltaTab
     try:
         yield table  # an unexpected error evicts the table
     except DeltaRsUnsupportedError:
-        _put(table_dir, commit_id, newest)
+        _store(table_dir, commit_id, newest)
         raise
-    _put(table_dir, commit_id if newest.version() == initial_version else fingerprint(table_dir, newest.version()), newest)
+    _store(table_dir, commit_id if newest.version() == initial_version else fingerprint(table_dir, newest.version()), newest)
 
 
 def _refresh(table_dir: Path, table: DeltaTable) -> DeltaTable | None:
@@ -58,7 +58,7 @@ def _refresh(table_dir: Path, table: DeltaTable) -> DeltaTable | None:
     return None
 
 
-def _put(table_dir: Path, commit_id: Fingerprint | None, table: DeltaTable) -> None:
+def _store(table_dir: Path, commit_id: Fingerprint | None, table: DeltaTable) -> None:
     _cache[table_dir] = commit_id, table
     while len(_cache) > MAX_CACHED_TABLES:
         with suppress(KeyError, StopIteration, RuntimeError):  # another thread may be evicting too

@@ -119,17 +119,17 @@ def resolve_as_of(ledger: pa.Table, as_of: AsOf, org: str | None = None) -> dict
     had ended by the timestamp in system time.
 
     Returns:
-        A dictionary with the resolved `round`, the `last` round, the uncommitted rounds (key "void"), the `restores`, the
-        latest round time of any organization (`furthest`) and the highest `format`.
+        A dictionary with the resolved `round`, the `last` round, the `uncommitted` rounds, the `restores`, the
+        latest round time of any organization (`latest_round_time`) and the highest `format`.
     """
     round_times = _round_times(ledger)
     restores = ledger.filter(pc.equal(ledger["kind"], RoundKind.RESTORED)).select(["round", "restored"])
     return {
-        "round": _max(_until(ledger, round_times, as_of, org)["round"]),
+        "round": _max(_rows_up_to(ledger, round_times, as_of, org)["round"]),
         "last": _max(ledger["round"]),
         "restores": restores.to_pylist(),
-        "void": ledger.filter(pc.equal(ledger["kind"], RoundKind.OPENED))["round"].to_pylist(),
-        "furthest": _max(round_times["now"]),
+        "uncommitted": ledger.filter(pc.equal(ledger["kind"], RoundKind.OPENED))["round"].to_pylist(),
+        "latest_round_time": _max(round_times["now"]),
         "format": _max(ledger["format"]),
     }
 
@@ -140,19 +140,19 @@ def last_per_org(ledger: pa.Table, column: str) -> dict[str, Any]:
     return dict(zip(round_times["org"].to_pylist(), round_times[f"{column}_last"].to_pylist(), strict=True))
 
 
-def _until(ledger: pa.Table, round_times: pa.Table, as_of: AsOf, org: str | None) -> pa.Table:
+def _rows_up_to(ledger: pa.Table, round_times: pa.Table, as_of: AsOf, org: str | None) -> pa.Table:
     """Return the ledger rows up to a round or a time."""
     if as_of is None:
         return ledger
     if not isinstance(as_of, datetime):
         return ledger.filter(pc.less_equal(ledger["round"], as_of))
-    own = round_times if org is None else round_times.filter(pc.equal(round_times["org"], org))
-    latest = own.group_by("round").aggregate([("now", "max")])
+    org_times = round_times if org is None else round_times.filter(pc.equal(round_times["org"], org))
+    latest = org_times.group_by("round").aggregate([("now", "max")])
     round_time = latest["now_max"].take(pc.index_in(ledger["round"], latest["round"].combine_chunks()))
     times = pc.coalesce(round_time.combine_chunks(), ledger["ended"].combine_chunks())  # see `requirements.MIN_ARROW_VERSION`
-    until_then = ledger.filter(pc.less_equal(times, as_of))
-    beyond = pc.min(ledger["round"].filter(pc.greater(round_time, as_of)))
-    return until_then.filter(pc.less(until_then["round"], beyond)) if beyond.is_valid else until_then
+    candidates = ledger.filter(pc.less_equal(times, as_of))
+    first_later_round = pc.min(ledger["round"].filter(pc.greater(round_time, as_of)))
+    return candidates.filter(pc.less(candidates["round"], first_later_round)) if first_later_round.is_valid else candidates
 
 
 def _round_times(ledger: pa.Table) -> pa.Table:
@@ -179,11 +179,11 @@ class CachedLedger:
     files: Mapping[Path, pa.Table]
 
     @classmethod
-    def read(cls, table_dir: Path, version: int, before: CachedLedger | None) -> CachedLedger | None:
-        """Read the files that `before` lacks. Return None if the ledger is unreadable or too large to cache."""
+    def read(cls, table_dir: Path, version: int, previous: CachedLedger | None) -> CachedLedger | None:
+        """Read the files that `previous` lacks. Return None if the ledger is unreadable or too large to cache."""
         if not delta_rs.is_within(table_dir, version, MAX_CACHED_ROUNDS, limits.MAX_BYTES):
             return None
-        cached, schema = before.files if before else {}, arrow_schema_of(LEDGER, LOOKUP_COLUMNS)
+        cached, schema = previous.files if previous else {}, arrow_schema_of(LEDGER, LOOKUP_COLUMNS)
         with attempt("read the ledger", table_dir):
             if paths := delta_rs.paths(table_dir, version):
                 return cls(

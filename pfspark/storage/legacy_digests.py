@@ -25,15 +25,15 @@ BATCH_ROWS = 1 << 14
 
 def digest(name: str, pages: Iterable[pa.Table]) -> str:
     """Return the digest of all rows of a table."""
-    return _combined(_row_hashes(name, pages))
+    return _combine_hashes(_row_hashes(name, pages))
 
 
 def digests_by_round(name: str, pages: Iterable[pa.Table]) -> dict[int, str]:
     """Return the digest of each round's rows. The pages must be in the order of their rounds."""
-    return {number: _combined(rows) for number, rows in groupby(_row_hashes(name, pages), itemgetter(0))}
+    return {number: _combine_hashes(rows) for number, rows in groupby(_row_hashes(name, pages), itemgetter(0))}
 
 
-def _combined(rows: Iterable[tuple[int, bytes]]) -> str:
+def _combine_hashes(rows: Iterable[tuple[int, bytes]]) -> str:
     hashes = bytearray()
     for _, each in rows:
         hashes += each
@@ -43,28 +43,33 @@ def _combined(rows: Iterable[tuple[int, bytes]]) -> str:
 
 def _row_hashes(name: str, pages: Iterable[pa.Table]) -> Iterator[tuple[int, bytes]]:
     """Yield the round and the hash of each row."""
-    schema, added = arrow_schema(schema_of(name)), ADDED_COLUMNS.get(name, ())
+    schema, added_columns = arrow_schema(schema_of(name)), ADDED_COLUMNS.get(name, ())
     for page in pages:
         for batch in page.select(schema.names).cast(schema).sort_by("round").to_batches(BATCH_ROWS):
-            fields = *map(_text, batch.drop_columns(added).columns), *(_text_of_added(each, batch[each]) for each in added)
+            fields = (
+                *map(_encode_column, batch.drop_columns(added_columns).columns),
+                *(_encode_added_column(each, batch[each]) for each in added_columns),
+            )
             texts = pc.binary_join_element_wise(*fields, "").to_pylist()
             yield from zip(batch["round"].to_pylist(), (hashlib.sha256(text.encode()).digest() for text in texts), strict=True)
 
 
-def _text_of_added(name: str, column: pa.Array) -> pa.Array:
+def _encode_added_column(name: str, column: pa.Array) -> pa.Array:
     """Encode a column that a later format added. A null is omitted, so that earlier rows keep their digest."""
-    return pc.if_else(column.is_valid(), pc.binary_join_element_wise(name, _text(column), ""), "")
+    return pc.if_else(column.is_valid(), pc.binary_join_element_wise(name, _encode_column(column), ""), "")
 
 
-def _text(column: pa.Array) -> pa.Array:
+def _encode_column(column: pa.Array) -> pa.Array:
     """Encode each value with its length as a prefix, and a null as `-`."""
     if pa.types.is_list(column.type):
         lengths = pc.fill_null(pc.list_value_length(column), 0)
         ends = pc.cumulative_sum(lengths).cast(pa.int32())
-        parts = pa.ListArray.from_arrays(pa.concat_arrays([pa.array([0], pa.int32()), ends]), _text(column.flatten()))
+        parts = pa.ListArray.from_arrays(pa.concat_arrays([pa.array([0], pa.int32()), ends]), _encode_column(column.flatten()))
         text = pc.binary_join(parts, "")
     elif pa.types.is_struct(column.type):
-        text = pc.binary_join_element_wise(*(_text(pc.struct_field(column, [nth])) for nth in range(column.type.num_fields)), "")
+        text = pc.binary_join_element_wise(
+            *(_encode_column(pc.struct_field(column, [index])) for index in range(column.type.num_fields)), ""
+        )
     elif pa.types.is_timestamp(column.type):
         text = column.cast(pa.int64()).cast(pa.string())
     else:

@@ -44,21 +44,25 @@ def local_folder(where: str | os.PathLike[str]) -> Path | None:
     """Return the local directory of a location without starting Spark, or None if it may be a schema or remote."""
     location = os.fspath(where)
     path = normalize_path(location)
-    configured = {"HADOOP_CONF_DIR", "DATABRICKS_RUNTIME_VERSION"} & os.environ.keys()
-    if location.startswith("file:") or (Path(path).exists() and not configured):
+    cluster_variables = {"HADOOP_CONF_DIR", "DATABRICKS_RUNTIME_VERSION"} & os.environ.keys()
+    if location.startswith("file:") or (Path(path).exists() and not cluster_variables):
         return Path(path).absolute()
-    may_be_remote = REMOTE.match(path) or SCHEMA.fullmatch(path) or configured
+    may_be_remote = REMOTE.match(path) or SCHEMA.fullmatch(path) or cluster_variables
     session = SparkSession.getActiveSession()
     return None if may_be_remote or (session and not files_are_local(session)) else Path(path).absolute()
 
 
 def unambiguous_local_folder(location: str) -> Path | None:
     """Return the local directory of a location, or None if any setting might make Spark resolve it differently."""
-    hints = {*EXTERNAL_SESSION_VARIABLES, "HADOOP_CONF_DIR", "SPARK_CONF_DIR"} & os.environ.keys()
+    spark_variables = {*EXTERNAL_SESSION_VARIABLES, "HADOOP_CONF_DIR", "SPARK_CONF_DIR"} & os.environ.keys()
     defaults = Path(os.environ.get("SPARK_HOME", "/nowhere")) / "conf" / "spark-defaults.conf"
     path = normalize_path(location)
-    hinted = hints or defaults.exists() or REMOTE.match(path) or (SCHEMA.fullmatch(path) and not Path(path).exists())
-    return Path(path).absolute() if location.startswith("file:") or not (hinted or SparkSession.getActiveSession()) else None
+    is_ambiguous = (
+        spark_variables or defaults.exists() or REMOTE.match(path) or (SCHEMA.fullmatch(path) and not Path(path).exists())
+    )
+    return (
+        Path(path).absolute() if location.startswith("file:") or not (is_ambiguous or SparkSession.getActiveSession()) else None
+    )
 
 
 def resolve(location: str, session: Callable[[], SparkSession]) -> tuple[Path | None, list[str] | None]:
@@ -96,8 +100,8 @@ def require_persistent(location: str, session: Callable[[], SparkSession]) -> No
     spark = session()
     directory = spark.conf.get("spark.sql.warehouse.dir") or ""
     with contextlib.suppress(PySparkException), suppress_error_logs():  # the schema may not exist yet
-        described = spark.sql(f"DESCRIBE SCHEMA {quoting.identifier(*split_schema(path))}").collect()
-        directory = {row["info_name"]: row["info_value"] for row in described}.get("Location", directory)
+        schema_info = spark.sql(f"DESCRIBE SCHEMA {quoting.identifier(*split_schema(path))}").collect()
+        directory = {row["info_name"]: row["info_value"] for row in schema_info}.get("Location", directory)
     if contains(directory):
         raise LakeError(
             f"Schema {path} would be stored in a temporary directory and deleted when this command's Spark session ends. "

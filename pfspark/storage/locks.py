@@ -31,7 +31,7 @@ def open_lock_file(path: Path) -> BinaryIO:
         ) from error
 
 
-def lock(file: BinaryIO, folder: Path, operation: int) -> None:
+def lock(file: BinaryIO, lake_dir: Path, operation: int) -> None:
     """Lock a file with `flock`. Raise `BlockingIOError` if a non-blocking request finds it already locked."""
     try:
         fcntl.flock(file, operation)
@@ -40,7 +40,7 @@ def lock(file: BinaryIO, folder: Path, operation: int) -> None:
             raise BlockingIOError from error
         file.close()
         raise LakeError(
-            f"Cannot lock files in {folder}: {error.strerror}. Without locks, concurrent writers could corrupt the lake. Use a "
+            f"Cannot lock files in {lake_dir}: {error.strerror}. Without locks, concurrent writers could corrupt the lake. Use a "
             "file system that supports locks, or a catalog."
         ) from error
 
@@ -50,10 +50,10 @@ def unlock(file: BinaryIO) -> None:
     fcntl.flock(file, fcntl.LOCK_UN)
 
 
-def recorded_ledger_version(folder: Path) -> int:
+def recorded_ledger_version(lake_dir: Path) -> int:
     """Return the ledger version that the last writer recorded in the lock file, or `UNKNOWN_VERSION`."""
     try:
-        return parse_ledger_version(folder.joinpath(WRITER_LOCK).read_bytes())
+        return parse_ledger_version(lake_dir.joinpath(WRITER_LOCK).read_bytes())
     except OSError:
         return UNKNOWN_VERSION
 

@@ -78,20 +78,20 @@ class LedgerWriter:
         rewritten by an uncommitted round is restored, because the ledger has no digest of the rewritten rows.
         """
         snapshot = self._load_snapshot()
-        before = snapshot.row
+        previous = snapshot.row
         if damaged_files := self._tables.damaged_log_files(LEDGER):  # otherwise the lost round numbers would be reused
             raise damage_error(LEDGER, self._tables.where, damaged_files[0])
         self._tables.check_ledger_rollback()
-        self.last = before
+        self.last = previous
         now = datetime.now(UTC)
         row = LedgerRow(
-            round=before.round + 1, kind=RoundKind.OPENED, writer=self.name, began=now, ended=now,
-            versions=before.versions, cursors=before.cursors, next_due=before.next_due, format=before.format,
+            round=previous.round + 1, kind=RoundKind.OPENED, writer=self.name, began=now, ended=now,
+            versions=previous.versions, cursors=previous.cursors, next_due=previous.next_due, format=previous.format,
         )  # fmt: skip
         opened = self.record(row)
         for name in REWRITTEN_TABLES:
-            if name in before.versions and self._tables.was_rewritten(name, before.versions[name]):
-                self._tables.restore_version(name, before.versions[name])
+            if name in previous.versions and self._tables.was_rewritten(name, previous.versions[name]):
+                self._tables.restore_version(name, previous.versions[name])
         return snapshot.after(opened)
 
     def record(self, row: LedgerRow) -> LedgerRow:
@@ -157,7 +157,7 @@ class LedgerWriter:
     def close(self) -> None:
         """Release the writer lock."""
         self.last = None
-        held, self._lock = self._lock, None
-        if held is not None:
-            with suppress(OSError), held:
-                unlock(held)
+        lock_file, self._lock = self._lock, None
+        if lock_file is not None:
+            with suppress(OSError), lock_file:
+                unlock(lock_file)

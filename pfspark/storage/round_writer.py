@@ -43,18 +43,18 @@ def append_round(tables: TableIO, evaluator: Evaluator, number: int, outputs: Ma
     Raises:
         LakeError: If a table cannot be written.
     """
-    new = {name: outputs[name] for name in ROUND_TABLES if name in outputs and not outputs[name].is_empty}
+    non_empty = {name: outputs[name] for name in ROUND_TABLES if name in outputs and not outputs[name].is_empty}
     label = labels.prefix()
 
     def append(name: str) -> None:
-        rows = new[name]
-        by_spark = rows.rows is None or not tables.uses_delta_rs
-        with labels.labelled(tables.spark, f"{label}: append: {name}") if by_spark else nullcontext():
+        rows = non_empty[name]
+        uses_spark = rows.rows is None or not tables.uses_delta_rs
+        with labels.labelled(tables.spark, f"{label}: append: {name}") if uses_spark else nullcontext():
             tables.append(name, rows.frame(tables.spark) if rows.rows is None else rows.rows, number)
 
     with inheriting_thread_pool(tables.session, WRITERS) as threads:
-        appending = threads.map(append, new)
-        numbered = {name: rows.with_constant("round", number).select(schema_of(name)) for name, rows in new.items()}
+        appends = threads.map(append, non_empty)
+        numbered = {name: rows.with_constant("round", number).select(schema_of(name)) for name, rows in non_empty.items()}
         digests = table_digests(evaluator, numbered)
-        list(appending)
-    return Appended(row_counts(new), digests)
+        list(appends)
+    return Appended(row_counts(non_empty), digests)

@@ -50,10 +50,10 @@ class Scratch:
         """Nothing is created until a result is materialized."""
         self._tables = tables
         self._stored: dict[str, ref[Materialized]] = {}
-        self._has_checkpoints = True
+        self._supports_checkpoints = True
         self.is_writer = False
         """Whether this process holds the lake's writer role. A reader may lack the permission to create files in the lake."""
-        self.materializer = Materializer(tuning.session_for_rows, self._keep)
+        self.materializer = Materializer(tuning.session_for_rows, self._materialize)
 
     def __enter__(self) -> Scratch:
         return self
@@ -63,26 +63,26 @@ class Scratch:
 
     def release(self) -> None:
         """Remove the scratch tables that are no longer referenced."""
-        for name in [name for name, kept in self._stored.items() if kept() is None]:
+        for name in [name for name, materialized in self._stored.items() if materialized() is None]:
             del self._stored[name]
             _drop(self._tables, name)
 
-    def _keep(self, frame: DataFrame) -> Materialized:
+    def _materialize(self, frame: DataFrame) -> Materialized:
         folder = self._tables.folder
         is_usable = self.is_writer and not PATTERN_CHARACTERS.search(str(folder))
         if folder is not None and is_usable and not file_systems.executors_are_local(frame.sparkSession):
             return spill.materialize_in_files(frame, folder / SCRATCH)
-        if self._has_checkpoints:
+        if self._supports_checkpoints:
             try:
                 return spill.keep(frame)
             except PySparkException as error:
                 if not UNSUPPORTED.search(str(error)):
                     raise
                 logger.info("Using scratch tables because the session refuses checkpoints: %r", error)
-                self._has_checkpoints = False
-        return self._store(frame)
+                self._supports_checkpoints = False
+        return self._write_scratch_data(frame)
 
-    def _store(self, frame: DataFrame) -> Materialized:
+    def _write_scratch_data(self, frame: DataFrame) -> Materialized:
         name, tables = PREFIX + uuid4().hex, self._tables
         if tables.in_schema:
             frame.write.format("delta").saveAsTable(tables.name(name))
@@ -90,9 +90,9 @@ class Scratch:
         else:
             frame.write.parquet(_path(tables, name))
             stored = frame.sparkSession.read.schema(frame.schema).parquet(_path(tables, name))
-        kept = Materialized(stored, stored.count(), partial(fetch_if_small, stored))
-        self._stored[name] = ref(kept)
-        return kept
+        materialized = Materialized(stored, stored.count(), partial(fetch_if_small, stored))
+        self._stored[name] = ref(materialized)
+        return materialized
 
 
 def sweep(tables: TableIO) -> None:

@@ -165,14 +165,14 @@ class Snapshot:
 
     def _ledger_page(self, after: int | None) -> pa.Table:
         """Return the next rows in order. A damaged ledger may skip or repeat numbers, so pages end at a stored number."""
-        later = pc.scalar(True) if after is None else pc.field("round") > after
-        if numbers := self.arrow(LEDGER, later, ["round"]):
+        is_later = pc.scalar(True) if after is None else pc.field("round") > after
+        if numbers := self.arrow(LEDGER, is_later, ["round"]):
             last = pc.max(numbers["round"].sort()[:LEDGER_PAGE])
-            if (page := self.arrow(LEDGER, later & (pc.field("round") <= last))) is not None:
+            if (page := self.arrow(LEDGER, is_later & (pc.field("round") <= last))) is not None:
                 return page.sort_by("round")
         rows = self.read(LEDGER).where("true" if after is None else f"round > {after}")
-        wanted = rows.select("round").orderBy("round").limit(LEDGER_PAGE)
-        return rows.join(F.broadcast(wanted), "round", "left_semi").toArrow().sort_by("round")
+        page_rounds = rows.select("round").orderBy("round").limit(LEDGER_PAGE)
+        return rows.join(F.broadcast(page_rounds), "round", "left_semi").toArrow().sort_by("round")
 
     def broken_links(self) -> int:
         """Count the ledger rows whose number or digest does not follow from the previous row."""
@@ -229,13 +229,13 @@ class Snapshot:
         except PySparkException as error:
             if version is None or "TIME_TRAVEL_BEYOND_DELETED_FILE_RETENTION" not in str(error):
                 raise
-            later = (
+            later_version = (
                 self.tables.last_append(name, version)
                 if name in ROUND_TABLES
                 else self.tables.last_equivalent_version(name, version)
             )
-            logger.info("Reading version %d of %s, because version %d is past its retention", later, name, version)
-            return self.tables.read_raw(name, later)
+            logger.info("Reading version %d of %s, because version %d is past its retention", later_version, name, version)
+            return self.tables.read_raw(name, later_version)
 
     def _exclude_uncommitted(self, rows: DataFrame) -> DataFrame:
         """Exclude the rows of uncommitted rounds."""
@@ -253,17 +253,19 @@ def resolve_as_of_with_spark(ledger: DataFrame, as_of: AsOf, org: str | None = N
     """Return one row with the result of `ledger.resolve_as_of`, computed by Spark, and the full ledger `row`."""
     number = F.col("round")
     if isinstance(as_of, datetime):
-        own = F.filter("turns", lambda turn: turn["org"] == org) if org is not None else F.col("turns")
-        round_time = F.array_max(F.transform(own, lambda turn: turn["now"]))
-        beyond = ledger.agg(F.min(F.when(round_time > F.lit(as_of), number)).alias("beyond"))
-        ledger = ledger.crossJoin(beyond)
-        wanted = (F.coalesce(round_time, "ended") <= F.lit(as_of)) & (F.col("beyond").isNull() | (number < F.col("beyond")))
+        org_times = F.filter("turns", lambda turn: turn["org"] == org) if org is not None else F.col("turns")
+        round_time = F.array_max(F.transform(org_times, lambda turn: turn["now"]))
+        first_later_round = ledger.agg(F.min(F.when(round_time > F.lit(as_of), number)).alias("first_later_round"))
+        ledger = ledger.crossJoin(first_later_round)
+        is_candidate = (F.coalesce(round_time, "ended") <= F.lit(as_of)) & (
+            F.col("first_later_round").isNull() | (number < F.col("first_later_round"))
+        )
     else:
-        wanted = number <= as_of if as_of is not None else F.lit(True)
+        is_candidate = number <= as_of if as_of is not None else F.lit(True)
     opened = F.when(F.col("kind") == RoundKind.OPENED, number)
-    picked = F.max_by(F.struct(*TABLES[LEDGER].names), F.when(wanted, number))
+    resolved_row = F.max_by(F.struct(*TABLES[LEDGER].names), F.when(is_candidate, number))
     restores = F.when(F.col("kind") == RoundKind.RESTORED, F.struct("round", "restored"))
     uncommitted = F.slice(F.collect_list(opened), 1, MAX_UNCOMMITTED + 1)  # one more shows that the list is incomplete
-    aggregates = [picked.alias("row"), uncommitted.alias("void"), F.max("round").alias("last")]
-    aggregates += [F.collect_list(restores).alias("restores"), F.max(F.array_max("turns.now")).alias("furthest")]
+    aggregates = [resolved_row.alias("row"), uncommitted.alias("uncommitted"), F.max("round").alias("last")]
+    aggregates += [F.collect_list(restores).alias("restores"), F.max(F.array_max("turns.now")).alias("latest_round_time")]
     return ledger.agg(*aggregates, F.max("format").alias("format"))

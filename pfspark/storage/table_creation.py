@@ -45,7 +45,7 @@ def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
         **retention,
         "delta.enableChangeDataFeed": str(name == "edits").lower(),
     }
-    listed = ", ".join(f"{quoting.literal(key)} = {quoting.literal(value)}" for key, value in properties.items())
+    properties_sql = ", ".join(f"{quoting.literal(key)} = {quoting.literal(value)}" for key, value in properties.items())
     try:
         if (table_dir := tables.local_path(name)) and not table_dir.exists():
             comments = {each.name: each.says for each in table.columns}
@@ -54,7 +54,9 @@ def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
                 return
             except DeltaRsUnsupportedError as error:
                 logger.info("Creating %s with Spark, because delta-rs cannot: %s", name, error)
-        _create_with_spark(tables, name, f"({columns}) USING DELTA COMMENT {quoting.literal(table.row)} TBLPROPERTIES ({listed})")
+        _create_with_spark(
+            tables, name, f"({columns}) USING DELTA COMMENT {quoting.literal(table.row)} TBLPROPERTIES ({properties_sql})"
+        )
     except Exception as error:
         if isinstance(error, LakeError) or not (isinstance(error, SPARK_ERRORS) or is_storage_error(error)):
             raise
@@ -67,7 +69,7 @@ def add_tables(tables: TableIO, names: Iterable[str]) -> None:
     Raises:
         LakeError: If a name is taken by something else, in which case nothing is created, or a table cannot be written.
     """
-    missing = [name for name in names if not _is_added(tables, name)]
+    missing = [name for name in names if not _already_exists(tables, name)]
     retention = {key: value for key, value in _properties(tables, LEDGER).items() if key in RETENTION}
     for name in missing:
         tables.hook(f"before creating {name}")
@@ -104,7 +106,7 @@ def drop(tables: TableIO, name: str) -> None:
         raise write_error(tables.where, name, error) from error
 
 
-def _is_added(tables: TableIO, name: str) -> bool:
+def _already_exists(tables: TableIO, name: str) -> bool:
     if tables.folder is not None:
         table_dir = tables.folder / name
         _clear_half_created(table_dir)
@@ -162,12 +164,12 @@ def prepare_location(tables: TableIO) -> None:
     if tables.folder:
         try:
             tables.folder.mkdir(parents=True, exist_ok=True)
-            others = sorted({*os.listdir(tables.folder)} - {*TABLES} - sidecar_files.NAMES)
+            foreign_files = sorted({*os.listdir(tables.folder)} - {*TABLES} - sidecar_files.NAMES)
         except OSError as error:
             raise LakeError(f"Cannot create a lake at {tables.where}: {error.strerror}. Choose a writable directory.") from error
-        if others:
+        if foreign_files:
             raise LakeError(
-                f"Directory {tables.where} is not empty (it contains {others[0]!r}). Choose a new or empty directory."
+                f"Directory {tables.where} is not empty (it contains {foreign_files[0]!r}). Choose a new or empty directory."
             )
 
 

@@ -75,7 +75,7 @@ def _overwrites(commit: Mapping[str, Any]) -> bool:
     return (commit["operationParameters"] or {}).get("mode") == "Overwrite"
 
 
-def _only_adds(commit: Mapping[str, Any]) -> bool:
+def _is_append_only(commit: Mapping[str, Any]) -> bool:
     return commit["operation"] in APPEND_OPERATIONS and not _overwrites(commit)
 
 
@@ -187,9 +187,9 @@ class TableIO:
 
     def versions(self, names: Iterable[str]) -> dict[str, int]:
         """Return the latest version of each table."""
-        wanted = list(names)
+        table_names = list(names)
         with self.threads() as threads:
-            return dict(zip(wanted, threads.map(self.version, wanted), strict=True))
+            return dict(zip(table_names, threads.map(self.version, table_names), strict=True))
 
     def threads(self) -> ThreadPoolExecutor:
         """Return a thread pool for concurrent table operations. Spark jobs in it inherit the caller's properties."""
@@ -197,13 +197,13 @@ class TableIO:
 
     def last_equivalent_version(self, name: str, version: int) -> int:
         """Return the latest version that differs from this one only by maintenance commits."""
-        return self._last_of_run(name, version, lambda commit: commit["operation"] in MAINTENANCE_OPERATIONS)
+        return self._last_consecutive_version(name, version, lambda commit: commit["operation"] in MAINTENANCE_OPERATIONS)
 
     def last_append(self, name: str, version: int) -> int:
         """Return the newest version that differs from this one only by appends and compaction."""
-        return self._last_of_run(name, version, _only_adds)
+        return self._last_consecutive_version(name, version, _is_append_only)
 
-    def _last_of_run(self, name: str, version: int, accepts: Callable[[Mapping[str, Any]], bool]) -> int:
+    def _last_consecutive_version(self, name: str, version: int, accepts: Callable[[Mapping[str, Any]], bool]) -> int:
         accepted = {commit["version"] for commit in self._commits(name, version) if accepts(commit)}
         while version + 1 in accepted:
             version += 1
@@ -226,12 +226,12 @@ class TableIO:
 
     def _commits(self, name: str, since: int) -> Sequence[Mapping[str, Any]]:
         """Return the commits of a table after version `since`. The history is not read if there are none."""
-        newer = self.version(name) - since
-        if newer <= 0:
+        commit_count = self.version(name) - since
+        if commit_count <= 0:
             return []
-        if (table_dir := self.local_path(name)) and (commits := delta_rs.commits(table_dir, newer)) is not None:
+        if (table_dir := self.local_path(name)) and (commits := delta_rs.commits(table_dir, commit_count)) is not None:
             return commits
-        return [row.asDict() for row in self.spark.sql(f"DESCRIBE HISTORY {self.name(name)} LIMIT {newer}").collect()]
+        return [row.asDict() for row in self.spark.sql(f"DESCRIBE HISTORY {self.name(name)} LIMIT {commit_count}").collect()]
 
     def ledger(self) -> CachedLedger | None:
         """Return the cached ledger, brought up to date, or None if only Spark can read it or it is too large to cache."""
@@ -271,15 +271,15 @@ class TableIO:
                 report old rows as new.
         """
         for commit in self._commits("edits", first):
-            if commit["version"] <= last and not _only_adds(commit):
+            if commit["version"] <= last and not _is_append_only(commit):
                 raise RewrittenError(
                     f"Version {commit['version']} of table `edits` in {self.where} was written by {commit['operation']}, not "
                     "by an append."
                 )
         if table_dir := self.local_path("edits"):
-            fresh = delta_rs.added(table_dir, arrow_schema_of("edits"), first, last)
-            if fresh is not None:
-                return fresh
+            appended = delta_rs.read_appended(table_dir, arrow_schema_of("edits"), first, last)
+            if appended is not None:
+                return appended
         reader = self.spark.read.option("readChangeFeed", "true").option("startingVersion", str(first + 1))
         reader = reader.option("endingVersion", str(last))
         feed = reader.table(self.name("edits")) if self._schema else reader.format("delta").load(f"{self._spark_path}/edits")
@@ -311,12 +311,12 @@ class TableIO:
 
         Each partition of `rows` becomes its own files, in the same order, so that Delta can skip files by key range.
         """
-        written_by = {"userMetadata": str(round), "txnAppId": TXN_APP_ID, "txnVersion": str(round)}
+        transaction = {"userMetadata": str(round), "txnAppId": TXN_APP_ID, "txnVersion": str(round)}
         layout = {
             "optimizeWrite": "false",
             "maxRecordsPerFile": str(MAX_ROWS_PER_FILE),
         }  # an optimized write would shuffle the rows
-        options = {"replaceWhere": f"round <= {round}", **written_by, **layout}
+        options = {"replaceWhere": f"round <= {round}", **transaction, **layout}
         self.save(name, rows.select(*TABLES[name].names), "overwrite", options)
 
     def restore_version(self, name: str, version: int) -> None:
@@ -333,15 +333,15 @@ class TableIO:
 
     def delete_matching(self, name: str, keys: DataFrame, condition: str) -> int:
         """Delete the rows that match a row of `keys` and satisfy `condition` in one commit, and return their number."""
-        view = f"pfspark_{name}_that_go"
-        join = " AND ".join(f"{name}.{column} = {view}.{column}" for column in keys.columns)
-        statement = f"MERGE INTO {self.name(name)} AS {name} USING {view} ON {join} AND {condition} WHEN MATCHED THEN DELETE"
+        view_name = f"pfspark_{name}_to_delete"
+        join = " AND ".join(f"{name}.{column} = {view_name}.{column}" for column in keys.columns)
+        statement = f"MERGE INTO {self.name(name)} AS {name} USING {view_name} ON {join} AND {condition} WHEN MATCHED THEN DELETE"
         with self._append_lock(name):
-            keys.createOrReplaceTempView(view)
+            keys.createOrReplaceTempView(view_name)
             try:
                 return int(self._run_with_retry(name, lambda: keys.sparkSession.sql(statement).collect()[0]["num_deleted_rows"]))
             finally:
-                keys.sparkSession.catalog.dropTempView(view)
+                keys.sparkSession.catalog.dropTempView(view_name)
 
     def optimize_and_vacuum(self, name: str, *, optimize: bool = True) -> bool:
         """Compact and vacuum a table. Return False if a step was skipped because only the table's catalog may run it."""
@@ -457,10 +457,10 @@ class TableIO:
             if isinstance(error, PySparkException):
                 raise
             raise as_damage_error(error) or read_error(self.where, name, error) from error  # such as unreachable storage
-        added = [column for column in ADDED_COLUMNS.get(name, ()) if column not in rows.columns]
-        if not added:  # Spark Connect rejects withColumns({})
+        absent_columns = [column for column in ADDED_COLUMNS.get(name, ()) if column not in rows.columns]
+        if not absent_columns:  # Spark Connect rejects withColumns({})
             return rows
-        return rows.withColumns({column: F.lit(None).cast(schema_of(name)[column].dataType) for column in added})
+        return rows.withColumns({column: F.lit(None).cast(schema_of(name)[column].dataType) for column in absent_columns})
 
     def damaged_log_files(self, name: str) -> list[str]:
         """Return the missing or corrupt log files of a local table. See `delta_log.damaged_log_files`."""

@@ -122,10 +122,10 @@ class Tables(TableIO):
         return Snapshot(
             self,
             row,
-            cap_uncommitted(resolved["void"]),
+            cap_uncommitted(resolved["uncommitted"]),
             restores,
             user_versions,
-            furthest=resolved["furthest"],
+            furthest=resolved["latest_round_time"],
             follows_tidying=follows_maintenance,
         )
 

@@ -147,7 +147,7 @@ def test_reopened_lake_continues_from_the_state_tables(
 def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(catalog_lake: str, spark: SparkSession) -> None:
     tables = Tables(spark, catalog_lake)
     storage = scratch.Scratch(tables)
-    storage._has_checkpoints = False  # as on serverless compute
+    storage._supports_checkpoints = False  # as on serverless compute
     with storage:
         kept = storage.materializer.keep(spark.range(3))
     assert (kept.rows, kept.frame.count(), len(tables.list_tables(scratch.PREFIX))) == (3, 3, 1)

@@ -33,7 +33,7 @@ def gap_rows(spark: SparkSession, array: list[Any], steps: list[Any], timed: lis
         name: local_frame(spark, rows_of(name, rows), schema_of(name)) for name, rows in (("array", array), ("backfill", steps))
     }
     due = local_frame(spark, rows_of("array", timed), schema_of("array")).withColumnRenamed("heard", "due")
-    rows = gaps(frames["array"], steps=frames["backfill"], timed=due).toArrow().to_pylist()
+    rows = gaps(frames["array"], backfill_events=frames["backfill"], with_due=due).toArrow().to_pylist()
     rows.sort(key=lambda row: (row["store"], row["origin"], row["cn_min"]))
     values = [(row["cn_min"], row["cn_max"], row["attempt"], row["of"], row["due"]) for row in rows]
     return [(*each[:-1], each[-1] and (each[-1] - MONDAY) // timedelta(hours=1)) for each in values]

@@ -5,7 +5,7 @@ from itertools import permutations
 
 from pfspark.lake import Lake
 from pfspark.model.keys import STORE_KEY
-from pfspark.replication.directory import entries
+from pfspark.replication.directory import latest_per_key
 from pfspark.spark.conversion import rows_of
 from tests.support.frames import values
 
@@ -18,7 +18,7 @@ def test_latest_valid_directory_entry_wins_in_any_order():
     variants = [{"site": "X"}, {"site": "Y"}, {"at": NOW - timedelta(days=1)}, {"at": OUT_OF_RANGE}, {"org": None}]
     rows = rows_of("stores", [{"org": "o", "store": "A", "site": "Z", "at": NOW} | each for each in variants])
     for order in permutations(range(rows.num_rows)):
-        [current] = entries(rows.take(list(order)), STORE_KEY).to_pylist()
+        [current] = latest_per_key(rows.take(list(order)), STORE_KEY).to_pylist()
         assert (current["site"], current["retired"]) == ("Y", False)
 
 

@@ -87,9 +87,9 @@ def test_ledger_lookup_agrees_between_arrow_and_spark(copy_busy_lake: LakeCopier
         from_arrow, from_spark = tables._resolve_from_cache(moment, org), tables._resolve_with_spark(moment, org)
         assert from_arrow is not None and from_arrow.pop("round") == (from_spark["row"] or {}).get("round")
         restores = sorted((row["round"], row["restored"]) for row in from_spark["restores"])
-        assert {**from_arrow, "void": sorted(from_arrow["void"])} == {
+        assert {**from_arrow, "uncommitted": sorted(from_arrow["uncommitted"])} == {
             **from_spark,
-            "void": sorted(from_spark["void"]),
+            "uncommitted": sorted(from_spark["uncommitted"]),
             "restores": from_arrow["restores"],
         }
         assert [(row["round"], row["restored"]) for row in from_arrow["restores"]] == restores

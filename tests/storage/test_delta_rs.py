@@ -516,7 +516,7 @@ def test_many_files_are_read_concurrently(tmp_path: Path) -> None:
     delta_rs.create(path, schema, {"n": "a number"}, "a number", {})
     for n in range(delta_rs.PARALLEL_READ_FILES + 1):
         delta_rs.append(path, pa.table({"n": [n]}, schema), None)
-    result = delta_rs.read(path, schema, keep=pc.field("n") >= 3)
+    result = delta_rs.read(path, schema, row_filter=pc.field("n") >= 3)
     assert result is not None and sorted(result["n"].to_pylist()) == [*range(3, delta_rs.PARALLEL_READ_FILES + 1)]
     assert delta_rs.read(path, pa.schema([("other", pa.int64())])) is None
 

@@ -25,8 +25,8 @@ def table(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Path:
 
 def test_healthy_table_needs_no_fallback(table: Path, caplog: pytest.LogCaptureFixture) -> None:
     assert [(commit["version"], commit["operation"]) for commit in delta_rs.commits(table, 2)] == [(2, "WRITE"), (1, "WRITE")]
-    assert delta_rs.read(table, SCHEMA, keep=pc.field("n") > 0).to_pylist() == [{"n": 1}]
-    assert delta_rs.added(table, SCHEMA, 1, 2).to_pylist() == [{"n": 1}]
+    assert delta_rs.read(table, SCHEMA, row_filter=pc.field("n") > 0).to_pylist() == [{"n": 1}]
+    assert delta_rs.read_appended(table, SCHEMA, 1, 2).to_pylist() == [{"n": 1}]
     assert delta_rs.optimize_and_vacuum(table)
     assert (delta_rs.count(table), delta_rs.file_count(table)) == (2, 1)
     assert caplog.messages == []
@@ -39,7 +39,7 @@ def test_fallback_logs_its_cause(
 ) -> None:
     for file in table.glob(files):
         file.write_bytes(file.read_bytes()[:50])
-    assert delta_rs.read(table, SCHEMA, keep=keep) is None
+    assert delta_rs.read(table, SCHEMA, row_filter=keep) is None
     [message] = caplog.messages
     assert str(table) in message and cause in message
 
@@ -48,4 +48,4 @@ def test_programming_error_propagates(table: Path) -> None:
     with pytest.raises(TypeError):
         delta_rs.commits(table, "two")
     with pytest.raises(AttributeError):
-        delta_rs.added(table, None, 0, 2)
+        delta_rs.read_appended(table, None, 0, 2)

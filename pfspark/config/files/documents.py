@@ -73,8 +73,8 @@ def parse_toml(text: str, file: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        found = re.search(r"at line (\d+)", str(error))
-        line = found[1] if found else len(text.splitlines())
+        line_match = re.search(r"at line (\d+)", str(error))
+        line = line_match[1] if line_match else len(text.splitlines())
         hint = (
             r" Put a path with backslashes in single quotes, as in '\Sales\North'."
             if '"\\' in text and _BAD_ESCAPE.match(str(error))

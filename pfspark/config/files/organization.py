@@ -71,25 +71,25 @@ def read(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> O
 
 
 def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> OrganizationSpec:
-    top = grammar.Organization.read(dict(document))
-    declared = {name: _columns(settings) for name, settings in parse_stores(top.stores, grammar.DeclaredStore).items()}
+    config = grammar.Organization.read(dict(document))
+    declared = {name: _columns(settings) for name, settings in parse_stores(config.stores, grammar.DeclaredStore).items()}
     sites = {**stores, **{name: settings["site"] for name, settings in declared.items() if "site" in settings}}
     context = grammar.ParseContext(stores=sorted({**stores, **declared}))
-    links = parse_links(top.links, sorted(set(sites.values())))
-    entries = folders_by_path(top.folders)
+    links = parse_links(config.links, sorted(set(sites.values())))
+    entries = folders_by_path(config.folders)
     return OrganizationSpec(
         file=file,
-        name=top.name,
-        profile=top.profile,
-        options=top.policy,
-        start=top.start,
-        suspended=top.suspended,
+        name=config.name,
+        profile=config.profile,
+        options=config.policy,
+        start=config.start,
+        suspended=config.suspended,
         stores=declared,
-        hosts=parse_hosts(top.hosts),
+        hosts=parse_hosts(config.hosts),
         links={(link.from_site, link.to_site): {"cost": link.cost, "delay_s": int(link.delay.total_seconds())} for link in links},
         folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=_depth)},
         left_out=tuple(
-            [key for key in SCENARIO_KEYS if key in top.specified()]
+            [key for key in SCENARIO_KEYS if key in config.specified()]
             + [HOLDS_KEY] * any(isinstance(x, dict) and HOLDS_KEY in x for x in entries.values())
         ),
     )

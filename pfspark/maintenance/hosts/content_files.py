@@ -100,8 +100,8 @@ def _drop(tables: TableIO, files: Sequence[Path]) -> None:
 
     assert tables.folder is not None
     table_dir = tables.folder / "content"
-    with open_lock_file(tables.folder / APPEND_LOCK) as held:
-        lock(held, tables.folder, fcntl.LOCK_EX)
+    with open_lock_file(tables.folder / APPEND_LOCK) as lock_file:
+        lock(lock_file, tables.folder, fcntl.LOCK_EX)
         try:
             for path in filter(Path.exists, files):
                 (table_dir / QUARANTINE).mkdir(exist_ok=True)
@@ -110,4 +110,4 @@ def _drop(tables: TableIO, files: Sequence[Path]) -> None:
                 hooks = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
                 table.repair(post_commithook_properties=hooks)
         finally:
-            unlock(held)
+            unlock(lock_file)

@@ -44,17 +44,17 @@ def read_copies(head: Head, org: str, read_peers: PeerSource) -> PeerCopies:
     """Read the committed state of an organization's other hosts. Without hosts, nothing is read."""
     if org not in head.hosts:
         return PeerCopies()
-    found: dict[str, tuple[DataFrame, DataFrame]] = {}
+    by_host: dict[str, tuple[DataFrame, DataFrame]] = {}
     for peer in read_peers():
         try:
-            for theirs in readable_states(head.state, org, [peer]).values():
+            for peer_state in readable_states(head.state, org, [peer]).values():
                 # The peer's cursor and state come from one round, so each message is counted exactly once.
-                copies = _copies(theirs, unpulled(head, org, peer.host, peer.acknowledged))
-                found[peer.host] = head.state.evaluator.run(copies).node, theirs.node("changes")
+                copies = _copies(peer_state, unpulled(head, org, peer.host, peer.acknowledged))
+                by_host[peer.host] = head.state.evaluator.run(copies).node, peer_state.node("changes")
         except READ_ERRORS as error:
             logger.warning("The replication state of host %s cannot be read: %s", peer.host, short_cause(error))
-    unread = tuple(host for host in head.hosts[org].peers if host not in found)
-    return PeerCopies(tuple(ranges for ranges, _ in found.values()), tuple(changes for _, changes in found.values()), unread)
+    unread = tuple(host for host in head.hosts[org].peers if host not in by_host)
+    return PeerCopies(tuple(ranges for ranges, _ in by_host.values()), tuple(changes for _, changes in by_host.values()), unread)
 
 
 def lost_edits(head: Head, org: str, ingested: Relation, changes: Relation, read_peers: PeerSource) -> Relation:

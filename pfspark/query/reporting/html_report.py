@@ -96,13 +96,13 @@ def report_data(reader: SnapshotReader, org: str) -> ReportData:
     at, row, stores = reader.at[org], reader.snapshot.row, reader.views[org].stores
     state = reader.replication.restricted(organizations([org]))
     evaluator = state.evaluator
-    known = reader.with_peers(PEER_TABLES, organizations([org])) if org in reader.hosts else state
-    gaps = evaluator.run(store_state.gaps(known)).node
-    replicas = with_paths(store_state.replicas(known), paths=folder_paths(known))
-    folders = evaluator.run(overview.folders(replicas, gaps=gaps, unequal=store_state.out_of_sync(known)))
+    all_hosts = reader.with_peers(PEER_TABLES, organizations([org])) if org in reader.hosts else state
+    gaps = evaluator.run(store_state.gaps(all_hosts)).node
+    replicas = with_paths(store_state.replicas(all_hosts), paths=folder_paths(all_hosts))
+    folders = evaluator.run(overview.folders(replicas, gaps=gaps, unequal=store_state.out_of_sync(all_hosts)))
     listed = _folders(evaluator, folders.node, stores, at)
     [totals] = evaluator.collect(store_state.totals(state)).to_pylist() or [store_state.EMPTY_SUMMARY]
-    local_gaps = gaps if known is state else store_state.gaps(state)
+    local_gaps = gaps if all_hosts is state else store_state.gaps(state)
     since = evaluator.collect(overview.gaps_by_store(local_gaps))["missing_since"].drop_null().to_pylist()
     why = lake_queries.why_records(reader, lake_queries.why(reader, org))
     return {
@@ -118,15 +118,15 @@ def report_data(reader: SnapshotReader, org: str) -> ReportData:
         **{name: totals[name] for name in ("replicas", "missing", "lost", "waiting")},
         "oldest": show_span(at - min(since)) if since else None,
         "audit": last_audit(reader.snapshot),
-        "sets": list(_sets(evaluator, listed, stores, store_state.held(known), gaps)),
+        "sets": list(_plotted_ranges(evaluator, listed, stores, store_state.held(all_hosts), gaps)),
         "causes": list(counted(why))[:MAX_CAUSES],
         **_history(reader, state, org),
-        **_hosts(reader, known, org),
+        **_hosts(reader, all_hosts, org),
     }
 
 
-def _hosts(reader: SnapshotReader, known: ReplicationState, org: str) -> ReportData:
-    """Return this host, its peers, and the stores that `known` does not cover. One lake has none of them."""
+def _hosts(reader: SnapshotReader, all_hosts: ReplicationState, org: str) -> ReportData:
+    """Return this host, its peers, and the stores that `all_hosts` does not cover. One lake has none of them."""
     if org not in reader.hosts:
         return {"host": None, "peers": [], "unread": []}
     topology = reader.hosts[org]
@@ -136,7 +136,7 @@ def _hosts(reader: SnapshotReader, known: ReplicationState, org: str) -> ReportD
             {**peer, "state": peer_status.describe(peer), "is_current": peer_status.is_current(peer)}
             for peer in reader.peer_records(org)
         ],
-        "unread": sorted(hosts.unread_stores(known, org).keys() - topology.retired),
+        "unread": sorted(hosts.unread_stores(all_hosts, org).keys() - topology.retired),
     }
 
 
@@ -171,16 +171,16 @@ def _folders(evaluator: Evaluator, folders: DataFrame, stores: Sequence[str], at
     return rows
 
 
-def _sets(
+def _plotted_ranges(
     evaluator: Evaluator, folders: Mapping[str, JsonRecord], stores: Sequence[str], held: DataFrame, gaps: DataFrame
 ) -> Iterator[JsonRecord]:
     """Yield the held and missing ranges of the first out-of-sync folders, by origin."""
     chosen = [folder for folder, row in folders.items() if not row["equal"]][:MAX_PLOTTED_FOLDERS]
     keys = Relation.of(({"folder": folder} for folder in chosen), "folder string")
-    found: dict[str, dict[str, list[JsonRecord]]] = {folder: defaultdict(list) for folder in chosen}
+    ranges_by_folder: dict[str, dict[str, list[JsonRecord]]] = {folder: defaultdict(list) for folder in chosen}
     for each in evaluator.records(overview.ranges(keys.node, held=held, gaps=gaps), ["folder", "origin", "store", "cn_min"]):
-        found[each["folder"]][each["origin"]].append(each)
-    for folder, by_origin in found.items():
+        ranges_by_folder[each["folder"]][each["origin"]].append(each)
+    for folder, by_origin in ranges_by_folder.items():
         row = folders[folder]
         holders = [store for store, cell in zip(stores, row["cells"], strict=True) if cell]
         for origin in sorted(by_origin, key=cntext.label_key):
@@ -203,22 +203,22 @@ def _history(reader: SnapshotReader, state: ReplicationState, org: str) -> Repor
 
     sent = traffic.deliveries(read("messages"))
     points = traffic.missing_over_time(read("backfill"), read("state"), read("replicas"))
-    opened = evaluator.records(traffic.downsampled(points, buckets=CHART_BUCKETS), ["at"])
+    missing_points = evaluator.records(traffic.downsampled(points, buckets=CHART_BUCKETS), ["at"])
     by_link = traffic.by_link(sent, stores=state.node("stores"), links=state.node("links"))
     links = list(evaluator.records(by_link, ["from_site", "to_site"]))
-    last = evaluator.collect(
+    latest = evaluator.collect(
         evaluator.plan(traffic.with_losses(traffic.latest(sent, limit=MAX_PLOTTED_DELIVERIES), read("receipts")))
     )
-    names.prefetch(last["folder"].unique().to_pylist())
+    names.prefetch(latest["folder"].unique().to_pylist())
     return {
-        "open": [[int(row["at"].timestamp()), row["open"]] for row in opened],
+        "open": [[int(row["at"].timestamp()), row["open"]] for row in missing_points],
         "links": [{name: row[name] for name in ("from_site", "to_site", "cost", "letters", "bytes")} for row in links],
         "letters": [
             [
                 int(row["at"].timestamp()), row["store"], row["peer"], TYPES.index(row["type"]),
                 names.path(row["store"], row["folder"]), row["lost"],
             ]
-            for row in last.sort_by([("at", "ascending"), ("message_id", "descending"), ("peer", "descending")]).to_pylist()
+            for row in latest.sort_by([("at", "ascending"), ("message_id", "descending"), ("peer", "descending")]).to_pylist()
         ],
         "sent": sum(row["letters"] for row in links), "types": [str(kind) for kind in TYPES],
     }  # fmt: skip

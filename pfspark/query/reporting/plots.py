@@ -46,12 +46,12 @@ def picture(sets: Mapping[str, cntext.CnSet], missing: Mapping[str, cntext.CnSet
     figure = make_subplots(rows=1, cols=max(len(origins), 1), shared_yaxes=True, subplot_titles=origins, horizontal_spacing=0.03)
     names = list(dict.fromkeys([*sets, *gaps]))
     for column, origin in enumerate(origins, 1):
-        for layer, colour in ((sets, HELD), (gaps, MISSING)):
+        for layer, color in ((sets, HELD), (gaps, MISSING)):
             for name in names:
                 for low, high in layer.get(name, {}).get(origin, ()):
                     span = f"{origin}:{low}-{high}" if high > low else f"{origin}:{low}"
                     bar = Bar(
-                        y=[name], x=[high - low + 1], base=[low - 0.5], orientation="h", marker_color=colour, hovertext=span,
+                        y=[name], x=[high - low + 1], base=[low - 0.5], orientation="h", marker_color=color, hovertext=span,
                         hoverinfo="text", showlegend=False,
                     )  # fmt: skip
                     figure.add_trace(bar, row=1, col=column)
@@ -94,7 +94,7 @@ def timeline(hops: Iterable[Mapping[str, Any]], title: str = "") -> Figure:
         message_id = hop.get("message_id")
         begin = first.setdefault(message_id, hop) if message_id else hop
         if begin["store"] != hop["store"]:
-            line = {"color": _colour([hop]), "width": 1.5, "dash": "dot" if _colour([hop]) == MISSING else "solid"}
+            line = {"color": _color([hop]), "width": 1.5, "dash": "dot" if _color([hop]) == MISSING else "solid"}
             ends = {"x": [begin["at"], hop["at"]], "y": [begin["store"], hop["store"]]}
             figure.add_trace(Scatter(**ends, mode="lines", line=line, hoverinfo="skip", showlegend=False))
     for (at, store), group in groupby(sorted(events, key=lambda hop: (hop["at"], stores.index(hop["store"]))), _time_and_store):
@@ -102,7 +102,7 @@ def timeline(hops: Iterable[Mapping[str, Any]], title: str = "") -> Figure:
         figure.add_trace(Scatter(
             x=[at], y=[store], mode="markers+text", text=["<br>".join(hop["what"] for hop in simultaneous)],
             textposition="top center" if store == stores[0] else "bottom center", cliponaxis=False,
-            marker={"color": _colour(simultaneous), "size": 12, "symbol": "x" if _colour(simultaneous) == MISSING else "circle"},
+            marker={"color": _color(simultaneous), "size": 12, "symbol": "x" if _color(simultaneous) == MISSING else "circle"},
             hovertext=["<br>".join(hop["says"] for hop in simultaneous)], hoverinfo="x+text", showlegend=False,
         ))  # fmt: skip
     figure.update_yaxes(type="category", categoryorder="array", categoryarray=stores, range=[len(stores) - 0.3, -0.7])
@@ -118,7 +118,7 @@ def _time_and_store(hop: Mapping[str, Any]) -> tuple[datetime, str]:
     return hop["at"], hop["store"]
 
 
-def _colour(hops: Iterable[Mapping[str, Any]]) -> str:
+def _color(hops: Iterable[Mapping[str, Any]]) -> str:
     return MISSING if {"lost", "refused"} & {hop["what"] for hop in hops} else HELD
 
 

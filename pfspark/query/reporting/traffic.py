@@ -12,34 +12,38 @@ from pfspark.query.explain.why_queries import own_entries
 from pfspark.spark.dag import rule
 
 
-@rule("org string, at timestamp, open bigint", needs=("steps",))
-def missing_over_time(steps: DataFrame, state: DataFrame, replicas: DataFrame) -> DataFrame:
+@rule("org string, at timestamp, open bigint", needs=("backfill_events",))
+def missing_over_time(backfill_events: DataFrame, state: DataFrame, replicas: DataFrame) -> DataFrame:
     """Return the number of detected but missing changes (`open`) of each organization, at each time when it changed.
 
-    `steps`, `state` and `replicas` are rows of the `backfill`, `state` and `replicas` tables. A gap opens when it is detected. It
-    closes when the store applies the change (R88, R90) or its replica is deleted.
+    `backfill_events`, `state` and `replicas` are rows of the `backfill`, `state` and `replicas` tables. A gap opens when it is
+    detected. It closes when the store applies the change (R88, R90) or its replica is deleted.
     """
     detected = cnset.canonical(
-        steps.where(F.col("step") == BackfillStep.HEARD).select(*REPLICA_RANGE_KEY, "at"), [*REPLICA_ORIGIN_KEY, "at"]
+        backfill_events.where(F.col("step") == BackfillStep.HEARD).select(*REPLICA_RANGE_KEY, "at"), [*REPLICA_ORIGIN_KEY, "at"]
     )
     applied = own_entries(state).where(F.col("entry") == Entry.APPLIED).select(*REPLICA_RANGE_KEY, "at")
     deleted = replicas.where(F.col("standing").isin(ReplicaStatus.DELETE_NOW, ReplicaStatus.ERASED)).select(*REPLICA_KEY, "at")
     full_ranges = detected.select(*REPLICA_ORIGIN_KEY).distinct().selectExpr("*", "1L AS cn_min", f"{cntext.MAX_CN}L AS cn_max")
     closed_by_deletion = full_ranges.join(deleted, list(REPLICA_KEY)).select(*REPLICA_RANGE_KEY, "at")
-    ends = (
-        applied.unionByName(closed_by_deletion).unionByName(detected).withColumnRenamed("at", "ends")
+    closing_events = (
+        applied.unionByName(closed_by_deletion).unionByName(detected).withColumnRenamed("at", "closed_at")
     )  # detecting a range again closes the earlier gap and opens a new one
-    cut = cnset.meet(detected, ends, REPLICA_ORIGIN_KEY).where("at < ends")
-    key = [*REPLICA_ORIGIN_KEY, "at", "ends"]
-    later = cut.select(*key).distinct()
-    before = cut.withColumnRenamed("ends", "earlier").join(later, [*REPLICA_ORIGIN_KEY, "at"]).where("earlier < ends")
-    first = cnset.subtract(cut, before.select(*key, "cn_min", "cn_max"), key)  # a gap closes only once
+    closings = cnset.meet(detected, closing_events, REPLICA_ORIGIN_KEY).where("at < closed_at")
+    key = [*REPLICA_ORIGIN_KEY, "at", "closed_at"]
+    closing_times = closings.select(*key).distinct()
+    closed_earlier = (
+        closings.withColumnRenamed("closed_at", "earlier_closed_at")
+        .join(closing_times, [*REPLICA_ORIGIN_KEY, "at"])
+        .where("earlier_closed_at < closed_at")
+    )
+    first_closings = cnset.subtract(closings, closed_earlier.select(*key, "cn_min", "cn_max"), key)  # a gap closes only once
     size = F.col("cn_max") - F.col("cn_min") + 1
-    opened = detected.select("org", "at", size.alias("by"))
-    closed = first.select("org", F.col("ends").alias("at"), (-size).alias("by"))
-    changed = opened.unionByName(closed).groupBy("org", "at").agg(F.sum("by").alias("by")).where("by != 0")
+    opened = detected.select("org", "at", size.alias("delta"))
+    closed = first_closings.select("org", F.col("closed_at").alias("at"), (-size).alias("delta"))
+    changed = opened.unionByName(closed).groupBy("org", "at").agg(F.sum("delta").alias("delta")).where("delta != 0")
     running = Window.partitionBy("org").orderBy("at")
-    return changed.select("org", "at", F.sum("by").over(running).alias("open"))
+    return changed.select("org", "at", F.sum("delta").over(running).alias("open"))
 
 
 @rule(like="points")
@@ -89,7 +93,7 @@ def by_link(sent: DataFrame, *, stores: DataFrame, links: DataFrame) -> DataFram
     sites = stores.select(*STORE_KEY, "site")
     with_sender = sent.join(sites.withColumnRenamed("site", "from_site"), list(STORE_KEY))
     both = with_sender.join(sites.withColumnsRenamed({"store": "peer", "site": "to_site"}), ["org", "peer"])
-    found = both.groupBy("org", "from_site", "to_site").agg(F.count("*").alias("letters"), F.sum("bytes").alias("bytes"))
+    totals = both.groupBy("org", "from_site", "to_site").agg(F.count("*").alias("letters"), F.sum("bytes").alias("bytes"))
     costs = links.select("org", "from_site", "to_site", "cost")
-    with_costs = found.join(costs, ["org", "from_site", "to_site"], "left")
+    with_costs = totals.join(costs, ["org", "from_site", "to_site"], "left")
     return with_costs.withColumn("cost", F.when(F.col("from_site") == F.col("to_site"), 0).otherwise(F.col("cost")))

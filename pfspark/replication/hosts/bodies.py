@@ -46,20 +46,20 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     if content.is_cached:
         return _copy_materialized(evaluator, content, target, hashes, dry_run=dry_run)
     # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
-    located, is_bulk = content.select(LOCATIONS), hashes.largest > PUSHED_KEYS
-    located = located if is_bulk else evaluator.matching(located, hashes)
-    surveyed = evaluator.run(transfer.survey_bodies(hashes.node, content=located.node))
-    total = evaluator.run(transfer.wanted_total(surveyed.node))
+    locations, is_bulk = content.select(LOCATIONS), hashes.largest > PUSHED_KEYS
+    locations = locations if is_bulk else evaluator.matching(locations, hashes)
+    availability = evaluator.run(transfer.survey_bodies(hashes.node, content=locations.node))
+    total = evaluator.run(transfer.wanted_total(availability.node))
     if total.is_empty:
         return hashes
     [span] = evaluator.collect(total).to_pylist()
     candidates = _filtered(content, partial(_added_between, first=span["first"], last=span["last"]))
     if dry_run or not is_bulk:
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
-    surplus = evaluator.run(transfer.surplus_hashes(surveyed.node, total=total.node))
-    copied = _stream(evaluator, _select(evaluator, candidates, hashes, surplus), target)
+    surplus = evaluator.run(transfer.surplus_hashes(availability.node, total=total.node))
+    copied = _verify_and_append(evaluator, _wanted_candidates(evaluator, candidates, hashes, surplus), target)
     if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
-        return evaluator.run(transfer.not_offered(surveyed.node))
+        return evaluator.run(transfer.not_offered(availability.node))
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
 
 
@@ -73,7 +73,7 @@ def _copy_materialized(
     return evaluator.run(transfer.absent_bodies(hashes.node, present=intact.select(HASHES).node))
 
 
-def _stream(evaluator: Evaluator, bodies: DataFrame, target: Snapshot) -> Relation:
+def _verify_and_append(evaluator: Evaluator, bodies: DataFrame, target: Snapshot) -> Relation:
     """Verify and append bodies in a single pass. Return a scan of the hashes that were written."""
     now = datetime.now(UTC)
     target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
@@ -84,7 +84,7 @@ def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
     return transfer.verified_bodies(bodies, clock=Relation.of([{"now": now}], "now timestamp").node)
 
 
-def _select(evaluator: Evaluator, candidates: Relation, hashes: Relation, surplus: Relation) -> DataFrame:
+def _wanted_candidates(evaluator: Evaluator, candidates: Relation, hashes: Relation, surplus: Relation) -> DataFrame:
     """Return the candidates with the given hashes. If most are wanted, excluding the `surplus` avoids a shuffle of all bodies."""
     if surplus.largest >= hashes.largest:
         return evaluator.matching(candidates, hashes).node
@@ -95,5 +95,5 @@ def _added_between(content: DataFrame, *, first: datetime | None, last: datetime
     return content.where(F.col("at").between(F.lit(first), F.lit(last)) | F.col("at").isNull())
 
 
-def _filtered(relation: Relation, keep: Callable[[DataFrame], DataFrame]) -> Relation:
-    return Relation(lambda spark: keep(relation.frame(spark)), schema=relation.schema)
+def _filtered(relation: Relation, apply_filter: Callable[[DataFrame], DataFrame]) -> Relation:
+    return Relation(lambda spark: apply_filter(relation.frame(spark)), schema=relation.schema)

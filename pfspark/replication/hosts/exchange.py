@@ -69,13 +69,13 @@ class Exchange:
         """Read the peers of the organizations that can run, and warn about each problem once."""
         self._failed = {key: entry for key, entry in self._failed.items() if time.monotonic() < entry[0]}
         runnable = {org: hosts for org, hosts in head.hosts.items() if org in head.policies}
-        read = self.reader.read(runnable, head.snapshot.row.cursors, head.entries)
-        peers = [each for org in sorted(runnable) for each in self._of(org, read)]
+        all_peers = self.reader.read(runnable, head.snapshot.row.cursors, head.entries)
+        peers = [each for org in sorted(runnable) for each in self._peers_of(org, all_peers)]
         for peer in peers:
             self._warn(peer)
         return peers
 
-    def _of(self, org: str, peers: Iterable[Peer]) -> list[Peer]:
+    def _peers_of(self, org: str, peers: Iterable[Peer]) -> list[Peer]:
         """Return an organization's peers, with those that have failed recently marked as unreachable."""
         failures = {host: error for (owner, host), (_, error) in self._failed.items() if owner == org}
         return [unreachable(peer, failures[peer.host]) if peer.host in failures else peer for peer in peers if peer.org == org]
@@ -86,7 +86,7 @@ class Exchange:
             logger.warning("%s", problem)
         self._warnings[peer.org, peer.host] = problems
 
-    def _fail(self, peer: Peer, error: BaseException) -> None:
+    def _mark_failed(self, peer: Peer, error: BaseException) -> None:
         """Treat a peer as unreachable for a while, because reading its tables failed."""
         cause = short_cause(error)
         self._failed[peer.org, peer.host] = time.monotonic() + RETRY_AFTER_S, cause
@@ -94,20 +94,20 @@ class Exchange:
 
     def recover(self, head: Head, org: str, peers: Sequence[Peer], now: datetime) -> rejoining.Recovery | None:
         """Recover from lost rounds and from the withdrawals of peers. Return the rows to commit, or None if nothing is needed."""
-        own = self._of(org, peers)
-        examine = partial(rejoining.examine, head, org, has_lost_rounds=rejoining.has_lost_rounds(head, org, own))
+        org_peers = self._peers_of(org, peers)
+        examine = partial(rejoining.examine, head, org, has_lost_rounds=rejoining.has_lost_rounds(head, org, org_peers))
         try:
-            findings = examine(own)
+            findings = examine(org_peers)
         except READ_ERRORS as error:
             logger.info("Comparing with one peer at a time, because one of them failed: %s", short_cause(error))
             examine([])  # a failure here is this lake's own, and must not be blamed on the peers
-            for peer in own:
+            for peer in org_peers:
                 try:
                     examine([peer])
                 except READ_ERRORS as failure:
-                    self._fail(peer, failure)
-            findings = examine(self._of(org, peers))
-        return rejoining.recover(head, org, self._of(org, peers), findings, now) if findings else None
+                    self._mark_failed(peer, failure)
+            findings = examine(self._peers_of(org, peers))
+        return rejoining.recover(head, org, self._peers_of(org, peers), findings, now) if findings else None
 
     def pull(
         self, head: Head, state: ReplicationState, peers: Sequence[Peer], round_times: Mapping[str, datetime], *, dry_run: bool
@@ -120,24 +120,24 @@ class Exchange:
         for org in sorted(round_times.keys() & head.hosts.keys()):
             puller = Puller(head.snapshot, state, org, head.hosts[org], round_times[org], dry_run=dry_run)
             offers: list[Offer] = []
-            for peer in [each for each in self._of(org, peers) if each.has_unread]:
+            for peer in [each for each in self._peers_of(org, peers) if each.has_unread]:
                 try:
                     offers.append(puller.offer(peer))
                 except READ_ERRORS as error:
-                    self._fail(peer, error)
+                    self._mark_failed(peer, error)
             for offer in offers:
-                sources = [peer for peer in self._of(org, peers) if peer.error is None and peer.host != offer.peer.host]
+                sources = [peer for peer in self._peers_of(org, peers) if peer.error is None and peer.host != offer.peer.host]
                 try:
-                    pulled = puller.take(offer, offers, sources)
+                    pulled = puller.copy_offer(offer, offers, sources)
                 except READ_ERRORS as error:
-                    self._fail(offer.peer, error)
+                    self._mark_failed(offer.peer, error)
                 else:
                     _deliver(state, pulled)
                     incoming.messages = incoming.messages.union(pulled.messages)
                     incoming.changes = incoming.changes.union(pulled.changes)
-            incoming.peers += self._of(org, peers)
+            incoming.peers += self._peers_of(org, peers)
         erasing = {org: now for org, now in round_times.items() if org in head.hosts and head.is_erasing(org, now)}
-        state.replace("confirmed", _confirmed(state, incoming.peers, erasing))
+        state.replace("confirmed", _confirmed_ranges(state, incoming.peers, erasing))
         return incoming
 
 
@@ -180,7 +180,7 @@ def _deliver(state: ReplicationState, pulled: Pulled) -> None:
     state.append("letters", pulled.messages)
 
 
-def _confirmed(state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[str, datetime]) -> Relation:
+def _confirmed_ranges(state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[str, datetime]) -> Relation:
     """Read which changes the live replicas of other hosts hold now, in the folders of which a replica is due to be erased."""
     evaluator, confirmed = state.evaluator, Relation.empty(SCHEMAS["confirmed"])
     if not erasing:
@@ -188,10 +188,12 @@ def _confirmed(state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[
     folders = evaluator.run(transfer.folders_to_erase(state.node("agenda"), clocks=times(erasing).node))
     for peer in peers:
         if peer.snapshot is not None and peer.error is None and peer.org in erasing:
-            theirs = load_state(peer.snapshot, state.materializer).restricted(folders)
+            peer_state = load_state(peer.snapshot, state.materializer).restricted(folders)
             try:
-                own = state_rules.own_rows(theirs.node("state"), replicas=status.live_replicas(theirs.node("replicas")))
-                confirmed = confirmed.union(evaluator.run(state_rules.ranges_of(own, entry=Entry.APPLIED)))
+                own_entries = state_rules.own_rows(
+                    peer_state.node("state"), replicas=status.live_replicas(peer_state.node("replicas"))
+                )
+                confirmed = confirmed.union(evaluator.run(state_rules.ranges_of(own_entries, entry=Entry.APPLIED)))
             except READ_ERRORS as error:
                 logger.warning(
                     "Host %s cannot confirm its copies, so no replica relies on them: %s", peer.host, short_cause(error)

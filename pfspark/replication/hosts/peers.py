@@ -148,18 +148,21 @@ class PeerReader:
         if not all(os.path.isabs(locations.normalize_path(peer.lake)) for peer in peers):
             _ = self._tables.spark  # the time to start Spark does not count against a peer
         attempts = [self._attempt(peer) for peer in peers]
-        wait([future for future, is_patient in attempts if is_patient], timeout.total_seconds())
-        wait([future for future, is_patient in attempts if is_patient is False], min(RETRY_TIMEOUT_S, timeout.total_seconds()))
-        found = []
+        wait([future for future, waits_full_timeout in attempts if waits_full_timeout], timeout.total_seconds())
+        wait(
+            [future for future, waits_full_timeout in attempts if waits_full_timeout is False],
+            min(RETRY_TIMEOUT_S, timeout.total_seconds()),
+        )
+        results = []
         for peer, (future, _) in zip(peers, attempts, strict=True):
             if not future.done():
                 self._overdue[peer.org, peer.lake] = future
-                found.append(unreachable(peer, f"it did not respond within {show_duration(timeout)} ({TIMEOUT_VARIABLE})"))
+                results.append(unreachable(peer, f"it did not respond within {show_duration(timeout)} ({TIMEOUT_VARIABLE})"))
             elif isinstance(error := future.exception(), READ_ERRORS):
-                found.append(unreachable(peer, error))
+                results.append(unreachable(peer, error))
             else:
-                found.append(self._assess(peer, future.result(), organizations[peer.org], entries))
-        return found
+                results.append(self._validate_peer(peer, future.result(), organizations[peer.org], entries))
+        return results
 
     def _attempt(self, peer: Peer) -> tuple[Future[_Ledger], bool | None]:
         """Start reading a peer. Also return whether to wait for the full timeout, or None not to wait at all."""
@@ -178,12 +181,12 @@ class PeerReader:
         snapshot = tables.snapshot()
         digests = ledger_digests(snapshot, {1, peer.record.cursor.round if peer.record.cursor else 1})
         versions = {name: tables.version(name) for name in DIRECTORY}
-        state = snapshot.row.digest, versions  # versions alone can repeat after a rollback
-        if peer.lake not in self._directories or self._directories[peer.lake][0] != state:
-            self._directories[peer.lake] = state, directory(replace(snapshot, people=versions))
+        fingerprint = snapshot.row.digest, versions  # versions alone can repeat after a rollback
+        if peer.lake not in self._directories or self._directories[peer.lake][0] != fingerprint:
+            self._directories[peer.lake] = fingerprint, directory(replace(snapshot, people=versions))
         return _Ledger(snapshot, self._directories[peer.lake][1], digests)
 
-    def _assess(self, peer: Peer, ledger: _Ledger, hosts: Hosts, entries: TablesByName | None) -> Peer:
+    def _validate_peer(self, peer: Peer, ledger: _Ledger, hosts: Hosts, entries: TablesByName | None) -> Peer:
         """Check a peer's identity, and each lake's cursor against the other's ledger."""
         names = {row["org"]: row["host"] for row in ledger.entries["organizations"].to_pylist()}
         if names.get(peer.org) != peer.host:

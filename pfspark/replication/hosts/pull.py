@@ -76,18 +76,18 @@ class Puller:
     def offer(self, peer: Peer) -> Offer:
         """Read a peer's unread messages. Raises one of `READ_ERRORS` if the peer fails."""
         assert peer.snapshot is not None
-        hosted = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
+        peer_stores = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
         unread = _rounds_after(peer.snapshot, "messages", peer.after).node
-        messages = self._evaluator.run(transfer.addressed_to_local(unread, local=self._local, hosted=hosted))
-        own = state_rules.own_rows(self._state.node("state"), replicas=self._state.node("replicas"))
-        applied = state_rules.ranges_of(own, entry=Entry.APPLIED)
+        messages = self._evaluator.run(transfer.addressed_to_local(unread, local=self._local, hosted=peer_stores))
+        own_entries = state_rules.own_rows(self._state.node("state"), replicas=self._state.node("replicas"))
+        applied = state_rules.ranges_of(own_entries, entry=Entry.APPLIED)
         ranges = receiving.new_ranges(transfer.carried_ranges(messages.node), applied=applied)
         wanted = self._evaluator.run(ranges)
         hierarchy = self._evaluator.run(of_hierarchy(wanted.node))
         announced = self._evaluator.run(self._changes_in(scan(peer.snapshot, "changes"), hierarchy))
         return Offer(peer, peer.snapshot, messages, wanted, announced)
 
-    def take(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
+    def copy_offer(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
         """Copy and verify what an offer carries. Raises one of `READ_ERRORS` if the peer fails.
 
         Args:
@@ -106,10 +106,10 @@ class Puller:
         rows = evaluator.run_all({"known": known, "new": transfer.new_changes(offered, known=known, clocks=self._clocks)})
         changes = rows["new"].union(rows["known"]).node
         failed = self._copy_bodies(offer, evaluator.run(transfer.body_hashes(changes)), sources)
-        unplaced = transfer.outside_replicas(offer.wanted.node, needed=needed.node)
+        without_replica = transfer.outside_replicas(offer.wanted.node, needed=needed.node)
         checked = transfer.split_refused(
-            transfer.refuse_without_replica(offer.messages.node, without_replica=unplaced),
-            refused=self._refused(needed.node, changes, failed),
+            transfer.refuse_without_replica(offer.messages.node, without_replica=without_replica),
+            refused=self._refused_ranges(needed.node, changes, failed),
         )
         messages = evaluator.run(transfer.mark_arrived(checked, stale=self._stale_replies(offer), clocks=self._clocks))
         return Pulled(messages.select(MESSAGES), rows["new"])
@@ -153,7 +153,7 @@ class Puller:
             logger.info("Cannot take bodies from host %s instead: %s", peer.host, short_cause(error))
             return hashes
 
-    def _refused(self, needed: DataFrame, changes: DataFrame, failed: DataFrame) -> DataFrame:
+    def _refused_ranges(self, needed: DataFrame, changes: DataFrame, failed: DataFrame) -> DataFrame:
         """Return the needed ranges whose change row or body is unavailable, each with the reason."""
         absent = transfer.without_changes(transfer.incomplete_ranges(needed, changes=changes), changes=changes)
         versions = transfer.changes_without_body(changes, failed=failed)

@@ -35,7 +35,7 @@ from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
 
-LIFE_EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
+INCARNATION_EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 """While a peer is unreachable, the incarnations that it knows are unknown. The seconds since this time exceed them all."""
 LABEL_COLUMNS = {"changes": ("origin",), "state": ("about", "origin"), "lives": ("peer",), "replicas": ("store",)}
 """The columns of the replication state that name incarnations."""
@@ -70,7 +70,7 @@ class Recovery(NamedTuple):
 
 def has_lost_rounds(head: Head, org: str, peers: Sequence[Peer]) -> bool:
     """Return whether the host has lost rounds, and must start new incarnations before it numbers a change."""
-    return any(peer.is_ahead for peer in peers) or (head.hosts[org].rejoined and org not in head.last)
+    return any(peer.is_ahead for peer in peers) or (head.hosts[org].rejoined and org not in head.last_round_at)
 
 
 def examine(head: Head, org: str, peers: Sequence[Peer], *, has_lost_rounds: bool) -> Findings | None:
@@ -81,16 +81,18 @@ def examine(head: Head, org: str, peers: Sequence[Peer], *, has_lost_rounds: boo
     if not has_lost_rounds and not any(peer.withdrawn for peer in peers):
         return None
     evaluator, hosts = head.state.evaluator, head.hosts[org]
-    local, changes = recovery.store_keys({org: hosts.stores_of(hosts.local)}).node, scan(head.snapshot, "changes").node
-    ahead = [scan(peer.snapshot, "changes").node for peer in peers if peer.snapshot and peer.is_ahead]
-    theirs = evaluator.run(rollback.numbered_by(union_all(Relation.empty(schema_of("changes")).node, *ahead), stores=local))
-    own, edits = rollback.numbered_by(changes, stores=local), scan(head.snapshot, "edits").node
-    collided = evaluator.run(rollback.changes_since_collision(own, peer_changes=theirs.node, edits=edits))
-    by_peers = [each.node for peer in peers for each in _withdrawals(head, peer, changes)]
-    withdrawn = evaluator.run(rollback.with_dependents(union_all(collided.node, *by_peers), changes=changes))
+    local_stores, changes = recovery.store_keys({org: hosts.stores_of(hosts.local)}).node, scan(head.snapshot, "changes").node
+    peer_changes = [scan(peer.snapshot, "changes").node for peer in peers if peer.snapshot and peer.is_ahead]
+    held_by_peers = evaluator.run(
+        rollback.numbered_by(union_all(Relation.empty(schema_of("changes")).node, *peer_changes), stores=local_stores)
+    )
+    local_changes, edits = rollback.numbered_by(changes, stores=local_stores), scan(head.snapshot, "edits").node
+    collided = evaluator.run(rollback.changes_since_collision(local_changes, peer_changes=held_by_peers.node, edits=edits))
+    peer_withdrawals = [each.node for peer in peers for each in _withdrawals(head, peer, changes)]
+    withdrawn = evaluator.run(rollback.with_dependents(union_all(collided.node, *peer_withdrawals), changes=changes))
     if not has_lost_rounds and withdrawn.is_empty:
         return None
-    return Findings(_life_floor(head, org, peers, is_complete=not has_lost_rounds), theirs, collided, withdrawn)
+    return Findings(_incarnation_floor(head, org, peers, is_complete=not has_lost_rounds), held_by_peers, collided, withdrawn)
 
 
 def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relation]:
@@ -111,7 +113,7 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
             )  # fmt: skip
 
 
-def _life_floor(head: Head, org: str, peers: Sequence[Peer], *, is_complete: bool) -> int:
+def _incarnation_floor(head: Head, org: str, peers: Sequence[Peer], *, is_complete: bool) -> int:
     """Return the highest incarnation of a local store. If this lake `is_complete`, it knows them all by itself."""
     others = [] if is_complete else [load_state(peer.snapshot, head.state.materializer) for peer in peers if peer.snapshot]
     states = [state.restricted(organizations([org])) for state in (head.state, *others)]
@@ -125,43 +127,51 @@ def _life_floor(head: Head, org: str, peers: Sequence[Peer], *, is_complete: boo
     known = head.state.evaluator.collect(highest)["life"].drop_null()
     floors = [1, head.snapshot.row.cursors.get(cursors.key(cursors.LIFE_FLOOR, org), 0), *known.to_pylist()]
     if not is_complete and len(others) < len(head.hosts[org].peers):
-        floors.append(int((datetime.now(UTC) - LIFE_EPOCH).total_seconds()))
+        floors.append(int((datetime.now(UTC) - INCARNATION_EPOCH).total_seconds()))
     return int(max(floors))
 
 
 def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now: datetime) -> Recovery:
     """Apply the findings to the head's state, and return the rows to commit. The caller must be the lake's writer."""
-    state, hosts, last = head.state, head.hosts[org], head.snapshot.row
-    evaluator, clocks, own = state.evaluator, times({org: now}).node, state.restricted(organizations([org]))
-    with_replicas = {row["store"] for row in evaluator.collect(recovery.stores_with_replicas(own.node("replicas"))).to_pylist()}
+    state, hosts, last_row = head.state, head.hosts[org], head.snapshot.row
+    evaluator, clocks, org_state = state.evaluator, times({org: now}).node, state.restricted(organizations([org]))
+    with_replicas = {
+        row["store"] for row in evaluator.collect(recovery.stores_with_replicas(org_state.node("replicas"))).to_pylist()
+    }
     stores = [each for each in hosts.stores_of(hosts.local) if each in with_replicas or each not in hosts.retired]
-    receipts = evaluator.run(rollback.already_numbered(own.node("edits"), peer_changes=findings.theirs.node, clocks=clocks))
-    entries = _with_resume_points(last.cursors, peers, last.round + 1) | {cursors.key(cursors.LIFE_FLOOR, org): findings.floor}
+    receipts = evaluator.run(rollback.already_numbered(org_state.node("edits"), peer_changes=findings.theirs.node, clocks=clocks))
+    new_cursors = _with_resume_points(last_row.cursors, peers, last_row.round + 1) | {
+        cursors.key(cursors.LIFE_FLOOR, org): findings.floor
+    }
     backup, rewritten = state.copy(), {}
-    restored = tuple(RestoredStore(org, store, last.round) for store in stores)
+    restored = tuple(RestoredStore(org, store, last_row.round) for store in stores)
     if not findings.withdrawn.is_empty:
         [first] = evaluator.collect(rollback.first_round(findings.withdrawn.node))["first"].to_pylist()
         restored = tuple(replace(each, to=_undone_since(head.snapshot, org, first - 1)) for each in restored)
         _resubmit(head, org, findings, now)
         rewritten = {"changes": (findings.withdrawn.largest, _remove_changes(head, findings.withdrawn))}
         backup = _state_without(head, org, findings.withdrawn, restored)
-        cancelled = evaluator.run(rollback.cancel_deliveries(own.node("mail"), clocks=clocks))
+        cancelled = evaluator.run(rollback.cancel_deliveries(org_state.node("mail"), clocks=clocks))
         no_messages = Relation.empty(schema_of("messages")).node
         state.update({"mail": evaluator.run(transitions.in_flight_update(no_messages, cancelled.node))})
         state.replace(
             "letters", evaluator.run(transitions.statuses_in_flight(state.node("letters"), in_flight=state.node("mail")))
         )
-        receipts, entries = receipts.union(cancelled), entries | {cursors.key(cursors.WITHDRAWN, org): last.round + 1}
+        receipts, new_cursors = receipts.union(cancelled), new_cursors | {cursors.key(cursors.WITHDRAWN, org): last_row.round + 1}
     floors = Relation.of([{"org": org, "life": findings.floor}], SCHEMAS["floors"]).node
-    members = recovery.store_keys({org: stores}).node
+    store_keys = recovery.store_keys({org: stores}).node
     state.update(
-        {"replicas": evaluator.run(rollback.raise_incarnations(own.node("replicas"), members, floors=floors, clocks=clocks))}
+        {
+            "replicas": evaluator.run(
+                rollback.raise_incarnations(org_state.node("replicas"), store_keys, floors=floors, clocks=clocks)
+            )
+        }
     )
     for store in stores:
         recovery.restore_store(state, org, store, backup, now)
     recovery.follow_merge_policy(state, {org: head.policies[org].policy.hierarchy_merge})
-    _report(hosts.local, peers, findings)
-    return Recovery(recovery.restored_rows(state, org, stores, now) | {"receipts": receipts}, restored, entries, rewritten)
+    _log_recovery(hosts.local, peers, findings)
+    return Recovery(recovery.restored_rows(state, org, stores, now) | {"receipts": receipts}, restored, new_cursors, rewritten)
 
 
 def _undone_since(snapshot: Snapshot, org: str, number: int) -> int:
@@ -209,13 +219,15 @@ def _state_without(head: Head, org: str, withdrawn: Relation, restored: tuple[Re
     """Return the state of the local stores as if they had never had the withdrawn changes."""
     state, evaluator = head.state.restricted(organizations([org])), head.state.evaluator
     by_object = organizations([org] if head.policies[org].policy.hierarchy_merge == "object" else []).node
-    table = rollback.state_without(state.node("state"), withdrawn=withdrawn.node, replicas=state.node("replicas"))
-    trees = tree_rebuild.rebuild(state.node("changes"), table=table, replicas=state.node("replicas"), by_object=by_object)
-    moves = hierarchy.replica_transitions(state.node("replicas"), lists=trees.lists, folders=trees.folders)
-    replicas = rollback.surviving_replicas(state.node("replicas"), folders=trees.folders, transitions=moves)
+    state_table = rollback.state_without(state.node("state"), withdrawn=withdrawn.node, replicas=state.node("replicas"))
+    trees = tree_rebuild.rebuild(
+        state.node("changes"), state_table=state_table, replicas=state.node("replicas"), by_object=by_object
+    )
+    replica_transitions = hierarchy.replica_transitions(state.node("replicas"), lists=trees.lists, folders=trees.folders)
+    replicas = rollback.surviving_replicas(state.node("replicas"), folders=trees.folders, transitions=replica_transitions)
     remaining = {
         name: in_folders(rows, replicas)
-        for name, rows in (("state", table), *((each, state.node(each)) for each in ("array", "agenda")))
+        for name, rows in (("state", state_table), *((each, state.node(each)) for each in ("array", "agenda")))
     }
     rows = evaluator.run_all({**vars(trees), **remaining, "replicas": replicas})
     backup = state.copy()
@@ -229,7 +241,7 @@ def _after_restores(snapshot: Snapshot, restored: tuple[RestoredStore, ...]) -> 
     return snapshot.after(replace(snapshot.row, round=snapshot.row.round + 1, kind=RoundKind.RESTORED, restored=restored))
 
 
-def _report(local: str, peers: Sequence[Peer], findings: Findings) -> None:
+def _log_recovery(local: str, peers: Sequence[Peer], findings: Findings) -> None:
     if ahead := [peer.host for peer in peers if peer.is_ahead]:
         logger.warning(
             "Host %s has lost rounds that %s had read. Its replicas start incarnation %d and backfill from their peers.",

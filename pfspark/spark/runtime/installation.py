@@ -61,8 +61,8 @@ def jar_files() -> list[Path]:
     spark, delta = installed_version("pyspark"), installed_version("delta-spark")
     folder = Path(os.environ.get("PFSPARK_JARS") or cache_folder() / f"jars-{delta}").absolute()
     # Since Delta 4.1, the artifact name includes the Spark version.
-    built_for = "" if delta.startswith("4.0.") else "_" + ".".join(spark.split(".")[:2])
-    return [folder / f"delta-spark{built_for}_2.13-{delta}.jar", folder / f"delta-storage-{delta}.jar"]
+    spark_suffix = "" if delta.startswith("4.0.") else "_" + ".".join(spark.split(".")[:2])
+    return [folder / f"delta-spark{spark_suffix}_2.13-{delta}.jar", folder / f"delta-storage-{delta}.jar"]
 
 
 def cache_folder() -> Path:

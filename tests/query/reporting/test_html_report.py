@@ -128,7 +128,7 @@ def test_folder_has_one_row_despite_different_paths(spark: SparkSession, monkeyp
     ]  # fmt: skip
     assert [cell and cell["age_s"] for cell in found["P1:1"]["cells"]] == [None, 3600, None]
     assert found["P1:2"]["cells"][:2] == [None, None]
-    [plotted] = html_report._sets(evaluator, found, stores, held, gaps)
+    [plotted] = html_report._plotted_ranges(evaluator, found, stores, held, gaps)
     assert (plotted["id"], plotted["origin"]) == ("P1:1", "P1")
     assert plotted["stores"][1] == {"store": "P2", "held": [(1, 1)], "missing": [(2, 2)]}
     monkeypatch.setattr(html_report, "MAX_LISTED_FOLDERS", 1)
