@@ -5,27 +5,30 @@ from __future__ import annotations
 import hashlib
 import time
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
+from typing import Any
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
 from pfspark.errors import RefusedError
-from pfspark.lake import edit_validation
+from pfspark.lake import name_warnings
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.folder_batch import FolderBatch
 from pfspark.lake.record_queries import referral_records
 from pfspark.maintenance.hosts.copies import lost_edits
 from pfspark.model import edit_ids
-from pfspark.model.constants import PARENT, ROOT, Action, Outcome, Reason
+from pfspark.model.constants import HIERARCHY_ACTIONS, NAME, PARENT, ROOT, Action, Outcome, Reason
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
 from pfspark.query import pending, store_state
 from pfspark.query.item_lookup import SUGGESTED_NAMES, ItemLookup
-from pfspark.query.lookup import Contains, Match
+from pfspark.query.lookup import Contains, Lookup, Match
+from pfspark.query.related_folders import RelatedFolders
+from pfspark.query.store_view import StoreView
 from pfspark.replication import resubmission
 from pfspark.replication.loading import scan
 from pfspark.rules import rollback
@@ -123,7 +126,7 @@ def submit_batch(context: LakeContext, batch: FolderBatch, at: When) -> None:
 
 
 def check_edit(context: LakeContext, row: JsonRecord, label: str) -> None:
-    """Raise RefusedError if the store would refuse an edit in its current state (see `edit_validation`)."""
+    """Raise RefusedError if the store would refuse an edit in its current state."""
     org, store, folder = str(row["org"]), str(row["store"]), row["folder"]
     context.check_local(org, store)
     context.check_not_retired(org, store)
@@ -134,7 +137,23 @@ def check_edit(context: LakeContext, row: JsonRecord, label: str) -> None:
         [nearby] = [record["stores"] for record in referral_records(context, store, folder, org=org)] or [[]]
         return f". Use the nearest replica, at {nearby[0]}." if nearby else ". Add one with `pfspark replica add`."
 
-    edit_validation.check(context.current(), row, label, nearest_store)
+    validate_edit(context.current(), row, label, nearest_store)
+
+
+def validate_edit(lookup: Lookup, row: Mapping[str, Any], label: str, referral_hint: Callable[[], str]) -> None:
+    """Raise RefusedError if the store would refuse an `edits` row, and warn about look-alike folder names.
+
+    `label` is the folder as the caller specified it. `referral_hint` returns the end of the error message, which names a store
+    that has a replica.
+    """
+    hierarchy = RelatedFolders(lookup, row["org"], row["store"]).of_edit(row)
+    view = StoreView(hierarchy, row["store"])
+    view.validate(row, label, referral_hint)
+    if row["action"] in HIERARCHY_ACTIONS and dict(row["properties"] or ()).keys() & {NAME, PARENT}:
+        before = view.paths()
+        view.apply_edit(row)
+        if path := view.path(row["folder"] or f"@{row['edit_id']}"):
+            name_warnings.check_folders([path], before.keys() & view.paths().keys())
 
 
 def submission_id(context: LakeContext, org: str, edit_id: str) -> str:

@@ -8,7 +8,6 @@ from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from pfspark.lake import edit_validation
 from pfspark.lake.copying import edit_row
 from pfspark.model.constants import Action
 from pfspark.query.lookup import Lookup
@@ -50,5 +49,4 @@ class FolderBatch:
 
 def _apply(view: StoreView, row: Mapping[str, Any]) -> None:
     folder = row["folder"] or ""
-    edit_validation.validate(view, row, view.path(folder) or folder)
-    view.apply_edit(row)
+    view.add_edit(row, view.path(folder) or folder)

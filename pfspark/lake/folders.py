@@ -292,7 +292,7 @@ def ensure_folders(
     for names in wanted:
         parent_ref, name = refs[names[:-1]], escape_name(names[-1])
         path = f"{view.path(parent_ref)}/{name}"
-        if matches := [ref for ref, folder in view.named(parent_ref, name).items() if not folder.dead]:
+        if matches := view.live_named(parent_ref, name):
             refs[names] = unique_folder(view, path, matches)
             continue
         replicas = sorted(view.folders[parent_ref].listed & active)

@@ -19,7 +19,6 @@ from pyspark.sql import functions as F
 
 from pfspark import mail
 from pfspark.errors import MailError
-from pfspark.lake import edit_validation
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
@@ -140,11 +139,9 @@ def _existing_targets(
     for relative in used:
         matches = [root]
         for name in map(escape_name, relative):
-            matches = [ref for above in matches for ref, child in view.named(above, name).items() if not child.dead]
+            matches = [ref for parent_ref in matches for ref in view.live_named(parent_ref, name)]
         for target in matches:
-            edit_validation.validate(
-                view, {**post, "folder": target}, _path(parent, relative), lambda: ". Add one with `pfspark replica add`."
-            )
+            view.validate({**post, "folder": target}, _path(parent, relative), lambda: ". Add one with `pfspark replica add`.")
             targets[relative] = target
     return targets
 

@@ -32,7 +32,6 @@ from pfspark.config.policy import (
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.copying import edit_row
-from pfspark.lake.edit_validation import validate
 from pfspark.lake.host_planning import Hosting
 from pfspark.model.constants import NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing, PlanAction
 from pfspark.query.store_view import Folder, StoreView
@@ -410,8 +409,7 @@ class _FolderPlanner:
     def _edit(self, path: str, action: Action, folder: str | None, values: Mapping[str, str]) -> str:
         edit, place = f"{action}:{uuid.uuid4().hex}", self.place + len(self.rows)
         row = edit_row(self.org, self.view.store, action, folder, edit, self.at, place) | {"properties": list(values.items())}
-        validate(self.view, row, path)
-        self.view.apply_edit(row)
+        self.view.add_edit(row, path)
         self.rows.append(row)
         return str(row["edit_id"])
 

@@ -1,17 +1,27 @@
-"""A store's view of its folders after it has ingested its pending edits."""
+"""A store's view of its folders after its pending edits, and the validation of a new edit against that view.
+
+During a round, `rules.folder_edits`, `rules.placement` and `rules.item_edits` validate every edit and record the outcome in
+`receipts`. This module predicts that outcome without Spark, so that an invalid edit is rejected on submission and `apply` can
+plan a series of edits. `tests/query/test_folder_validation.py` compares the two.
+
+Duplicate paths and cycles are rejected only on submission. The rules accept them, because concurrent edits at two stores can
+produce both.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 import pyarrow as pa
 
+from pfspark.errors import RefusedError
 from pfspark.model import paths
 from pfspark.model.constants import (
     HIERARCHY_ACTIONS,
+    MAX_FOLDER_DEPTH,
     NAME,
     PARENT,
     REPLICA_PREFIX,
@@ -116,8 +126,73 @@ class StoreView:
         """Return the subfolders of `parent` that have this name, including deleted ones, by ID."""
         return self._children.get(parent, {}).get(name, {})
 
+    def live_named(self, parent: str, name: str) -> list[str]:
+        """Return the IDs of the undeleted subfolders of `parent` that have this name."""
+        return [each for each, folder in self.named(parent, name).items() if not folder.dead]
+
     def _put(self, folder: str, entry: Folder) -> None:
         self._children.setdefault(entry.parent, {}).setdefault(entry.name, {})[folder] = entry
+
+    def validate(self, row: Row, label: str, referral_hint: Callable[[], str] = lambda: "") -> None:
+        """Raise RefusedError if a new edit is invalid in this view.
+
+        `label` is the folder as the caller specified it. `referral_hint` returns the end of the message for an item edit at a
+        store without a replica.
+        """
+        action, properties = row["action"], dict(row["properties"] or ())
+        folder = self.folders.get(row["folder"]) if row["folder"] else None
+        if row["folder"]:
+            if folder is None:
+                raise RefusedError(
+                    f"Unknown folder {label} at {self.store}. Check the path, or wait for the hierarchy to replicate."
+                )
+            if folder.dead:
+                raise RefusedError(f"Folder {label} is deleted at {self.store}. Run `pfspark folder recover` to recover a copy.")
+        if action not in HIERARCHY_ACTIONS:
+            if folder is not None and not folder.is_open:
+                raise RefusedError(f"{self.store} has no replica of {label}{referral_hint()}")
+            return
+        if removed := stores_with_listing(properties, Listing.REMOVED):
+            self._check_removal(label, folder, removed)
+        if action == Action.CREATE_FOLDER or NAME in properties or PARENT in properties:
+            self._check_location(row["folder"], folder, properties)
+
+    def _check_removal(self, label: str, folder: Folder | None, removed: set[str]) -> None:
+        listed = folder.listed if folder else set()
+        if not listed & removed:
+            names = ", ".join(sorted(listed)) or "no stores"
+            raise RefusedError(
+                f"{', '.join(sorted(removed))} is not on the replica list of {label}. The list at {self.store} contains {names}."
+            )
+        if not listed - removed:
+            raise RefusedError(
+                f"{', '.join(sorted(removed))} has the last replica of {label}. Add another replica before removing it."
+            )
+
+    def _check_location(self, ref: str | None, folder: Folder | None, properties: Mapping[str, str]) -> None:
+        name = properties.get(NAME, folder.name if folder else "")
+        parent = properties.get(PARENT, folder.parent if folder else ROOT)
+        ancestors = self.ancestors(parent)
+        if parent != ROOT and (parent not in self.folders or any(self.folders[each].dead for each in ancestors)):
+            raise RefusedError(f"The parent folder is deleted or unknown at {self.store}. Choose another parent.")
+        if ref in ancestors:
+            raise RefusedError(f"Cannot move folder {name!r} into itself or one of its subfolders. Choose another parent.")
+        siblings = [each for each in self.live_named(parent, name) if each != ref]
+        if siblings:
+            raise RefusedError(
+                f"Folder {name!r} already exists in this location at {self.store} ({siblings[0]}). Choose another name."
+            )
+        depth = len(ancestors) + 1 + max(self.descendants(ref).values() if ref else [0])
+        if depth > MAX_FOLDER_DEPTH:
+            raise RefusedError(
+                f"Folder {name!r} would make the hierarchy {depth} levels deep, but the limit is {MAX_FOLDER_DEPTH}. "
+                "Choose a parent closer to the root."
+            )
+
+    def add_edit(self, row: Row, label: str) -> None:
+        """Validate a new hierarchy edit and apply it to the view."""
+        self.validate(row, label)
+        self.apply_edit(row)
 
     def apply_edit(self, row: Row) -> None:
         """Apply a hierarchy edit to the view."""

@@ -17,7 +17,8 @@ from pyspark.sql import functions as F
 
 from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake import Lake, context, edit_validation
+from pfspark.lake import Lake, context
+from pfspark.lake.edits import validate_edit
 from pfspark.lake.import_history import stable_names
 from pfspark.model.constants import MAX_FOLDER_DEPTH, PARENT
 from pfspark.query.folder_names import FolderNames
@@ -92,7 +93,7 @@ def test_edit_is_validated_against_store_view(row: dict[str, Any], error: str | 
 
 def check(lookup: Lookup, row: dict[str, Any], error: str | None) -> None:
     def validate() -> None:
-        edit_validation.check(lookup, row, "/F", lambda: "; the nearest is P2")
+        validate_edit(lookup, row, "/F", lambda: "; the nearest is P2")
 
     if error is None:
         validate()

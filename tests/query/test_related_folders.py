@@ -12,7 +12,7 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.errors import RefusedError
-from pfspark.lake import edit_validation
+from pfspark.lake.edits import validate_edit
 from pfspark.model.constants import HIERARCHY_ACTIONS, Action
 from pfspark.query import folder_refs
 from pfspark.query.folder_names import FolderNames
@@ -89,8 +89,8 @@ def test_selection_agrees_with_whole_hierarchy(seed: int) -> None:
     for _ in range(100):
         lookup = without_spark(random_state(rng))
         edit = random_edit(rng, [*lookup.table("folders")["folder"].unique().to_pylist(), "@e0", "@e1"])
-        before = refusal(lambda: edit_validation.validate(whole_view(lookup), edit, "/F"))  # noqa: B023
-        assert refusal(lambda: edit_validation.check(lookup, edit, "/F", lambda: "")) == before  # noqa: B023
+        before = refusal(lambda: whole_view(lookup).validate(edit, "/F"))  # noqa: B023
+        assert refusal(lambda: validate_edit(lookup, edit, "/F", lambda: "")) == before  # noqa: B023
         paths = folder_refs.all_paths(lookup, "main", "P1")
         for path in {*paths, "/a", "/b/a", "/a/b/c", "/c/c", "/d", "/"}:
             assert [*folder_refs.folders_at_path(lookup, "main", "P1", path)] == paths.get(path, [])
