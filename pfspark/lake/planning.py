@@ -365,6 +365,8 @@ class _FolderPlanner:
         listed, old_properties = set(folder.listed), dict(folder.properties)
         changed = {name: value for name, value in properties.items() if old_properties.get(name) != value}
         added, removed = [each for each in replicas if each not in listed], sorted(listed - set(replicas)) if replicas else []
+        if added and folder.is_fallback:  # it would drop off the list as soon as another store is on it
+            added += listed
         if changed or added:
             self._edit(path, Action.SET_FOLDER, ref, {**changed, **_entries(added, Listing.LISTED)})
         if removed and prune:

@@ -1,7 +1,8 @@
 """Selection of the few folders that decide what a path refers to or whether an edit is valid.
 
 Names and parents are followed both before and after the pending edits, so a `StoreView` of the selection gives the same answer
-as a `StoreView` of the whole hierarchy.
+as a `StoreView` of the whole hierarchy. The exception is a pending move that the round will refuse because of a subfolder's
+depth: it counts as applied unless that subfolder is selected.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Collection, Iterator, Mapping
 from difflib import SequenceMatcher
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -40,7 +42,7 @@ class RelatedFolders:
 
     def whole(self, tables: Collection[str] = ALL_TABLES) -> HierarchyRows:
         """Select every folder, for requests that are about all of them."""
-        return self._rows(tables) | {"edits": self._lookup.table(self._edits)}
+        return self._rows(tables, self._edits)
 
     def of_folders(self, folders: Collection[str], tables: Collection[str] = ALL_TABLES) -> HierarchyRows:
         """Select folders and their ancestors."""
@@ -48,7 +50,7 @@ class RelatedFolders:
         creating = [each[1:] for each in reached if each.startswith("@")]
         created = self._lookup.where(self._edits, action=Action.CREATE_FOLDER, edit_id=creating)
         changed = self._lookup.where(self._edits, action=(Action.SET_FOLDER, Action.DELETE_FOLDER), folder=reached)
-        return self._rows(tables, folder=reached) | {"edits": self._lookup.table(created.union(changed))}
+        return self._rows(tables, created.union(changed), folder=reached)
 
     def of_subtrees(self, roots: Collection[str]) -> HierarchyRows:
         """Select folders with their descendants and ancestors."""
@@ -107,8 +109,12 @@ class RelatedFolders:
             index = index.union(Relation.of(entries.drop_null(), _INDEX))
         return index
 
-    def _rows(self, tables: Collection[str], **matches: Match) -> dict[str, pa.Table]:
-        return {name: self._lookup.table(name, org=self._org, store=self._store, **matches) for name in tables}
+    def _rows(self, tables: Collection[str], edits: Relation, **matches: Match) -> dict[str, pa.Table]:
+        read = partial(self._lookup.table, org=self._org, store=self._store)
+        rows = {name: read(name, **matches) for name in tables} | {"edits": self._lookup.table(edits)}
+        if "lists" not in rows and (edited := rows["edits"]["folder"].drop_null().unique().to_pylist()):
+            rows["lists"] = read("lists", folder=edited)  # they decide whether an edit that removes a replica applies
+        return rows
 
     def _find(self, name: str, column: str, **matches: Match) -> set[str]:
         return self._lookup.values(self._index, column, property=name, **matches)

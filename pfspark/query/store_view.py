@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -54,6 +55,13 @@ class Folder:
     """Whether the store accepts content: its replica is active, or a pending edit will activate it."""
     properties: dict[str, str] = field(default_factory=dict)
     """The properties other than name, parent and replica list."""
+    is_fallback: bool = False
+    """Whether concurrent removals emptied the replica list, so that `listed` has only the store that `hierarchy.lists` keeps."""
+
+    def listed_after(self, properties: Mapping[str, str]) -> set[str]:
+        """Return the stores that are listed after an edit. A fallback does not stay listed beside another store."""
+        listed = (set() if self.is_fallback else self.listed) | stores_with_listing(properties, Listing.LISTED)
+        return listed - stores_with_listing(properties, Listing.REMOVED)
 
 
 class StoreView:
@@ -81,14 +89,23 @@ class StoreView:
             self._put(each, folder)
         for row in tables["lists"]:
             if row["listing"] == Listing.LISTED and row["folder"] in self.folders:
-                self.folders[row["folder"]].listed.add(row["peer"])
+                folder = self.folders[row["folder"]]
+                folder.listed.add(row["peer"])
+                folder.is_fallback |= properties[row["folder"]].get(REPLICA_PREFIX + row["peer"]) not in (None, Listing.LISTED)
         for row in tables["replicas"]:
             if row["standing"] == ReplicaStatus.ACTIVE and row["folder"] in self.folders:
                 self.folders[row["folder"]].is_open = True
         dated = (row for row in tables["edits"] if row["at"] is not None)  # an undated edit will be refused
         for row in sorted(dated, key=lambda row: (row["at"], row["place"] or 0, row["edit_id"])):
             if row["action"] in HIERARCHY_ACTIONS:
-                self.apply_edit(row)
+                self._apply_pending(row)
+
+    def _apply_pending(self, row: Row) -> None:
+        """Apply a pending edit, unless the round will refuse it, for example after a backdated deletion of its new parent."""
+        with suppress(RefusedError):
+            if self.store != ALL_STORES:  # an edit is judged by its own store's hierarchy, not by the merged one
+                self._check(row, "", is_new=False)
+            self.apply_edit(row)
 
     def paths(self) -> dict[str, list[str]]:
         """Return the IDs of the live folders by path, sorted if several share a path (R149).
@@ -139,6 +156,12 @@ class StoreView:
         `label` is the folder as the caller specified it. `referral_hint` returns the end of the message for an item edit at a
         store without a replica.
         """
+        self._check(row, label, is_new=True)
+        if row["action"] not in HIERARCHY_ACTIONS and row["folder"] and not self.folders[row["folder"]].is_open:
+            raise RefusedError(f"{self.store} has no replica of {label}{referral_hint()}")
+
+    def _check(self, row: Row, label: str, *, is_new: bool) -> None:
+        """Raise RefusedError if the rules would refuse an edit, or if a new edit would create a cycle or a duplicate path."""
         action, properties = row["action"], dict(row["properties"] or ())
         folder = self.folders.get(row["folder"]) if row["folder"] else None
         if row["folder"]:
@@ -149,40 +172,41 @@ class StoreView:
             if folder.dead:
                 raise RefusedError(f"Folder {label} is deleted at {self.store}. Run `pfspark folder recover` to recover a copy.")
         if action not in HIERARCHY_ACTIONS:
-            if folder is not None and not folder.is_open:
-                raise RefusedError(f"{self.store} has no replica of {label}{referral_hint()}")
             return
-        if removed := stores_with_listing(properties, Listing.REMOVED):
-            self._check_removal(label, folder, removed)
+        self._check_removal(label, folder, properties)
         if action == Action.CREATE_FOLDER or NAME in properties or PARENT in properties:
-            self._check_location(row["folder"], folder, properties)
+            self._check_location(row["folder"], folder, properties, is_new=is_new)
 
-    def _check_removal(self, label: str, folder: Folder | None, removed: set[str]) -> None:
-        listed = folder.listed if folder else set()
-        if not listed & removed:
-            names = ", ".join(sorted(listed)) or "no stores"
+    def _check_removal(self, label: str, folder: Folder | None, properties: Mapping[str, str]) -> None:
+        if not (removed := stores_with_listing(properties, Listing.REMOVED)):
+            return
+        if folder is None or not folder.listed & removed:
+            names = ", ".join(sorted(folder.listed if folder else ())) or "no stores"
             raise RefusedError(
                 f"{', '.join(sorted(removed))} is not on the replica list of {label}. The list at {self.store} contains {names}."
             )
-        if not listed - removed:
+        if not folder.listed_after(properties):
             raise RefusedError(
                 f"{', '.join(sorted(removed))} has the last replica of {label}. Add another replica before removing it."
             )
 
-    def _check_location(self, ref: str | None, folder: Folder | None, properties: Mapping[str, str]) -> None:
+    def _check_location(self, ref: str | None, folder: Folder | None, properties: Mapping[str, str], *, is_new: bool) -> None:
         name = properties.get(NAME, folder.name if folder else "")
         parent = properties.get(PARENT, folder.parent if folder else ROOT)
-        ancestors = self.ancestors(parent)
-        if parent != ROOT and (parent not in self.folders or any(self.folders[each].dead for each in ancestors)):
+        # A rename is valid even if the parent has not arrived, or if merging left the folder too deep or on a cycle.
+        is_placed = folder is None or PARENT in properties
+        ancestors = self.ancestors(parent) if is_placed else []
+        if is_placed and parent != ROOT and (parent not in self.folders or any(self.folders[each].dead for each in ancestors)):
             raise RefusedError(f"The parent folder is deleted or unknown at {self.store}. Choose another parent.")
-        if ref in ancestors:
+        if is_new and ref in ancestors:
             raise RefusedError(f"Cannot move folder {name!r} into itself or one of its subfolders. Choose another parent.")
         siblings = [each for each in self.live_named(parent, name) if each != ref]
-        if siblings:
+        if is_new and siblings:
             raise RefusedError(
                 f"Folder {name!r} already exists in this location at {self.store} ({siblings[0]}). Choose another name."
             )
-        depth = len(ancestors) + 1 + max(self.descendants(ref).values() if ref else [0])
+        subtree = self.descendants(ref) if ref and is_placed else {}
+        depth = len(ancestors) + 1 + max((levels for each, levels in subtree.items() if not self.folders[each].dead), default=0)
         if depth > MAX_FOLDER_DEPTH:
             raise RefusedError(
                 f"Folder {name!r} would make the hierarchy {depth} levels deep, but the limit is {MAX_FOLDER_DEPTH}. "
@@ -214,8 +238,8 @@ class StoreView:
         folder.name, folder.parent = properties.get(NAME, folder.name), properties.get(PARENT, folder.parent)
         self._put(target, folder)
         folder.properties |= properties_of(properties)
-        added, removed = stores_with_listing(properties, Listing.LISTED), stores_with_listing(properties, Listing.REMOVED)
-        folder.listed = (folder.listed | added) - removed or folder.listed
+        if listed := folder.listed_after(properties):
+            folder.listed, folder.is_fallback = listed, False
         folder.is_open = self.store in folder.listed
 
 
