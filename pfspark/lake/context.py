@@ -106,29 +106,33 @@ class LakeContext:
         item: str | None = None,
         parent: str | None = None,
         *,
-        changes: bool = False,
+        is_update: bool = False,
     ) -> datetime:
         """Return the default time of an edit: the system time, or just after the pending edits on which it depends.
 
         An edit depends on the pending edits that create its folder, parent or item, or add the store to the folder's replica
-        list. Set `changes` if it modifies or deletes an existing item or folder. It is then also ordered after pending changes to
-        that object, in case the system clock was set back. Changes that were explicitly dated ahead, or that are more than a day
-        ahead, are ignored.
+        list. Set `is_update` if it modifies or deletes an existing item or folder. It is then also ordered after pending changes
+        to that object, in case the system clock was set back. Changes that were explicitly dated ahead, or that are more than a
+        day ahead, are ignored.
         """
         lookup, now = self.current(), datetime.now(UTC)
-        subjects = [each for each in (folder, item, parent) if each]
-        creating = [each[1:] for each in subjects if each.startswith("@")]
-        earlier = list(lookup.records("edits", "at", org=org, store=store, edit_id=creating))
-        on_folders = lookup.where(pending.hierarchy_edits(lookup, org), store=store, folder=subjects)
-        earlier += (row for row in lookup.records(on_folders) if f"{REPLICA_PREFIX}{store}" in dict(row["properties"] or ()))
-        if changes and folder:
-            same = on_folders
+        refs = [each for each in (folder, item, parent) if each]
+        creation_ids = [each[1:] for each in refs if each.startswith("@")]
+        dependencies = list(lookup.records("edits", "at", org=org, store=store, edit_id=creation_ids))
+        folder_edits = lookup.where(pending.hierarchy_edits(lookup, org), store=store, folder=refs)
+        dependencies += (
+            row for row in lookup.records(folder_edits) if f"{REPLICA_PREFIX}{store}" in dict(row["properties"] or ())
+        )
+        if is_update and folder:
+            same_object = folder_edits
             if item is not None:
-                same = lookup.where(pending.edits(lookup, org, store=store, action=(Action.MODIFY, Action.DELETE)), item=item)
-            rows = lookup.table(same, "at", "place", folder=folder)
+                same_object = lookup.where(
+                    pending.edits(lookup, org, store=store, action=(Action.MODIFY, Action.DELETE)), item=item
+                )
+            rows = lookup.table(same_object, "at", "place", folder=folder)
             is_default_time = pc.less_equal(rows["at"].cast(pa.int64()), pc.divide(rows["place"], 1000))
-            earlier += (row for row in rows.filter(is_default_time).to_pylist() if row["at"] <= now + MAX_AHEAD)
-        last: datetime | None = max((row["at"] for row in earlier if row["at"]), default=None)
+            dependencies += (row for row in rows.filter(is_default_time).to_pylist() if row["at"] <= now + MAX_AHEAD)
+        last: datetime | None = max((row["at"] for row in dependencies if row["at"]), default=None)
         return now if last is None or last + TICK > MAX_TIME else max(now, last + TICK)
 
     def directory(self, name: str, snapshot: Snapshot | None = None) -> dict[tuple[str, ...], JsonRecord]:
@@ -175,8 +179,8 @@ class LakeContext:
                     raise UsageError(problem)
         existing, now = self.directory(name), datetime.now(UTC)
         previous = [existing.get(tuple(row[key] for key in DIRECTORY[name])) for row in rows]
-        at = (max(now, each["at"] + TICK) if each else now for each in previous)
-        table = rows_of(name, [{**row, "at": when} for row, when in zip(rows, at, strict=True)])
+        times = (max(now, each["at"] + TICK) if each else now for each in previous)
+        table = rows_of(name, [{**row, "at": when} for row, when in zip(rows, times, strict=True)])
 
         def check_unchanged() -> None:
             current = self.directory(name)
@@ -222,8 +226,8 @@ class LakeContext:
     def resolve_folder(self, org: str, store: str, folder: str) -> str:
         """Resolve a folder path at a store (R149) to its ID, or to `@EDIT_ID` if its creation is pending."""
         self.check_local(org, store)
-        [found] = folder_refs.resolve_folders(self.current(), org, store, folder)
-        return found
+        [folder_id] = folder_refs.resolve_folders(self.current(), org, store, folder)
+        return folder_id
 
 
 def time_of(value: When) -> datetime | None:

@@ -146,10 +146,10 @@ class Diagnostics:
 
         context = self._context
         org = context.resolve_org(org, store)
-        found = lake_queries.trace_item(
+        hops = lake_queries.trace_item(
             open_reader(context, as_of, org), org, folder, item, partial(_candidate_sources, context, org)
         )
-        return (record for record in found if involves_store(record, store))
+        return (record for record in hops if involves_store(record, store))
 
     def report(self, as_of: When = None, *, org: str | None = None) -> Page:
         """Build an offline HTML report of replica state, gaps and activity.
@@ -210,9 +210,9 @@ class Diagnostics:
         """
         from pfspark.query import diff
 
-        reader, described = _diff(self._context, before, after, store, folder, org)
+        reader, differences = _diff(self._context, before, after, store, folder, org)
         return check_if_empty(
-            self._context, map(diff.record, reader.replication.evaluator.records(described, diff.SORT)), store, after, org
+            self._context, map(diff.record, reader.replication.evaluator.records(differences, diff.SORT)), store, after, org
         )
 
 
@@ -262,20 +262,24 @@ def _diff(
     at, evaluator = {**old.at, **new.at}, new.replication.evaluator
     earlier, later = (reader.replication.restricted(organizations(at)) for reader in (old, new))
     if folder is None:
-        found = evaluator.run(diff.changed(earlier, later))
+        differences = evaluator.run(diff.changed(earlier, later))
     else:
-        named = Relation.of(({"folder": each} for each in _matching_folders((new, old), folder)), "folder string")
+        folder_ids = Relation.of(({"folder": each} for each in _matching_folders((new, old), folder)), "folder string")
         # `restricted` does not filter the `stores` table, from which the hierarchy's replica list is derived.
-        found = evaluator.matching(evaluator.run(diff.changed(earlier.restricted(named), later.restricted(named))), named)
+        differences = evaluator.matching(
+            evaluator.run(diff.changed(earlier.restricted(folder_ids), later.restricted(folder_ids))), folder_ids
+        )
     if store is not None:
-        found = evaluator.matching(found, Relation.of([{"store": store}], "store string"))
-    return new, diff.describe(found.node, paths=folder_paths(later), earlier_paths=folder_paths(earlier), times=times(at).node)
+        differences = evaluator.matching(differences, Relation.of([{"store": store}], "store string"))
+    return new, diff.describe(
+        differences.node, paths=folder_paths(later), earlier_paths=folder_paths(earlier), times=times(at).node
+    )
 
 
-def _sorted_plan(kind: str, order: Sequence[str], reader: SnapshotReader, described: DataFrame) -> DataFrame:
-    """Build the DataFrame for the graph node `described`, sorted by `order`, with the columns of `kind` records."""
+def _sorted_plan(kind: str, order: Sequence[str], reader: SnapshotReader, node: DataFrame) -> DataFrame:
+    """Build the DataFrame for the graph `node`, sorted by `order`, with the columns of `kind` records."""
     evaluator = reader.replication.evaluator
-    rows = evaluator.dataframe(evaluator.plan(described))
+    rows = evaluator.dataframe(evaluator.plan(node))
     return rows.orderBy(*map(F.asc_nulls_last, order)).select(*struct(RECORD_SCHEMAS[kind].ddl).names)
 
 
@@ -290,11 +294,11 @@ def _matching_folders(readers: Sequence[SnapshotReader], folder: str) -> set[str
     lookups = [(Lookup.of(reader.replication), reader.views) for reader in readers]
     viewers = [(lookup, org, store) for lookup, orgs in lookups for org in orgs for store in folder_refs.stores_of(lookup, org)]
     if cntext.is_number(folder):
-        named = {folder for lookup, _ in lookups if lookup.exists("tree", folder=folder)}
+        folder_ids = {folder for lookup, _ in lookups if lookup.exists("tree", folder=folder)}
     else:
-        named = {each for viewer in viewers for each in folder_refs.folders_at_path(*viewer, folder)}
-    if not named:
+        folder_ids = {each for viewer in viewers for each in folder_refs.folders_at_path(*viewer, folder)}
+    if not folder_ids:
         raise unknown_name(
             "the folder", folder, sorted({path for viewer in viewers for path in folder_refs.similar_paths(*viewer, folder)})
         )
-    return named
+    return folder_ids

@@ -161,7 +161,7 @@ class Directory:
             raise UsageError(f"Invalid link cost {cost}. Use a non-negative integer.")
         row = {"org": org, "cost": cost, "delay_s": int(parse_wait(delay).total_seconds())}
         pairs = [(a, b), (b, a)] if both else [(a, b)]
-        context.write_directory("links", *({**row, "from_site": one, "to_site": other} for one, other in pairs))
+        context.write_directory("links", *({**row, "from_site": from_site, "to_site": to_site} for from_site, to_site in pairs))
 
 
 def set_suspended(context: LakeContext, org: str | None = None, suspended: bool = True) -> None:
@@ -204,5 +204,9 @@ def remove_link(context: LakeContext, a: str, b: str, *, org: str | None = None,
 
 def links_of(context: LakeContext, org: str) -> dict[tuple[str, str], JsonRecord]:
     """Return an organization's links by site pair, without removed links."""
-    rows = {(one, other): row for (owner, one, other), row in sorted(context.directory("links").items()) if owner == org}
+    rows = {
+        (from_site, to_site): row
+        for (row_org, from_site, to_site), row in sorted(context.directory("links").items())
+        if row_org == org
+    }
     return {pair: row for pair, row in rows.items() if (row["cost"], row["delay_s"]) != (None, None)}

@@ -74,14 +74,14 @@ def submit_edit(
     target = None if folder is None else context.resolve_folder(org, store, folder)
     item_id = item and resolve_item(context, org, store, str(target), item, label=folder or "")
     written = datetime.now(UTC)
-    changes = action not in (Action.POST, Action.CREATE_FOLDER)
+    is_update = action not in (Action.POST, Action.CREATE_FOLDER)
     digest = None if body is None else hashlib.sha256(body).hexdigest()
     row = {
         "org": org,
         "edit_id": edit_id or f"{action}:{uuid.uuid4().hex}",
         "store": store,
         "at": context.checked_time(at)
-        or context.default_time(org, store, target, item_id, properties.get(PARENT), changes=changes),
+        or context.default_time(org, store, target, item_id, properties.get(PARENT), is_update=is_update),
         "place": time.time_ns(),
         "action": str(action),
         "folder": target,
@@ -116,10 +116,10 @@ def submit_batch(context: LakeContext, batch: FolderBatch, at: When) -> None:
         return
     if when is None:
         lookup = context.current()
-        needed = {row["folder"] or dict(row["properties"])[PARENT] for row in batch.rows}
+        folder_refs = {row["folder"] or dict(row["properties"])[PARENT] for row in batch.rows}
         edits = lookup.records(pending.hierarchy_edits(lookup, batch.org), "folder", "edit_id", store=batch.store)
-        edited = needed.intersection(row["folder"] or f"@{row['edit_id']}" for row in edits)
-        times = (context.default_time(batch.org, batch.store, folder, changes=True) for folder in edited)
+        edited = folder_refs.intersection(row["folder"] or f"@{row['edit_id']}" for row in edits)
+        times = (context.default_time(batch.org, batch.store, folder, is_update=True) for folder in edited)
         when = max(times, default=datetime.now(UTC))
     rows = rows_of("edits", [{**row, "at": when} for row in batch.rows])
     context.tables.append("edits", rows, precondition=lambda: batch.revalidate(context.current()))
@@ -134,8 +134,8 @@ def check_edit(context: LakeContext, row: JsonRecord, label: str) -> None:
     def nearest_store() -> str:
         if folder.startswith("@"):
             return ". Include the store in --replicas when you create the folder."
-        [nearby] = [record["stores"] for record in referral_records(context, store, folder, org=org)] or [[]]
-        return f". Use the nearest replica, at {nearby[0]}." if nearby else ". Add one with `pfspark replica add`."
+        [referrals] = [record["stores"] for record in referral_records(context, store, folder, org=org)] or [[]]
+        return f". Use the nearest replica, at {referrals[0]}." if referrals else ". Add one with `pfspark replica add`."
 
     validate_edit(context.current(), row, label, nearest_store)
 

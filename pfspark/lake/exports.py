@@ -85,8 +85,8 @@ class Exports:
         context.check_local(org, store)
         lookup = context.lookup(as_of, org)
         [root] = [ROOT] if recursive and folder in ("/", "\\") else folder_refs.resolve_folders(lookup, org, store, folder)
-        around = RelatedFolders(lookup, org, store)
-        hierarchy = around.of_subtrees([root]) if recursive else around.of_folders([root], ["replicas"])
+        related = RelatedFolders(lookup, org, store)
+        hierarchy = related.of_subtrees([root]) if recursive else related.of_folders([root], ["replicas"])
         active = {row["folder"] for row in hierarchy["replicas"].to_pylist() if row["standing"] == ReplicaStatus.ACTIVE}
         tree = {root: TreeFolder(None, "")}
         folder_paths: dict[str, str] = {}
@@ -109,8 +109,8 @@ class Exports:
         content = context.tables.read("content", round_or_time(as_of), org)
         # Persisted because the items are used twice: to select the bodies to read, and to order the result.
         with persisted(items.frame(live.sparkSession)) as visible:
-            wanted = content.join(visible.select("hash").distinct(), "hash", "left_semi")
-            bodies = wanted.select("hash", "body").dropDuplicates(["hash"])
+            needed_content = content.join(visible.select("hash").distinct(), "hash", "left_semi")
+            bodies = needed_content.select("hash", "body").dropDuplicates(["hash"])
             label, number = cnset.order_of(F.split("item", ":")[0]), F.split("item", ":")[1].cast("bigint")
             # The driver holds one partition at a time, so their number must grow with the export.
             [(count, size)] = visible.agg(F.count("item"), F.sum(F.when(F.col("hash").isNotNull(), F.col("size")))).collect()

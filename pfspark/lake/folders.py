@@ -188,20 +188,22 @@ def recover_folder(
         LakeError: If maintenance has removed the required history or bodies.
     """
     org = context.resolve_org(org, store)
-    target, earlier = _find_deleted(context, org, folder) if as_of is None else (folder, round_or_time(as_of))
-    copied, path = _recoverable_items(context, org, target, earlier, later=as_of is None)
+    target, source_round = _find_deleted(context, org, folder) if as_of is None else (folder, round_or_time(as_of))
+    versions, path = _recoverable_items(context, org, target, source_round, include_later=as_of is None)
     rows = copying.recovery_edits(
-        copied,
+        versions,
         org=org, store=store, name=path_segment(name or f"{path.rpartition('/')[2]} recovered"), parent=ROOT,
         at=context.checked_time(at) or datetime.now(UTC),
     )  # fmt: skip
     creation, evaluator = next(rows), context.current().evaluator
     check_edit(context, creation, "")
     edits = _spooled(evaluator, chain([creation], rows))
-    needed = edits.frame(evaluator.spark).where("hash is not null")
-    old_content, new_content = context.tables.read("content", earlier, org), context.tables.read("content")
-    bodies = old_content.unionByName(new_content).join(needed.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
-    missing = needed.join(bodies.select("hash"), "hash", "left_anti")
+    edits_with_bodies = edits.frame(evaluator.spark).where("hash is not null")
+    old_content, new_content = context.tables.read("content", source_round, org), context.tables.read("content")
+    bodies = (
+        old_content.unionByName(new_content).join(edits_with_bodies.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
+    )
+    missing = edits_with_bodies.join(bodies.select("hash"), "hash", "left_anti")
     [(missing_count, example)] = missing.agg(F.count("hash"), F.min_by(F.coalesce("name", "edit_id"), "place")).collect()
     if missing_count:
         raise LakeError(
@@ -215,20 +217,22 @@ def recover_folder(
 
 
 def _recoverable_items(
-    context: LakeContext, org: str, folder: str, as_of: When, *, later: bool
+    context: LakeContext, org: str, folder: str, as_of: When, *, include_later: bool
 ) -> tuple[Iterator[dict[str, Any]], str]:
     """Return the item versions that were visible at any replica of a folder as of `as_of`, and the folder's path.
 
-    If `later` is set, changes made after that round are included.
+    If `include_later` is set, changes made after that round are included.
     """
     reader = open_reader(context, as_of, org)
     folder_ids = sorted(folder_refs.resolve_folders(reader.replication, org, None, folder))
     keys = Relation.of(({"org": org, "folder": each} for each in folder_ids), "org string, folder string")
     state, names = reader.replication.restricted(keys), FolderNames(reader.replication, org)
     evaluator = state.evaluator
-    since = evaluator.matching(scan(context.tables.snapshot(), "changes"), keys if later else Relation.empty(keys.columns))
+    later_changes = evaluator.matching(
+        scan(context.tables.snapshot(), "changes"), keys if include_later else Relation.empty(keys.columns)
+    )
     after = Relation.of([{"after": reader.snapshot.row.round}], "after bigint")
-    versions = items.versions(deleted_folders.pooled(store_state.item_versions(state), since.node, after=after.node))
+    versions = items.versions(deleted_folders.pooled(store_state.item_versions(state), later_changes.node, after=after.node))
     last_writer_stores = store_state.last_writer_only(state, {name: policy.conflict for name, policy in reader.policies.items()})
     winners_only = any(store in names.members for store in evaluator.collect(last_writer_stores)["store"].to_pylist())
     replicas = evaluator.collect(store_state.replicas(state)).to_pylist()
@@ -280,8 +284,8 @@ def ensure_folders(
         RefusedError: If a path is ambiguous or too deep, or a new folder would have no replica at `store`.
     """
     refs: dict[tuple[str, ...], str] = {(): context.resolve_folder(org, store, parent)}
-    wanted = dict.fromkeys(path[: depth + 1] for path in relative for depth in range(len(path)))
-    if not wanted:
+    required_paths = dict.fromkeys(path[: depth + 1] for path in relative for depth in range(len(path)))
+    if not required_paths:
         return refs
     batch = start_batch(context, org, store, [refs[()]])
     view, existing = batch.view, batch.view.paths()
@@ -289,7 +293,7 @@ def ensure_folders(
         raise RefusedError(f"Folder {parent} is deleted or unknown at {store}. Choose another folder.")
     active = {name for (owner, name), row in context.directory("stores").items() if owner == org and not row["retired"]}
     created = []
-    for names in wanted:
+    for names in required_paths:
         parent_ref, name = refs[names[:-1]], escape_name(names[-1])
         path = f"{view.path(parent_ref)}/{name}"
         if matches := view.live_named(parent_ref, name):
@@ -314,8 +318,8 @@ def _spooled(evaluator: Evaluator, rows: Iterator[dict[str, Any]]) -> Relation:
     edits = Relation.of(list(islice(rows, PAGE_ROWS)), schema)
 
     def spool(page: list[dict[str, Any]]) -> Relation:
-        kept = evaluator.materializer.keep(Relation.of(page, schema).frame(evaluator.spark))
-        return Relation(lambda _spark: kept.frame, schema=schema, count=kept.rows, scratch=[kept])
+        materialized = evaluator.materializer.keep(Relation.of(page, schema).frame(evaluator.spark))
+        return Relation(lambda _spark: materialized.frame, schema=schema, count=materialized.rows, scratch=[materialized])
 
     while page := list(islice(rows, limits.MAX_ROWS)):
         edits = edits.union(spool(page))

@@ -167,12 +167,16 @@ def _check_distinct(lakes: Mapping[str, str], file: str) -> None:
 def _local_name(lakes: Mapping[str, str], recorded: str | None, requested: str | None, where: str) -> str:
     if recorded and requested not in (None, recorded):
         raise RefusedError(f"This lake is host {recorded} and cannot become {requested}. Create another lake for that host.")
-    here = [name for name, lake in lakes.items() if locations.normalize_path(lake) == locations.normalize_path(where)]
-    name = recorded or requested or next(iter(here), None)
+    hosts_at_location = [
+        name for name, lake in lakes.items() if locations.normalize_path(lake) == locations.normalize_path(where)
+    ]
+    name = recorded or requested or next(iter(hosts_at_location), None)
     if name is None:
         raise UsageError(f"No host has the lake {where}. Specify which host this lake is with --host: {', '.join(lakes)}.")
     if name not in lakes:
         raise UsageError(f"Unknown host {name!r}.{did_you_mean(name, lakes)} Specify one of: {', '.join(lakes)}.")
-    if here and name not in here:
-        raise UsageError(f"The lake at {where} is declared for host {here[0]}, not {name}. Correct the host or the location.")
+    if hosts_at_location and name not in hosts_at_location:
+        raise UsageError(
+            f"The lake at {where} is declared for host {hosts_at_location[0]}, not {name}. Correct the host or the location."
+        )
     return name

@@ -70,16 +70,16 @@ def _lookup(
     """Yield the rows whose `key` is among `values` and whose other columns match `equal`."""
     if not values:
         return
-    snapshot, wanted = context.tables.snapshot(), pa.array(values, pa.string())
-    keep = pc.field(key).isin(wanted)
+    snapshot, key_values = context.tables.snapshot(), pa.array(values, pa.string())
+    condition = pc.field(key).isin(key_values)
     for name, value in equal.items():
-        keep &= pc.field(name) == value
-    if (rows := snapshot.arrow(table, keep, [key, *columns])) is not None:
+        condition &= pc.field(name) == value
+    if (rows := snapshot.arrow(table, condition, [key, *columns])) is not None:
         for chunk in rows.to_batches(CHUNK_ROWS):
             yield from chunk.to_pylist()
         return
-    keys = F.broadcast(context.tables.spark.createDataFrame(pa.table({"wanted": wanted})))
-    frame = snapshot.read(table).join(keys, F.col(key).eqNullSafe(F.col("wanted")), "left_semi")
+    keys = F.broadcast(context.tables.spark.createDataFrame(pa.table({"wanted": key_values})))
+    matching = snapshot.read(table).join(keys, F.col(key).eqNullSafe(F.col("wanted")), "left_semi")
     for name, value in equal.items():
-        frame = frame.where(F.col(name) == value)
-    yield from (row.asDict() for row in frame.select(key, *columns).toLocalIterator())
+        matching = matching.where(F.col(name) == value)
+    yield from (row.asDict() for row in matching.select(key, *columns).toLocalIterator())

@@ -89,31 +89,35 @@ class Imports:
         from pfspark.mail.selection import Selection
 
         context = self._context
-        found = discover([paths] if isinstance(paths, str | os.PathLike) else paths)
+        discovered = discover([paths] if isinstance(paths, str | os.PathLike) else paths)
         org, when = context.resolve_org(org, store), context.checked_time(at)
-        folders = list(dict.fromkeys([(), *found.folders]))
-        used = list(dict.fromkeys(source.folder for source in found.sources))
-        targets = _existing_targets(context, org, store, folder, used)
+        folders = list(dict.fromkeys([(), *discovered.folders]))
+        mail_folders = list(dict.fromkeys(source.folder for source in discovered.sources))
+        targets = _existing_targets(context, org, store, folder, mail_folders)
         posting = None
         if not dry_run:
             if folders[1:]:
                 targets = ensure_folders(context, org, store, folder, folders[1:], at)
-            timed = {each: (targets[each], when or context.default_time(org, store, targets[each])) for each in used}
-            offsets = tuple(accumulate((extent(source) + 1 for source in found.sources), initial=time.time_ns()))
-            posting = mail.Import(org, store, tuple(timed[source.folder] for source in found.sources), offsets, datetime.now(UTC))
-        stable = stable_names(context, org, targets.values())
-        names = {each: stable[targets[each]] if each in targets else _path(folder, each) for each in used}
+            destinations = {
+                each: (targets[each], when or context.default_time(org, store, targets[each])) for each in mail_folders
+            }
+            offsets = tuple(accumulate((extent(source) + 1 for source in discovered.sources), initial=time.time_ns()))
+            posting = mail.Import(
+                org, store, tuple(destinations[source.folder] for source in discovered.sources), offsets, datetime.now(UTC)
+            )
+        names_by_folder = stable_names(context, org, targets.values())
+        names = {each: names_by_folder[targets[each]] if each in targets else _path(folder, each) for each in mail_folders}
         report = left_out or (lambda file, reason: None)
-        for file, reason in found.unreadable:
+        for file, reason in discovered.unreadable:
             report(file, reason)
-        run = _import_locally if context.tables.uses_delta_rs else _import_with_spark
+        import_messages = _import_locally if context.tables.uses_delta_rs else _import_with_spark
         try:
             with closing(Register(names.values())) as register:
-                register.load(submissions(context, org, f"mail:{names[used[0]]}:" if len(used) == 1 else "mail:"))
+                register.load(submissions(context, org, f"mail:{names[mail_folders[0]]}:" if len(mail_folders) == 1 else "mail:"))
                 selection = Selection(
-                    found.sources, names, register, partial(legacy_identities, context, org), include_deleted, report
+                    discovered.sources, names, register, partial(legacy_identities, context, org), include_deleted, report
                 )
-                run(context, selection, posting, progress or (lambda done, total: None))
+                import_messages(context, selection, posting, progress or (lambda done, total: None))
         except sqlite3.OperationalError as error:
             raise MailError(
                 f"Cannot write the import's temporary index: {error}. Set TMPDIR to a directory with free space and run the "
@@ -122,21 +126,21 @@ class Imports:
         if per_folder:
             for each in folders:
                 per_folder(_path(folder, each), _result(selection.counts[each]))
-        return _result(sum(selection.counts.values(), Counter(unkept=len(found.unreadable))))
+        return _result(sum(selection.counts.values(), Counter(unkept=len(discovered.unreadable))))
 
 
 def _existing_targets(
-    context: LakeContext, org: str, store: str, parent: str, used: Sequence[tuple[str, ...]]
+    context: LakeContext, org: str, store: str, parent: str, mail_folders: Sequence[tuple[str, ...]]
 ) -> dict[tuple[str, ...], str]:
     """Resolve the destination folders that exist, and check that they accept posts before anything is written."""
     root = context.resolve_folder(org, store, parent)
     post = {"org": org, "store": store, "folder": root, "action": Action.POST, "properties": None}
     check_edit(context, post, parent)
     targets: dict[tuple[str, ...], str] = {(): root}
-    if not any(used):
+    if not any(mail_folders):
         return targets
     view = start_batch(context, org, store, [root]).view
-    for relative in used:
+    for relative in mail_folders:
         matches = [root]
         for name in map(escape_name, relative):
             matches = [ref for parent_ref in matches for ref in view.live_named(parent_ref, name)]

@@ -192,7 +192,7 @@ def resolve_conflict(
     target = context.resolve_folder(org, store, folder)
     item_id = resolve_item(context, org, store, target, item, label=folder)
     versions = ItemLookup(context.current(), org, store, target).conflicting(item_id)
-    when = context.checked_time(at) or context.default_time(org, store, target, item_id, changes=True)
+    when = context.checked_time(at) or context.default_time(org, store, target, item_id, is_update=True)
     edit = submission_id(context, org, copying.resolution_id(versions, keep, store=store, folder=target, item=item_id))
     rows = copying.resolution_edits(versions, keep, edit, org=org, store=store, folder=target, item=item_id, at=when)
     context.tables.append("edits", rows_of("edits", rows))
@@ -230,8 +230,8 @@ def _check_transferred(lookup: Lookup, snapshot: Snapshot, hosts: Hosts, org: st
     """Raise RefusedError if this lake has the change with the number `version`, but not its body."""
     origin, _, number = version.rpartition(":")
     key = {"org": org, "folder": folder, "origin": origin, "cn": int(number)}
-    wanted = Relation.of([key], "org string, folder string, origin string, cn bigint")
-    for row in lookup.records(lookup.evaluator.matching(lookup.state.relation("changes"), wanted), "object", "hash"):
+    keys = Relation.of([key], "org string, folder string, origin string, cn bigint")
+    for row in lookup.records(lookup.evaluator.matching(lookup.state.relation("changes"), keys), "object", "hash"):
         if row["hash"] and not _stored_bodies(snapshot, row["hash"]):
             host = hosts.stores.get(origin.partition("~")[0], hosts.local)
             source = "another host" if host == hosts.local else f"host {host}, {hosts.lakes[host]}"

@@ -269,11 +269,11 @@ def folder_records(
 ) -> Iterator[JsonRecord]:
     """Yield one record per store that knows a folder, with its replica list and properties."""
     lookup = context.lookup(as_of, org)
-    found = list(query_records(context, "folders", as_of, org=org, store=store, folder=folder))
+    records = list(query_records(context, "folders", as_of, org=org, store=store, folder=folder))
     values_by_folder: dict[tuple[str, str, str], dict[str, str]] = defaultdict(dict)
-    for row in lookup.records("tree", org={record["org"] for record in found}, folder={record["id"] for record in found}):
+    for row in lookup.records("tree", org={record["org"] for record in records}, folder={record["id"] for record in records}):
         values_by_folder[row["org"], row["store"], row["folder"]][row["property"]] = row["value"]
-    for record in found:
+    for record in records:
         properties = properties_of(values_by_folder[record["org"], record["store"], record["id"]])
         yield {**record, "properties": planning.as_strings(planning.format_properties(properties))}
 
@@ -369,18 +369,20 @@ def _retirement_blockers(lookup: Lookup, org: str, pruning: str | None = None, r
     folders = _view(lookup, org, pruning).folders
     planned = lookup.evaluator.run(drain.planned_replicas(lookup.state.restricted(organizations([org]))))
     incoming = ((row["store"], folders.get(row["folder"])) for row in lookup.records(planned, "store", "folder"))
-    coming = Counter(store for store, folder in incoming if folder is None or store in remote or store not in folder.listed)
+    incoming_counts = Counter(
+        store for store, folder in incoming if folder is None or store in remote or store not in folder.listed
+    )
 
     def count(rows: DataFrame) -> Counter[str]:
         return Counter({row["store"]: row["count"] for row in lookup.evaluator.collect(_per_store(rows)).to_pylist()})
 
-    held = count(_with_content(lookup.where("replicas", org=org).node))
-    waiting = count(lookup.where("edits", "store", org=org).node)
+    replica_counts = count(_with_content(lookup.where("replicas", org=org).node))
+    edit_counts = count(lookup.where("edits", "store", org=org).node)
     return {
-        each: f"it has {counted(held[each], 'replica')} and {counted(waiting[each], 'edit')} waiting"
-        + (f", and is due to receive {counted(coming[each], 'more folder')}" if each in coming else "")
+        each: f"it has {counted(replica_counts[each], 'replica')} and {counted(edit_counts[each], 'edit')} waiting"
+        + (f", and is due to receive {counted(incoming_counts[each], 'more folder')}" if each in incoming_counts else "")
         + f"; run `pfspark drain {each}` to see how to empty it"
-        for each in sorted({*held, *waiting, *coming})
+        for each in sorted({*replica_counts, *edit_counts, *incoming_counts})
     }
 
 

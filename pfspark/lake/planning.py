@@ -331,8 +331,8 @@ class _FolderPlanner:
                 self._check_no_remote_change(path)
                 self._create(path, replicas or tuple(default_replicas), entry.properties)
             else:
-                wanted = replicas or (tuple(default_replicas) if prune else ())
-                self._change(path, unique_folder(self.view, path, refs), wanted, entry.properties, prune)
+                target_replicas = replicas or (tuple(default_replicas) if prune else ())
+                self._change(path, unique_folder(self.view, path, refs), target_replicas, entry.properties, prune)
         self._plan_undeclared(set(declared.folders), prune)
 
     def _check_no_remote_change(self, path: str) -> None:

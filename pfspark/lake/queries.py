@@ -248,15 +248,15 @@ class DataFrameQueries:
         """
         if {org, store, folder} != {None}:
             org = self._context.resolve_org(org, store)
-        found = self.table("messages", as_of, org=org)
+        messages = self.table("messages", as_of, org=org)
         if org is not None:
-            found = found.where(F.col("org") == org)
+            messages = messages.where(F.col("org") == org)
         if store is not None:
-            found = found.where((F.col("store") == store) | F.exists("recipients", lambda to: to["store"] == store))
+            messages = messages.where((F.col("store") == store) | F.exists("recipients", lambda to: to["store"] == store))
         if folder is not None:
             ids = folder_refs.resolve_query_folders(self._context.state(as_of, org), str(org), None, folder)
-            found = found.where(F.col("folder").isin(*sorted(ids)))
-        return found
+            messages = messages.where(F.col("folder").isin(*sorted(ids)))
+        return messages
 
     def rounds(self, as_of: When = None, *, org: str | None = None) -> DataFrame:
         """Read the ledger.
@@ -273,10 +273,10 @@ class DataFrameQueries:
             LakeError: If the requested round is not available.
         """
         name = None if org is None else self._context.resolve_org(org)
-        found = self.table("rounds", as_of, org=name)
+        ledger = self.table("rounds", as_of, org=name)
         if name is None:
-            return found
-        return found.where(F.exists("turns", lambda turn: turn["org"] == name))
+            return ledger
+        return ledger.where(F.exists("turns", lambda turn: turn["org"] == name))
 
 
 def query_items(

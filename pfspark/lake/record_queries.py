@@ -129,10 +129,10 @@ def query_records(
     selector = record_filter(reader, store, folder)
     if kind in FILTERED_QUERIES and (store, folder) != (None, None):
         return check_if_empty(context, FILTERED_QUERIES[kind](reader, selector), store, as_of, org, folder)
-    found: Iterable[JsonRecord] = RECORD_QUERIES[kind](reader)
+    records: Iterable[JsonRecord] = RECORD_QUERIES[kind](reader)
     if kind == "rounds" and org is not None:
-        found = (record for record in found if org in record["turns"])
-    return check_if_empty(context, filter(selector.matches, found), store, as_of, org, folder, local=kind == "edits")
+        records = (record for record in records if org in record["turns"])
+    return check_if_empty(context, filter(selector.matches, records), store, as_of, org, folder, local=kind == "edits")
 
 
 def latest_edits(
@@ -142,8 +142,8 @@ def latest_edits(
     """Return the records of the last `limit` edits of each organization, optionally with one `outcome`, such as `"refused"`."""
     reader = open_reader(context, as_of, org)
     selector = record_filter(reader, store, folder)
-    found = reader.last_edits(lambda record: selector.matches(record) and outcome in (None, record["outcome"]), limit)
-    return check_if_empty(context, found, store, as_of, org, folder, local=True)
+    records = reader.last_edits(lambda record: selector.matches(record) and outcome in (None, record["outcome"]), limit)
+    return check_if_empty(context, records, store, as_of, org, folder, local=True)
 
 
 def referral_records(

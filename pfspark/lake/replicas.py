@@ -216,10 +216,10 @@ def _set_listing(
 ) -> ReplicaChanges:
     """Add or remove a replica in one commit. `folders` maps IDs to paths."""
     adding = listing == Listing.LISTED
-    if not adding and (last := [path for ref, path in folders.items() if batch.view.folders[ref].listed == {replica}]):
-        more = f" and {len(last) - _MAX_LISTED} more" if len(last) > _MAX_LISTED else ""
+    if not adding and (sole_replicas := [path for ref, path in folders.items() if batch.view.folders[ref].listed == {replica}]):
+        more = f" and {len(sole_replicas) - _MAX_LISTED} more" if len(sole_replicas) > _MAX_LISTED else ""
         raise RefusedError(
-            f"{replica} has the last replica of {', '.join(last[:_MAX_LISTED])}{more}. No replica was removed. "
+            f"{replica} has the last replica of {', '.join(sole_replicas[:_MAX_LISTED])}{more}. No replica was removed. "
             "Add another replica first, or use `pfspark replica move --recursive`."
         )
     edits, unchanged = {}, {}
@@ -288,9 +288,9 @@ def _subtree(batch: FolderBatch, root: str) -> dict[str, str]:
 
     A path that several folders share is followed by the folder ID.
     """
-    inside = batch.view.folders.keys() if root == ROOT else batch.view.descendants(root).keys()
+    members = batch.view.folders.keys() if root == ROOT else batch.view.descendants(root).keys()
     paths = sorted(batch.view.paths().items())
-    return {ref: path if len(refs) == 1 else f"{path} ({ref})" for path, refs in paths for ref in refs if ref in inside}
+    return {ref: path if len(refs) == 1 else f"{path} ({ref})" for path, refs in paths for ref in refs if ref in members}
 
 
 def _steps(
@@ -304,21 +304,21 @@ def _steps(
             state.replace(name, lookup.where(name, org=org, store=store, folder=folders))
         return store_state.held(state)
 
-    aware, lacking = defaultdict(set), defaultdict(list)
+    informed_stores, missing_ranges = defaultdict(set), defaultdict(list)
     for row in lookup.records("lists", "store", "folder", org=org, folder=folders, peer=target, listing=Listing.LISTED):
-        aware[row["folder"]].add(row["store"])
+        informed_stores[row["folder"]].add(row["store"])
     for row in lookup.records(lookup.evaluator.run(_not_copied(held(source), target=held(target)))):
-        lacking[row["folder"]].append(row)
+        missing_ranges[row["folder"]].append(row)
     members, created = (
         folder_refs.stores_of(lookup, org),
         lookup.values("replicas", "folder", org=org, store=target, folder=folders),
     )
 
     def describe(folder: str) -> Iterator[str]:
-        if unaware := [each for each in members if each not in aware[folder]]:
-            yield f"the replica list to reach {', '.join(map(name_of, unaware))}"
-        if lacking[folder] or folder not in created:
-            yield f"{name_of(target)} to get {cntext.show(set_of(lacking[folder])) or 'its replica'}"
+        if uninformed := [each for each in members if each not in informed_stores[folder]]:
+            yield f"the replica list to reach {', '.join(map(name_of, uninformed))}"
+        if missing_ranges[folder] or folder not in created:
+            yield f"{name_of(target)} to get {cntext.show(set_of(missing_ranges[folder])) or 'its replica'}"
 
     return {folder: list(describe(folder)) for folder in folders}
 

@@ -96,10 +96,10 @@ class Rounds:
         """
         context = self._context
         context.runner.disconnected = frozenset(cut)
-        by_now = until == NOW
-        end = _after_last_round(context, until) if isinstance(until, timedelta) else None if by_now else time_of(until)
+        until_now = until == NOW
+        end = _after_last_round(context, until) if isinstance(until, timedelta) else None if until_now else time_of(until)
         count = 0
-        for result in context.runner.run(end, until_quiet, by_now=by_now, on_idle=resting):
+        for result in context.runner.run(end, until_quiet, by_now=until_now, on_idle=resting):
             count += 1
             if progress:
                 progress(result)
@@ -136,16 +136,16 @@ class Rounds:
 
 def _after_last_round(context: LakeContext, span: timedelta) -> datetime:
     """Add a duration to the time of the last round or, before the first round, to the latest edit or start time."""
-    furthest = context.tables.snapshot().furthest
-    if furthest is None:
+    latest = context.tables.snapshot().furthest
+    if latest is None:
         starts = [row["start"] for row in context.directory("organizations").values()]
         times = (at for at in (*starts, status.last_pending_edit(context.state())) if at is not None)
-        furthest = max(times, default=None)
-    if furthest is None:
+        latest = max(times, default=None)
+    if latest is None:
         raise UsageError(
             f"The lake at {context.where} has no organization with a start time. Create one with Lake.organization()."
         )
-    return min(furthest + span, MAX_TIME)
+    return min(latest + span, MAX_TIME)
 
 
 def clocks_ahead(context: LakeContext) -> dict[str, timedelta]:

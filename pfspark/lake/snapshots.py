@@ -148,11 +148,11 @@ def _folder_aliases(reader: SnapshotReader, folder: str) -> Iterator[tuple[str, 
     lookup, viewers = Lookup(reader.replication), local_viewers(reader.replication)
     for org, names in reader.views.items():
         if folder.startswith("@") or cntext.is_number(folder):
-            named = {folder}
+            folder_ids = {folder}
         else:
-            named = {each for viewer in names.members for each in folder_refs.folders_at_path(lookup, org, viewer, folder)}
-        names.prefetch(named)
-        for store, each in product(names.stores, named):
+            folder_ids = {each for viewer in names.members for each in folder_refs.folders_at_path(lookup, org, viewer, folder)}
+        names.prefetch(folder_ids)
+        for store, each in product(names.stores, folder_ids):
             viewer = viewers.get((org, store), store)
             if names.ancestors(viewer, each):
                 yield org, store, each

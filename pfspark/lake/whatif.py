@@ -107,14 +107,16 @@ class WhatIf:
         if (topology := reader.hosts.get(org)) and (topology.peers or topology.stores[store] != topology.local):
             return drain_at_host(reader, org, store, _end_time(context, reader, org, until))
         holdings = Holdings(reader.replication.restricted(organizations([org])), org, store, reader.views[org])
-        removing = [
+        removal_steps = [
             {"at": "0m", "remove_replica": {"store": store, "folder": row["folder"], "replica": store}}
             for row in holdings.replicas
             if row["is_listed"] and row["has_peer"]
         ]
         end = _end_time(context, reader, org, until)
-        found = whatif_baseline.released_replicas(reader, org, end, removing, head=_head(context, as_of), progress=progress)
-        return holdings.record(reader.at[org], end, [each for each in found if each["store"] == store])
+        released = whatif_baseline.released_replicas(
+            reader, org, end, removal_steps, head=_head(context, as_of), progress=progress
+        )
+        return holdings.record(reader.at[org], end, [each for each in released if each["store"] == store])
 
 
 def whatif_records(
@@ -174,11 +176,11 @@ def editing_stores(
     """Map folder paths and IDs to a store that has a replica, at which to edit the replica list. `folders` defaults to all."""
     name = context.resolve_org(org)
     state = check_org_exists(open_reader(context, as_of, name), name).replication.restricted(organizations([name]))
-    found = state.evaluator.run(_first_stores(with_paths(store_state.replicas(state), paths=folder_paths(state))))
+    editors = state.evaluator.run(_first_stores(with_paths(store_state.replicas(state), paths=folder_paths(state))))
     if folders is not None:
-        wanted = Relation.of(({"name": folder_refs.normalize(each)} for each in folders), "name string")
-        found = state.evaluator.matching(found, wanted)
-    return {row["name"]: row["store"] for row in state.evaluator.records(found, ["name"])}
+        names = Relation.of(({"name": folder_refs.normalize(each)} for each in folders), "name string")
+        editors = state.evaluator.matching(editors, names)
+    return {row["name"]: row["store"] for row in state.evaluator.records(editors, ["name"])}
 
 
 @rule("name string, store string")

@@ -33,14 +33,14 @@ commands = typer.Typer()
 
 @commands.command(rich_help_panel="Explain")
 def docs(
-    wanted: Annotated[
+    names: Annotated[
         list[str] | None, typer.Argument(help=f"Topics, tables or JSON record kinds to print. {TOPIC_LIST}", metavar="[NAME]…")
     ] = None,
     json: options.Json = False,
-    pages: Annotated[
+    directory: Annotated[
         Path | None, typer.Option("--python", help="Write the Python API reference to this new directory.", metavar="DIR")
     ] = None,
-    look: Annotated[
+    open_browser: Annotated[
         bool, typer.Option("--open", help="Open the Python API reference in a browser. Without `--python`, use a cached copy.")
     ] = False,
 ) -> None:
@@ -52,18 +52,18 @@ def docs(
 
     A ? marks a nullable type or an optional key. Later versions may add keys and columns but never remove or rename them.
     """
-    if pages or look:
-        if wanted or json:
-            option = "--python" if pages else "--open"
+    if directory or open_browser:
+        if names or json:
+            option = "--python" if directory else "--open"
             raise UsageError(f"Cannot combine {option} with names or --json. Use {option} alone for the Python API reference.")
         with progress.activity("writing the API reference"):
-            start_page = api_docs.write(pages) if pages else api_docs.cached()
+            start_page = api_docs.write(directory) if directory else api_docs.cached()
         screen.note(f"API reference: {start_page}")
-        if look:
+        if open_browser:
             typer.launch(str(start_page))
         return
-    declarations = _select(wanted or [])
-    for topic in (name for name in wanted or [] if name in TOPICS):
+    declarations = _select(names or [])
+    for topic in (name for name in names or [] if name in TOPICS):
         if json:
             raise UsageError(f"Manual topic {topic!r} is not available as JSON. Omit --json.")
         _print_topic(topic)
@@ -73,7 +73,7 @@ def docs(
         else:
             for text in _markdown_lines(declaration):
                 screen.print_line(text)
-    if not wanted and not json and sys.stdout.isatty():
+    if not names and not json and sys.stdout.isatty():
         screen.note(f"{TOPIC_LIST} Read one with `pfspark docs TOPIC`.")
 
 

@@ -189,7 +189,7 @@ def move_replica(
     source: Annotated[str, typer.Option("--from", help="Source store.")],
     target: Annotated[str, typer.Option("--to", help="Destination store.")],
     store: options.Store,
-    at_once: Annotated[bool, typer.Option("--play", help="Run the required rounds without waiting.")] = False,
+    run_now: Annotated[bool, typer.Option("--play", help="Run the required rounds without waiting.")] = False,
     at_most: Annotated[str, typer.Option(help="Maximum time to wait for another process to run the rounds.")] = "1h",
     lake: options.LakeName = None, org: options.Org = None, now: options.Now = None, json: options.Json = False,
     recursive: Recursive = False,
@@ -227,10 +227,10 @@ def move_replica(
                 )
 
         result = relocate_replica(
-            opened._context, store, path, source, target, run_or_fail if at_once else wait, org=org, at=at, recursive=recursive
+            opened._context, store, path, source, target, run_or_fail if run_now else wait, org=org, at=at, recursive=recursive
         )
         edits = [result] if isinstance(result, str) else list(result.edits.values())
-        if at_once and edits:
+        if run_now and edits:
             run_rounds()
             check_accepted(opened._context, *edits, org=org)
     _report(result, json=json)

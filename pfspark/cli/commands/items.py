@@ -157,9 +157,9 @@ def _warn_if_backdated(lake: Lake, at: datetime | None, store: str, org: str | N
     """Warn if an edit is dated long before the last round. The year may be mistyped, but backdating is allowed."""
     from pfspark.lake.rounds import time_before_last_round
 
-    if at is not None and (behind := time_before_last_round(lake._context, at, store, org=org)) > BACKDATE_THRESHOLD:
+    if at is not None and (age := time_before_last_round(lake._context, at, store, org=org)) > BACKDATE_THRESHOLD:
         screen.note(
-            f"This edit is dated {show_span(behind)} before the last round. Its age counts from that date, and later changes"
+            f"This edit is dated {show_span(age)} before the last round. Its age counts from that date, and later changes"
             " take precedence."
         )
 

@@ -75,7 +75,7 @@ def log_events(
         raise UsageError("--read and --replid must be used together. Map each REPLID in the log, such as --replid 1=PFS1.")
     if not read and (date_order or encoding):
         raise UsageError("--date-order and --encoding apply only to a log file. Add --read FILE or omit them.")
-    when, begin, printed = options.round_or_time(as_of), options.parse_since(since), set[str]()
+    when, start, printed = options.round_or_time(as_of), options.parse_since(since), set[str]()
 
     def entries_of(logs: Iterable[EventLog]) -> Iterator[EventEntry]:
         return _event_entries(logs, store, folder, printed=None if json else printed)
@@ -84,7 +84,7 @@ def log_events(
         if follow or as_of:
             raise UsageError("Cannot combine --read with --follow or --as-of. Use those options only with a lake.")
         _print_events(
-            tail(entries_of([_read_server_log(read, replid or [], date_order, encoding)]), begin, limit, at=_event_time),
+            tail(entries_of([_read_server_log(read, replid or [], date_order, encoding)]), start, limit, at=_event_time),
             json=json,
         )
         return
@@ -99,7 +99,7 @@ def log_events(
         def read_entries() -> Iterator[EventEntry]:
             return entries_of(event_logs(opened._context, when, org=org))
 
-        for entries in _batches(opened, read_entries, begin, limit, follow, at=_event_time, org_of=lambda event: event[0]["org"]):
+        for entries in _batches(opened, read_entries, start, limit, follow, at=_event_time, org_of=lambda event: event[0]["org"]):
             _print_events(entries, json=json, empty_message=empty_message)
             empty_message = ""
 
@@ -125,7 +125,7 @@ def _print_log(
 
     `outcome` filters the edit log.
     """
-    when, begin = options.round_or_time(as_of), options.parse_since(since)
+    when, start = options.round_or_time(as_of), options.parse_since(since)
     _validate_follow(follow, as_of)
     with options.open_lake(lake) as opened:
         from pfspark.lake.record_queries import latest_edits
@@ -140,7 +140,7 @@ def _print_log(
             return entries if outcome is None else (record for record in entries if record["outcome"] == outcome)
 
         for entries in _batches(
-            opened, read_entries, begin, limit, follow, at=_record_time, org_of=lambda record: record.get("org")
+            opened, read_entries, start, limit, follow, at=_record_time, org_of=lambda record: record.get("org")
         ):
             screen.print_records(
                 entries, json=json, show_orgs=multi_org, empty_message=empty_message, kind=kind.removesuffix("s")
@@ -196,8 +196,8 @@ def tail(
     if isinstance(since, timedelta):
         entries, since = _recent(entries, since, at)
     if since is not None:
-        begin = since
-        entries = (each for each in entries if (when := at(each)) and when >= begin)
+        start = since
+        entries = (each for each in entries if (when := at(each)) and when >= start)
     return entries if limit is None else deque(entries, maxlen=min(limit, sys.maxsize))
 
 
@@ -207,14 +207,14 @@ def _recent(entries: Iterable[T], span: timedelta, at: Callable[[T], datetime | 
     To save memory, leading entries older than the cutoff are dropped while reading. The caller filters the rest.
     """
     window: deque[tuple[datetime | None, T]] = deque()
-    begin: datetime | None = None
+    start: datetime | None = None
     for each in entries:
         window.append((when := at(each), each))
-        if when and (begin is None or time_before(when, span) > begin):
-            begin = time_before(when, span)
-        while begin and window and ((first := window[0][0]) is None or first < begin):
+        if when and (start is None or time_before(when, span) > start):
+            start = time_before(when, span)
+        while start and window and ((first := window[0][0]) is None or first < start):
             window.popleft()
-    return (each for _, each in window), begin
+    return (each for _, each in window), start
 
 
 def _record_time(record: Mapping[str, Any]) -> datetime | None:

@@ -92,8 +92,10 @@ def audit(
             violated = [record for record in checks if record["rows"]]
     if violated:
         summary = "; ".join(_describe_violation(record) for record in violated)
-        rest = "" if repair else "Nothing was changed. "
-        raise ViolationError(f"Invariants violated: {summary}. {rest}Run `pfspark log rounds` to see the write history.")
+        unchanged_note = "" if repair else "Nothing was changed. "
+        raise ViolationError(
+            f"Invariants violated: {summary}. {unchanged_note}Run `pfspark log rounds` to see the write history."
+        )
 
 
 @commands.command(rich_help_panel=PANEL)

@@ -33,7 +33,7 @@ def one_round(
     explain: Annotated[
         bool, typer.Option("--explain", help="Print the Spark plans of gap detection and source ranking. Commit nothing.")
     ] = False,
-    left: ResultsFile = None,
+    results_file: ResultsFile = None,
     lake: options.LakeName = None,
     json: options.Json = False,
 ) -> None:
@@ -42,7 +42,7 @@ def one_round(
     An organization whose clock is ahead of the system time continues from its own clock.
     """
     with ExitStack() as stack:
-        tally = stack.enter_context(record_results(left, lake))  # entered first, so that usage errors are recorded too
+        tally = stack.enter_context(record_results(results_file, lake))  # entered first, so that usage errors are recorded too
         at = options.parse_now(now)
         opened = stack.enter_context(options.open_lake(lake, "running rounds"))
         if explain:
@@ -77,7 +77,7 @@ def run(
         int | None,
         typer.Option("--metrics-port", help="Serve Prometheus metrics on this localhost port.", min=1, max=65535),
     ] = None,
-    left: ResultsFile = None,
+    results_file: ResultsFile = None,
     lake: options.LakeName = None,
     json: options.Json = False,
 ) -> None:
@@ -87,7 +87,7 @@ def run(
     """
     first_time: datetime | None = None
     with ExitStack() as stack:
-        tally = stack.enter_context(record_results(left, lake))  # entered first, so that usage errors are recorded too
+        tally = stack.enter_context(record_results(results_file, lake))  # entered first, so that usage errors are recorded too
         if until is not None and until_quiet:
             raise UsageError("Cannot combine --until with --until-quiet. Use only one.")
         end = until if until is None or until == NOW else options.time_or_duration(until)

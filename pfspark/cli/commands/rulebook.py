@@ -18,7 +18,7 @@ commands = typer.Typer()
 
 @commands.command(rich_help_panel="Explain")
 def rules(
-    wanted: Annotated[list[str] | None, typer.Argument(help="Rules to show in detail.", metavar="[RULE]…")] = None,
+    names: Annotated[list[str] | None, typer.Argument(help="Rules to show in detail.", metavar="[RULE]…")] = None,
     untested: Annotated[bool, typer.Option("--untested", help="Show only untested rules, with the reason.")] = False,
     json: options.Json = False,
 ) -> None:
@@ -26,11 +26,11 @@ def rules(
 
     Locations are pfspark modules or profiles. The tests are in the source repository.
     """
-    rows = [row for row in _select(wanted or []) if not (untested and row["tests"])]
+    rows = [row for row in _select(names or []) if not (untested and row["tests"])]
     if json:
         for row in rows:
             screen.print_json({"kind": "rule", **row})
-    elif wanted:
+    elif names:
         for row in rows:
             _print_rule(row)
     else:

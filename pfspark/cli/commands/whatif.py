@@ -136,10 +136,10 @@ def _outage_steps(action: str, end_action: str, texts: Iterable[str]) -> Iterato
 
 def _is_before(text: str, other: str) -> bool:
     """Return whether a time or duration is less than another. Return false if one is a time and the other a duration."""
-    one, two = options.time_or_duration(text), options.time_or_duration(other)
-    if isinstance(one, timedelta):
-        return isinstance(two, timedelta) and one < two
-    return isinstance(two, datetime) and one < two
+    first, second = options.time_or_duration(text), options.time_or_duration(other)
+    if isinstance(first, timedelta):
+        return isinstance(second, timedelta) and first < second
+    return isinstance(second, datetime) and first < second
 
 
 def _replica_steps(action: str, texts: Iterable[str]) -> Iterator[dict[str, Any]]:

@@ -51,7 +51,7 @@ class Engine:
     """
 
     def __init__(self, socket_path: Path, command: Callable[[Sequence[str]], int], lock: int | None = None) -> None:
-        self.there, self._lock = socket_path, lock
+        self.socket_path, self._lock = socket_path, lock
         self._command = command
         self.started_at = datetime.now(UTC)
         self.stamp = build_fingerprint()
@@ -88,10 +88,10 @@ class Engine:
     def _listening(self) -> Iterator[socket.socket]:
         with socket.socket(socket.AF_UNIX) as listener:
             with contextlib.suppress(FileNotFoundError):
-                self.there.unlink()  # stale socket; the start lock rules out a race
-            listener.bind(str(self.there))
-            os.chmod(self.there, 0o600)
-            inode = self.there.stat().st_ino
+                self.socket_path.unlink()  # stale socket; the start lock rules out a race
+            listener.bind(str(self.socket_path))
+            os.chmod(self.socket_path, 0o600)
+            inode = self.socket_path.stat().st_ino
             listener.listen(64)
             if self._lock is not None:
                 os.close(self._lock)
@@ -99,8 +99,8 @@ class Engine:
                 yield listener
             finally:
                 with contextlib.suppress(FileNotFoundError):
-                    if self.there.stat().st_ino == inode:
-                        self.there.unlink()
+                    if self.socket_path.stat().st_ino == inode:
+                        self.socket_path.unlink()
 
     def _accept(self, listener: socket.socket) -> None:
         while True:

@@ -70,8 +70,8 @@ def _end(record: JsonRecord) -> Iterable[Part]:
 
 def _status(record: JsonRecord) -> Iterable[Part]:
     yield short_time(record["at"]), "dim"
-    place = f" at host {record['host']}" if "host" in record else ""
-    yield f"  {record['org']}{place}: {counted(record['replicas'], 'replica')}, "
+    location = f" at host {record['host']}" if "host" in record else ""
+    yield f"  {record['org']}{location}: {counted(record['replicas'], 'replica')}, "
     if record["played"] and peer_status.is_sync_unknown(record):
         yield peer_status.SYNC_UNKNOWN, "yellow"
     elif record["played"]:
