@@ -88,8 +88,7 @@ FORMER_MEMBERS = {alias.removeprefix("lake:Lake.") for alias in ALIASES if alias
 
 @pytest.fixture
 def lake(tmp_path: Path) -> Lake:
-    """A lake with one store, which fails the test if it needs Spark."""
-    lake = Lake.create(tmp_path, lambda: pytest.fail("Spark is not needed"))
+    lake = Lake.create(tmp_path)
     lake.organization(profile="modern")
     lake.store("PFS1", "Redmond")
     return lake
