@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from abc import ABCMeta
 from collections.abc import Mapping, Sequence
+from functools import wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
@@ -272,8 +273,11 @@ ALIASES: dict[str, str] = {
     "lake:Lake.version": "lake.context:LakeContext.version",
     "lake:Lake.whatif_lines": "lake.whatif:whatif_records called=label",
     "lake:Lake.where": "lake.context:LakeContext.where",
+    "maintenance.repair:Remedy.line": "maintenance.repair:Remedy.to_record",
     "materializer": "spark.checkpoint",
     "merging": "replication.tree_rebuild",
+    "model.table:Column.says": ".description",
+    "model.table:Table.row": ".row_description",
     "naming": "rules.edit_refs",
     "paths": "model.paths",
     "paths:shown": "model.paths:display_path",
@@ -285,6 +289,12 @@ ALIASES: dict[str, str] = {
     **{f"query.eventlog.{name}": f"eventlog.{name}" for name in _EVENTLOG_MODULES},
     "query.eventlog.events": "query.event_log",
     "query.eventlog.source": "query.event_source",
+    "query.folder_names:FolderNames.members": ".active_stores",
+    "query.reader:SnapshotReader.played": ".has_run",
+    "query.reader:SnapshotReader.views": ".folder_names",
+    "replication.hosts.peers:Peer.after": ".unread_after",
+    "replication.hosts.peers:Peer.read_in_chain": ".last_read_round",
+    "replication.hosts.peers:Peer.theirs": ".their_record",
     "replication.state:ReplicationState.play": "replication.advance:advance",
     "round": "replication.pipeline",
     "round:play": "replication.pipeline:build_round",
@@ -315,10 +325,41 @@ ALIASES: dict[str, str] = {
     "sim.player:Line": "model.output_schemas:JsonRecord",
     "sim.playing": "sim.run_state",
     "sim.playing:Playing": "sim.run_state:ScenarioRun",
+    "sim.run_state:ScenarioRun.at_end": "sim.run_state:ScenarioRun.end_time",
+    "sim.run_state:ScenarioRun.back_at": "sim.run_state:ScenarioRun.backup_at",
+    "sim.run_state:ScenarioRun.before": ".previous_round_at",
+    "sim.run_state:ScenarioRun.cut": ".disconnected",
+    "sim.run_state:ScenarioRun.past": ".backups",
+    "sim.run_state:ScenarioRun.place": ".round_index",
+    "sim.run_state:ScenarioRun.remember": "sim.run_state:ScenarioRun.save_backup",
+    "sim.run_state:ScenarioRun.shows": ".show_kinds",
+    "sim.run_state:ScenarioRun.started": ".restarted",
+    "sim.run_state:ScenarioRun.take_steps": "sim.run_state:ScenarioRun.advance_to place=round_index",
+    "sim.run_state:ScenarioRun.to_come": ".remaining_steps",
+    "sim.run_state:ScenarioRun.turn": "sim.run_state:ScenarioRun.clock_row",
+    "sim.run_state:ScenarioRun.whys": ".why_steps",
+    "sim.run_state:ScenarioRun.wrong": ".clock_skew",
+    "sim.scenario:Scenario.unplayed": "sim.scenario:Scenario.skipped_steps",
+    "sim.scenario:Scenario.ways": "sim.scenario:Scenario.fault_effects",
+    "sim.why_steps:WhyHistory.remember": (
+        "sim.why_steps:WhyHistory.record_round made=outputs turns=round_times places=round_indexes"
+    ),
+    "sim.why_steps:WhyHistory.why": "sim.why_steps:WhyHistory.answer_steps asked=due_steps",
     "sites": "rules.sites",
+    "spark.relation:Relation.largest": ".estimated_rows",
+    "storage.ledger:LedgerRow.written": "storage.ledger:LedgerRow.to_dict",
     "storage.mail": "mail",
     **{f"storage.mail.{name}": f"mail.{name}" for name in _MAIL_MODULES},
     "storage.mail.files:find": "mail.discovery:find",
+    "storage.snapshot:Snapshot.as_found": ".reads_latest",
+    "storage.snapshot:Snapshot.few": "storage.snapshot:Snapshot.read_if_small",
+    "storage.snapshot:Snapshot.follows_tidying": ".follows_compaction",
+    "storage.snapshot:Snapshot.furthest": ".latest_round_time",
+    "storage.snapshot:Snapshot.is_at_hand": "storage.snapshot:Snapshot.is_readable_on_driver",
+    "storage.snapshot:Snapshot.people": ".user_table_versions",
+    "storage.snapshot:Snapshot.untouched": "storage.snapshot:Snapshot.is_unwritten",
+    "storage.snapshot:Snapshot.void": ".uncommitted_rounds",
+    "storage.table_io:TableIO.folder": ".local_dir",
     "suspension": "rules.suspension",
     "tables": "model.schemas model.state_schemas model.intermediate_schemas model.table",
     "tables:EVERY": "model.schemas:TABLES_AND_VIEWS",
@@ -359,8 +400,9 @@ ALIASES: dict[str, str] = {
 """Maps a released `module`, `module:name` or `module:Class.member` to its current location, both relative to `pfspark`.
 
 A module maps to one or more modules, separated by spaces, which are searched in order. An entry for a name takes precedence.
-A member maps to a method, a property or a function that takes the instance first. Its class must extend `WithAliases`.
-The targets of `Lake` take its context instead, and are followed by their renamed parameters as `released=current`.
+A member maps to a method, a property or a function that takes the instance first; the targets of `Lake` take its context instead.
+Renamed parameters follow the target as `released=current`. An attribute maps to `.name`, and can only be read under its released
+name. The class of a member must extend `WithAliases`.
 """
 
 
@@ -377,6 +419,8 @@ def _former_member(owner: type[WithAliases], name: str) -> Any:
     """Return the descriptor of a former member."""
     for base in owner.__mro__:
         if entry := ALIASES.get(f"{base.__module__.removeprefix('pfspark.')}:{base.__name__}.{name}"):
+            if entry.startswith("."):
+                return property(attrgetter(entry[1:]))
             keywords = dict(pair.split("=") for pair in entry.split()[1:])
             return owner._as_member(name, renamed(base.__module__, f"{base.__name__}.{name}"), keywords)
     raise AttributeError(f"{owner.__name__!r} has no attribute {name!r}")
@@ -395,7 +439,14 @@ class WithAliases(metaclass=_AliasType):
     @staticmethod
     def _as_member(name: str, target: Any, keywords: Mapping[str, str]) -> Any:
         """Return the descriptor for a former member's target. Override this if the targets need an adapter."""
-        return target
+        if not keywords:
+            return target
+
+        @wraps(target)
+        def method(*args: Any, **kwargs: Any) -> Any:
+            return target(*args, **{keywords.get(key, key): value for key, value in kwargs.items()})
+
+        return method
 
     if not TYPE_CHECKING:
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 import pkgutil
+import re
 from abc import ABC
 from collections.abc import Callable
 from dataclasses import replace
@@ -20,6 +22,7 @@ from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState
+from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import FOLDER_PROPERTIES, Folder, read
 from tests.support.processes import python
 from tests.support.public_api import current, describe, incompatibilities, recorded, resolve
@@ -48,7 +51,10 @@ def test_alias_resolves_to_its_target(alias: str, target: str) -> None:
 
 def test_every_alias_has_an_existing_target() -> None:
     for alias, targets in ALIASES.items():
-        if alias.startswith("lake:Lake."):  # adapted, so not the same object
+        if targets.startswith("."):
+            source = inspect.getsource(resolve(f"pfspark.{alias.rpartition('.')[0]}"))
+            assert re.search(rf"^    (def )?{targets[1:]}[:(]|^        self\{targets}\b", source, re.MULTILINE), alias
+        elif alias.startswith("lake:Lake.") or "=" in targets:  # adapted, so not the same object
             assert resolve(f"pfspark.{alias}").__doc__ == resolve(f"pfspark.{targets.split()[0]}").__doc__ is not None
         elif ":" in alias:
             assert resolve(f"pfspark.{alias}") is resolve(f"pfspark.{targets}")
@@ -132,6 +138,27 @@ def test_former_lake_members_work_in_a_subclass(lake: Lake) -> None:
 
     for opened in (Custom.examine(lake.where), Custom.open(lake.where).examine(where=lake.where)):
         assert type(opened) is Custom and opened.suspend() == "suspended"
+
+
+def test_former_attributes_are_readable(tmp_path: Path) -> None:
+    with Lake.create(tmp_path) as lake:
+        lake.organization(profile="modern")
+        lake.store("PFS1", "Redmond")
+        reader = lake.answers(as_of=1)
+        snapshot = reader.snapshot
+        assert snapshot.people is snapshot.user_table_versions and snapshot.people["edits"] == 0
+        assert (snapshot.void, snapshot.as_found, snapshot.tables.folder) == (frozenset(), False, tmp_path)
+        assert snapshot.is_at_hand("edits") and snapshot.untouched("changes")
+        assert lake.answers().views["main"].members == ["PFS1"]
+        assert {"people", "void", "is_at_hand"}.isdisjoint(dir(snapshot))
+
+
+def test_former_method_accepts_its_former_keywords() -> None:
+    [scenario] = read([conf_folder() / "scenarios" / "post_and_replicate.toml"], conf_folder())
+    simulation = ScenarioRun(scenario)
+    assert (simulation.place, simulation.to_come) == (-1, list(scenario.steps))
+    assert simulation.take_steps(place=1000) == list(scenario.steps)
+    assert (simulation.place, simulation.to_come) == (1000, [])
 
 
 def test_link_defaults_to_the_set_subcommand(tmp_path: Path) -> None:

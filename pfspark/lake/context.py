@@ -137,7 +137,9 @@ class LakeContext:
 
     def directory(self, name: str, snapshot: Snapshot | None = None) -> dict[tuple[str, ...], JsonRecord]:
         """Return the current rows of a directory table by key."""
-        version = snapshot.people[name] if snapshot and name in snapshot.people else self.tables.version(name)
+        version = (
+            snapshot.user_table_versions[name] if snapshot and name in snapshot.user_table_versions else self.tables.version(name)
+        )
         if name not in self._entries or self._entries[name][0] != version:
             rows = latest(snapshot or self.tables.snapshot(), [name])[name].to_pylist()
             self._entries[name] = version, {tuple(row[key] for key in DIRECTORY[name]): row for row in rows}

@@ -291,7 +291,7 @@ def _matching_folders(readers: Sequence[SnapshotReader], folder: str) -> set[str
     """
     if folder == HIERARCHY:
         return {folder}
-    lookups = [(Lookup.of(reader.replication), reader.views) for reader in readers]
+    lookups = [(Lookup.of(reader.replication), reader.folder_names) for reader in readers]
     viewers = [(lookup, org, store) for lookup, orgs in lookups for org in orgs for store in folder_refs.stores_of(lookup, org)]
     if cntext.is_number(folder):
         folder_ids = {folder for lookup, _ in lookups if lookup.exists("tree", folder=folder)}

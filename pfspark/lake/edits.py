@@ -179,7 +179,7 @@ def submissions(context: LakeContext, org: str, part: str) -> Iterator[tuple[str
     assert snapshot is not None
 
     def matching(table: str, *columns: str) -> Relation:
-        if snapshot.is_at_hand(table):
+        if snapshot.is_readable_on_driver(table):
             return lookup.history(table, *columns, org=org, edit_id=ids)
         return lookup.where(scan(snapshot, table), *columns, org=org, edit_id=ids)
 
@@ -200,9 +200,10 @@ def submissions(context: LakeContext, org: str, part: str) -> Iterator[tuple[str
         lost = _lost_at_all_hosts(context, org, pulled, receipts).node if is_restored else lost
     elif is_restored:
         changes = matching("changes", *CHANGE_KEY, "edit_id").node
-        lost = _lost(changes, table=state.node("state"), replicas=store_state.replicas(state), mail=state.node("mail"))
+        lost = _lost(changes, state_table=state.node("state"), replicas=store_state.replicas(state), mail=state.node("mail"))
     submissions = resubmission.attempts(edits.node, receipts=outcomes, lost=lost)
-    yield from ((row["first"], row["times"], row["counts"]) for row in lookup.evaluator.records(submissions, ["first"]))
+    for row in lookup.evaluator.records(submissions, ["original_id"]):
+        yield row["original_id"], row["attempts"], row["is_effective"]
 
 
 def _lost_at_all_hosts(context: LakeContext, org: str, changes: Relation, receipts: Relation) -> Relation:
@@ -248,8 +249,8 @@ def resolve_item(context: LakeContext, org: str, store: str, folder: str, item: 
 
 
 @rule(like="changes")
-def _lost(changes: DataFrame, *, table: DataFrame, replicas: DataFrame, mail: DataFrame) -> DataFrame:
-    return resubmission.lost(changes, table=table, replicas=replicas, mail=mail)
+def _lost(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, mail: DataFrame) -> DataFrame:
+    return resubmission.lost(changes, state_table=state_table, replicas=replicas, mail=mail)
 
 
 def _names_of_posts(posts: pa.Table) -> dict[str, str | None]:

@@ -232,12 +232,14 @@ def _recoverable_items(
         scan(context.tables.snapshot(), "changes"), keys if include_later else Relation.empty(keys.columns)
     )
     after = Relation.of([{"after": reader.snapshot.row.round}], "after bigint")
-    versions = items.versions(deleted_folders.pooled(store_state.item_versions(state), later_changes.node, after=after.node))
+    versions = items.versions(
+        deleted_folders.merge_versions(store_state.item_versions(state), later_changes.node, after=after.node)
+    )
     last_writer_stores = store_state.last_writer_only(state, {name: policy.conflict for name, policy in reader.policies.items()})
-    winners_only = any(store in names.members for store in evaluator.collect(last_writer_stores)["store"].to_pylist())
+    winners_only = any(store in names.active_stores for store in evaluator.collect(last_writer_stores)["store"].to_pylist())
     replicas = evaluator.collect(store_state.replicas(state)).to_pylist()
     paths = sorted(names.path(row["store"], row["folder"]) for row in replicas)
-    copies = evaluator.records(deleted_folders.copies(versions, winners_only=winners_only), ["nth"])
+    copies = evaluator.records(deleted_folders.versions_to_copy(versions, winners_only=winners_only), ["position"])
     return copies, next((path for path in paths if path.startswith("/")), folder)
 
 
@@ -254,7 +256,7 @@ def _find_deleted(context: LakeContext, org: str, folder: str) -> tuple[str, int
     for row in lookup.evaluator.records(deletions, ["age", "object"]) if is_plausible else ():
         before = context.lookup(row["round"] - 1, org)
         names = FolderNames(before.state, org)
-        for viewer in names.members:
+        for viewer in names.active_stores:
             for each in [folder] if is_id else folder_refs.folders_at_path(before, org, viewer, folder):
                 if row["object"] in names.ancestors(viewer, each):  # subfolders are deleted with their ancestor
                     return each, row["round"] - 1

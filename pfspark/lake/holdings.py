@@ -26,7 +26,7 @@ class Holdings:
     """The replicas and changes of one store.
 
     Attributes:
-        replicas: The rows of `drain.hosted`, sorted by path.
+        replicas: The rows of `drain.hosted_folders`, sorted by path.
     """
 
     def __init__(self, state: ReplicationState, org: str, store: str, names: FolderNames, viewer: str | None = None) -> None:
@@ -46,8 +46,8 @@ class Holdings:
         if not self._is_read:
             lists = drain.presumed_lists(lists, unread=self._keys.node)
             replicas, self._content = keys_of(lists), union_all(self._content, self._reported_by(self._keys.node))
-        self.replicas = [*state.evaluator.records(drain.hosted(replicas, lists=lists, **self._directory), ["folder"])]
-        if self.replicas and store not in names.members:
+        self.replicas = [*state.evaluator.records(drain.hosted_folders(replicas, lists=lists, **self._directory), ["folder"])]
+        if self.replicas and store not in names.active_stores:
             raise RefusedError(
                 f"Cannot drain {store}: it is retired with {counted(len(self.replicas), 'replica')}. "
                 f"Run `pfspark store set {store} --not-retired` first."
@@ -100,7 +100,7 @@ def drain_at_host(reader: SnapshotReader, org: str, store: str, end: datetime) -
     """Return the `drain` record of a store at any host, without a forecast."""
     state = reader.with_peers({*hosts.HOLDINGS, *hosts.PLACEMENT, "tree"}, organizations([org]))
     topology, unread, names = reader.hosts[org], hosts.unread_stores(state, org), FolderNames(state, org)
-    viewer = next((each for each in names.members if each not in unread), store) if store in unread else None
+    viewer = next((each for each in names.active_stores if each not in unread), store) if store in unread else None
     holdings = Holdings(state, org, store, names, viewer)
     return holdings.record(reader.at[org], end, []) | {
         "host": topology.stores[store],

@@ -43,8 +43,8 @@ class Maintenance:
 
         context = self._context
         for record in audit.audit(context.tables, context.runner.materializer, round_or_time(as_of)):
-            if record["kind"] == "certificate" and as_of is None and context.tables.folder:
-                certificates.save(context.tables.folder, record, datetime.now(UTC))
+            if record["kind"] == "certificate" and as_of is None and context.tables.local_dir:
+                certificates.save(context.tables.local_dir, record, datetime.now(UTC))
             yield record
 
 

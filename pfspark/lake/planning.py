@@ -141,7 +141,7 @@ def plan(declared: OrganizationSpec, existing: OrganizationState, *, prune: bool
         rows={"organizations": entry, "stores": stores, "links": links, "edits": folders.rows},
         unlinked=unlinked(all_stores.values(), (pair for pair, row in all_links.items() if row["cost"] is not None)),
         paths=paths,
-        left_out=declared.left_out,
+        left_out=declared.ignored_keys,
     )
 
 

@@ -123,9 +123,11 @@ class Rounds:
         reader = open_reader(context, org=org)
         summaries = reader.summary().values()
         missing, waiting, in_flight = (sum(row[name] for row in summaries) for name in ("missing", "waiting", "in_flight"))
-        due = {name: json_records.format_time(due) for name, due in reader.next_due.items() if name in reader.views}
+        due = {name: json_records.format_time(due) for name, due in reader.next_due.items() if name in reader.folder_names}
         has_invalid = any(org in (None, name) for name in context.config_errors)
-        converged = all(row["converged"] for row in summaries) and not waiting and all(reader.played.values()) and not has_invalid
+        converged = (
+            all(row["converged"] for row in summaries) and not waiting and all(reader.has_run.values()) and not has_invalid
+        )
         converged = converged and all(map(reader.equal_everywhere, reader.hosts))
         return {
             "lake": context.where, "round": reader.snapshot.row.round,
@@ -136,7 +138,7 @@ class Rounds:
 
 def _after_last_round(context: LakeContext, span: timedelta) -> datetime:
     """Add a duration to the time of the last round or, before the first round, to the latest edit or start time."""
-    latest = context.tables.snapshot().furthest
+    latest = context.tables.snapshot().latest_round_time
     if latest is None:
         starts = [row["start"] for row in context.directory("organizations").values()]
         times = (at for at in (*starts, status.last_pending_edit(context.state())) if at is not None)
@@ -154,7 +156,7 @@ def clocks_ahead(context: LakeContext) -> dict[str, timedelta]:
     These clocks never move backward, so new edits wait for the organization's next cycle.
     """
     snapshot, now = context.tables.snapshot(), datetime.now(UTC)
-    if snapshot.furthest is None or snapshot.furthest <= now:
+    if snapshot.latest_round_time is None or snapshot.latest_round_time <= now:
         return {}
     return {org: at - now for org, at in sorted(last_round_times(snapshot).items()) if at > now}
 
@@ -162,7 +164,7 @@ def clocks_ahead(context: LakeContext) -> dict[str, timedelta]:
 def time_before_last_round(context: LakeContext, at: datetime, store: str, *, org: str | None = None) -> timedelta:
     """Return how far a time precedes the last round of a store's organization, or zero if it does not."""
     name, snapshot = context.resolve_org(org, store), context.tables.snapshot()
-    if snapshot.furthest is None or at >= snapshot.furthest:
+    if snapshot.latest_round_time is None or at >= snapshot.latest_round_time:
         return timedelta(0)
     return max(last_round_times(snapshot).get(name, at) - at, timedelta(0))
 

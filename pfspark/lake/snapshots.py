@@ -78,7 +78,7 @@ def open_reader(context: LakeContext, as_of: When = None, org: str | None = None
         context.resolve_org(org)
     snapshot = context.tables.snapshot(round_or_time(as_of), org)
     if as_found and as_of is None:
-        snapshot = replace(snapshot, as_found=True)
+        snapshot = replace(snapshot, reads_latest=True)
         state = load_state(snapshot, context.runner.materializer, from_history=True)
     else:
         state = context.state(as_of, org)
@@ -101,9 +101,9 @@ def open_reader(context: LakeContext, as_of: When = None, org: str | None = None
     return SnapshotReader(
         snapshot,
         state,
-        views={name: FolderNames(state, name) for name in sorted(orgs)},
+        folder_names={name: FolderNames(state, name) for name in sorted(orgs)},
         at={name: last[name] if name in last else row["start"] for name, row in orgs.items()},
-        played={name: name in last for name in orgs},
+        has_run={name: name in last for name in orgs},
         policies=policies,
         organizations=orgs,
         load_next_due=partial(_next_due, context, snapshot, is_current=as_of is None and not as_found),
@@ -146,11 +146,13 @@ def _folder_aliases(reader: SnapshotReader, folder: str) -> Iterator[tuple[str, 
     `folder` is an ID, or a path at any store. Stores can disagree about paths, so the names are the ID and each store's path.
     """
     lookup, viewers = Lookup(reader.replication), local_viewers(reader.replication)
-    for org, names in reader.views.items():
+    for org, names in reader.folder_names.items():
         if folder.startswith("@") or cntext.is_number(folder):
             folder_ids = {folder}
         else:
-            folder_ids = {each for viewer in names.members for each in folder_refs.folders_at_path(lookup, org, viewer, folder)}
+            folder_ids = {
+                each for viewer in names.active_stores for each in folder_refs.folders_at_path(lookup, org, viewer, folder)
+            }
         names.prefetch(folder_ids)
         for store, each in product(names.stores, folder_ids):
             viewer = viewers.get((org, store), store)
@@ -161,6 +163,6 @@ def _folder_aliases(reader: SnapshotReader, folder: str) -> Iterator[tuple[str, 
 
 def check_org_exists(reader: SnapshotReader, org: str) -> SnapshotReader:
     """Return the reader, or raise LakeError if the organization did not exist at its round."""
-    if org not in reader.views:
+    if org not in reader.folder_names:
         raise LakeError(f"Organization {org!r} did not exist at round {reader.snapshot.row.round}. Choose a later round.")
     return reader

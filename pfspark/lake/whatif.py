@@ -106,7 +106,7 @@ class WhatIf:
         reader = check_org_exists(open_reader(context, as_of, org), org)
         if (topology := reader.hosts.get(org)) and (topology.peers or topology.stores[store] != topology.local):
             return drain_at_host(reader, org, store, _end_time(context, reader, org, until))
-        holdings = Holdings(reader.replication.restricted(organizations([org])), org, store, reader.views[org])
+        holdings = Holdings(reader.replication.restricted(organizations([org])), org, store, reader.folder_names[org])
         removal_steps = [
             {"at": "0m", "remove_replica": {"store": store, "folder": row["folder"], "replica": store}}
             for row in holdings.replicas
@@ -160,7 +160,7 @@ def _end_time(context: LakeContext, reader: SnapshotReader, org: str, until: Whe
     if org not in reader.policies:
         raise UsageError(context.config_errors.get(org, f"Organization {org!r} cannot run. Run `pfspark status` for details."))
     now = start = reader.at[org]
-    if not reader.played[org]:  # as in `run`, a duration then counts from the last edit
+    if not reader.has_run[org]:  # as in `run`, a duration then counts from the last edit
         start = max(now, pending_edits(reader.replication, organizations([org]))["latest"] or now)
     end = min(start + until, MAX_TIME) if isinstance(until, timedelta) else time_of(until)
     if end is None or end <= now:

@@ -80,7 +80,7 @@ def _initial_state(reader: SnapshotReader, baseline: Baseline, *, head: Head | N
     state = reader.replication.restricted(organizations([org]))
     state.replace("remote", ())  # only retired stores can be at other hosts
     if head:
-        state.replace("taken", head.duplicates(head.state, {}))
+        state.replace("taken", head.duplicate_edit_ids(head.state, {}))
     if head and org in head.reconfigured:
         next_round = RoundGrid(baseline.scenario.start, baseline.scenario.interval).next_round(
             reader.at[org], baseline.last_round_at
@@ -124,9 +124,9 @@ def _baseline(reader: SnapshotReader, org: str, end: datetime, arguments: Sequen
     items: dict[FolderRef, dict[str, str]] = {}
     for (folder, name), stores in sorted(editors.items()):
         ref = paths.get(folder_refs.normalize(folder), ("id", folder))
-        if item := _item(state, org, [sorted(stores), reader.views[org].members], str(ref[1]), name):
+        if item := _item(state, org, [sorted(stores), reader.folder_names[org].active_stores], str(ref[1]), name):
             items.setdefault(ref, {})[name] = item
-    last = reader.at[org] if reader.played[org] else None
+    last = reader.at[org] if reader.has_run[org] else None
     return Baseline(scenario, last, bool(row["suspended"]), paths, items)
 
 

@@ -54,7 +54,7 @@ def audit(tables: Tables, materializer: Materializer, as_of: AsOf = None) -> Ite
     """
     tracker = DamageTracker(tables)
     tracker.check_logs(name for name in TABLES if name not in STATE_TABLES)
-    snapshot = tracker(lambda: replace(tables.snapshot(as_of), as_found=as_of is None))
+    snapshot = tracker(lambda: replace(tables.snapshot(as_of), reads_latest=as_of is None))
     if snapshot is None:
         yield from (tracker.record(), _certificate(tables.where))
         return
@@ -191,7 +191,7 @@ def _check_state(inputs: AuditInputs) -> list[JsonRecord]:
 
 def _check_state_tables(snapshot: Snapshot, materializer: Materializer) -> JsonRecord:
     # Concurrent maintenance may rewrite the latest versions, but not those that the round pins.
-    differences = disagreements(replace(snapshot, as_found=False), materializer)
+    differences = disagreements(replace(snapshot, reads_latest=False), materializer)
     return _check_record(
         "base",
         STATE_TABLES_CHECK,

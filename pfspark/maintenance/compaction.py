@@ -81,7 +81,7 @@ def rewrite(
     for name, rows in content.items():
         progress(f"rewriting {name}")
         order = FOLDER_KEY if "folder" in TABLES[name].key else TABLES[name].key
-        files, frame = -(-rows.largest // MAX_ROWS_PER_FILE), rows.frame(evaluator.spark)
+        files, frame = -(-rows.estimated_rows // MAX_ROWS_PER_FILE), rows.frame(evaluator.spark)
         ranges = frame.repartitionByRange(files, *order) if files > 1 else frame.coalesce(1)
         snapshot.tables.rewrite(name, ranges.sortWithinPartitions(*order), snapshot.row.round)
     return table_digests(evaluator, content)
@@ -162,15 +162,15 @@ def _compacted_state(snapshot: Snapshot, evaluator: Evaluator, sizes: Mapping[st
     return {
         name: rows
         for name, rows in current.items()
-        if rows.largest > MAX_ROWS_PER_FILE
-        or sizes[name] - rows.largest >= max(MIN_SUPERSEDED, sizes[name] * MIN_SUPERSEDED_SHARE)
+        if rows.estimated_rows > MAX_ROWS_PER_FILE
+        or sizes[name] - rows.estimated_rows >= max(MIN_SUPERSEDED, sizes[name] * MIN_SUPERSEDED_SHARE)
     }
 
 
 def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
     """Return the queries whose `hash` columns name the bodies that the lake must keep."""
     state = head.state
-    latest = replace(head.snapshot, people={})  # includes the edits that were submitted during maintenance
+    latest = replace(head.snapshot, user_table_versions={})  # includes the edits that were submitted during maintenance
     defaults = (
         {
             "org": org,
@@ -211,9 +211,9 @@ def _compact_files(tables: TableIO, rewritten: Collection[str], progress: Progre
 
 def _remove_old_snapshots(tables: TableIO) -> None:
     """Remove the state snapshots of format 3. A table of the same name with other columns is left alone."""
-    if tables.folder is not None:
-        shutil.rmtree(tables.folder / sidecar_files.BASE_FILES, ignore_errors=True)
-        for file in tables.folder.glob(f"{sidecar_files.BASE}*"):
+    if tables.local_dir is not None:
+        shutil.rmtree(tables.local_dir / sidecar_files.BASE_FILES, ignore_errors=True)
+        for file in tables.local_dir.glob(f"{sidecar_files.BASE}*"):
             file.unlink(missing_ok=True)
     elif table_creation.existing_columns(tables, OLD_SNAPSHOT) == OLD_SNAPSHOT_COLUMNS:
         if tables.in_schema:

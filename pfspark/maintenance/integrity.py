@@ -48,12 +48,12 @@ def mismatches(snapshot: Snapshot, evaluator: Evaluator) -> list[Mismatch]:
     """
     names, tables = pinned_tables(snapshot), snapshot.tables
     mismatched = _verify_digests(snapshot, evaluator, names)
-    if snapshot.as_found:
+    if snapshot.reads_latest:
         # If maintenance is running or was killed, the ledger still describes the version before its rewrite.
         suspects = {each.table for each in mismatched} & {*REWRITTEN_TABLES}
         if being_rewritten := sorted(name for name in suspects if tables.was_rewritten(name, snapshot.row.versions[name])):
             mismatched = [each for each in mismatched if each.table not in being_rewritten]
-            mismatched += _verify_digests(replace(snapshot, as_found=False), evaluator, being_rewritten)
+            mismatched += _verify_digests(replace(snapshot, reads_latest=False), evaluator, being_rewritten)
         mismatched += beyond_ledger(tables, evaluator, names)
     return sorted(mismatched, key=lambda each: (names.index(each.table), each.round))
 

@@ -18,6 +18,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
+from pfspark.aliases import WithAliases
 from pfspark.errors import DamageError, LakeError
 from pfspark.maintenance.audit import summaries
 from pfspark.maintenance.audit_invariants import (
@@ -64,7 +65,7 @@ FETCH_BODY, REPLACE_FILE = "fetch body", "replace file"
 
 
 @dataclass(frozen=True)
-class Remedy:
+class Remedy(WithAliases):
     """A repair: its action (`what`), the table, file, body or store (`target`), a description (`says`) and its command."""
 
     what: str
@@ -73,7 +74,7 @@ class Remedy:
     command: str
     org: str | None = None
 
-    def line(self) -> dict[str, Any]:
+    def to_record(self) -> dict[str, Any]:
         """Return the repair as a JSON record."""
         return {"kind": "remedy", **asdict(self)}
 
@@ -85,7 +86,7 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
         LakeError: If an external writer rolled the ledger back. Repairs based on that ledger would undo the later rounds.
     """
     tables.check_ledger_rollback()
-    inputs = AuditInputs(replace(tables.snapshot(), as_found=True), materializer)
+    inputs = AuditInputs(replace(tables.snapshot(), reads_latest=True), materializer)
     if files := _damaged_files(inputs):
         return files
     remedies = (
@@ -131,7 +132,7 @@ def _modified_tables(inputs: AuditInputs) -> Iterator[Remedy]:
     if not newer:
         return
     # A killed writer also leaves a newer version, but its rows are not visible.
-    latest, committed = (summaries(each, evaluator, newer) for each in (snapshot, replace(snapshot, as_found=False)))
+    latest, committed = (summaries(each, evaluator, newer) for each in (snapshot, replace(snapshot, reads_latest=False)))
     with_future_rounds = {each.table for each in beyond_ledger(tables, evaluator, newer)}
     for name in newer:
         if latest[name] != committed[name] or name in with_future_rounds:
@@ -169,7 +170,7 @@ def _missing_bodies(inputs: AuditInputs) -> Iterator[Remedy]:
 
 
 def _inconsistent_state_tables(inputs: AuditInputs) -> Iterator[Remedy]:
-    snapshot, evaluator = replace(inputs.snapshot, as_found=False), inputs.evaluator
+    snapshot, evaluator = replace(inputs.snapshot, reads_latest=False), inputs.evaluator
     if not snapshot.row.has_state_tables:
         return
     inconsistent = {each.table for each in mismatches(snapshot, evaluator)}

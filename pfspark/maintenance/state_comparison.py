@@ -47,7 +47,9 @@ def disagreements(snapshot: Snapshot, materializer: Materializer) -> list[Disagr
     round. Differences caused by this lag are not reported.
     """
     # Both sides must read the same versions of the tables that users write.
-    snapshot = replace(snapshot, people={**snapshot.tables.versions(("edits", *DIRECTORY)), **snapshot.people})
+    snapshot = replace(
+        snapshot, user_table_versions={**snapshot.tables.versions(("edits", *DIRECTORY)), **snapshot.user_table_versions}
+    )
     entries = directory(snapshot)
     runnable, _ = policies_of(**entries)
     up_to_date = runnable.keys() - reconfigured_since_last_round(snapshot, runnable, entries).keys()

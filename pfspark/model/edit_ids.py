@@ -15,12 +15,12 @@ class Submissions(NamedTuple):
     """The submission history of an edit.
 
     Attributes:
-        times: The number of submissions.
-        counts: Whether any submission was neither refused nor lost.
+        attempts: The number of submissions.
+        is_effective: Whether any submission was neither refused nor lost.
     """
 
-    times: int
-    counts: bool
+    attempts: int
+    is_effective: bool
 
 
 NOT_SUBMITTED = Submissions(0, False)
@@ -44,6 +44,6 @@ def original_id(edit_id: str) -> str:
     return re.sub(RETRY_PATTERN, "", strip_reingested(edit_id))
 
 
-def next_id(original: str, times: int) -> str:
-    """Return the ID for an edit that was already submitted `times` times."""
-    return f"{original}~{times + 1}" if times else original
+def next_id(original: str, attempts: int) -> str:
+    """Return the ID for an edit that was already submitted `attempts` times."""
+    return f"{original}~{attempts + 1}" if attempts else original

@@ -304,7 +304,7 @@ _DEFERRED = Table(
     tuple(column for column in TABLES["edits"].columns if column.name != "written"),
 )
 TABLES |= by_name(
-    Table(STORED_AS[view.name], view.row, REPLACEMENT_KEYS[view.name], view.columns + _VERSIONING)
+    Table(STORED_AS[view.name], view.row_description, REPLACEMENT_KEYS[view.name], view.columns + _VERSIONING)
     for view in (*VIEWS.values(), _DEFERRED)
     if view.name in STORED_AS
 )

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from pfspark.aliases import WithAliases
+
 EXACT_JSON = {"timestampFormat": "yyyy-MM-dd HH:mm:ss.SSSSSS"}
 """By default, `to_json` rounds times to milliseconds."""
 
@@ -22,20 +24,20 @@ MESSAGE_TYPES = (
 
 
 @dataclass(frozen=True)
-class Column:
-    """A column's name, Spark type and description (`says`)."""
+class Column(WithAliases):
+    """A column's name, Spark type and description."""
 
     name: str
     type: str
-    says: str
+    description: str
 
 
 @dataclass(frozen=True)
-class Table:
+class Table(WithAliases):
     """The schema of a table, view or intermediate result, with its row description, key, and writer or source."""
 
     name: str
-    row: str
+    row_description: str
     key: tuple[str, ...]
     columns: tuple[Column, ...]
     written_by: str = "round"

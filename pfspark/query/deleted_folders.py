@@ -28,21 +28,21 @@ def former_names(changes: DataFrame, *, folders: DataFrame) -> DataFrame:
 
 
 @rule("versions_held")
-def pooled(versions: DataFrame, changes: DataFrame, *, after: DataFrame) -> DataFrame:
+def merge_versions(versions: DataFrame, changes: DataFrame, *, after: DataFrame) -> DataFrame:
     """Merge the versions held at all stores and the changes made after round `after`, as if one store held them all."""
     held = versions.drop("store", "dominated")
     later = changes.crossJoin(after).where(F.col("round") > F.col("after")).select(*held.columns)
     return held.unionByName(later).dropDuplicates(list(CHANGE_KEY)).withColumn("store", F.lit(""))
 
 
-@rule("versions_held", adds="nth int")
-def copies(versions: DataFrame, *, winners_only: bool) -> DataFrame:
-    """Select the item versions to copy, and number them (`nth`) in order of item and change number.
+@rule("versions_held", adds="position int")
+def versions_to_copy(versions: DataFrame, *, winners_only: bool) -> DataFrame:
+    """Select the item versions to copy, and number them (`position`) in order of item and change number.
 
     Versions that lost a conflict are included unless `winners_only` is set, as when the last writer wins (F29).
     """
     kept = items.winning_versions(versions) if winners_only else versions.where("not dominated")
     item = F.split("object", ":")
     order = cnset.order_of(item[0]), item[1].cast("bigint"), cnset.order_of("origin"), "cn", "folder"
-    nth = F.row_number().over(Window.partitionBy("org").orderBy(*order))
-    return kept.where(F.col("action") != Action.DELETE).select(*versions.drop("dominated").columns, nth.alias("nth"))
+    position = F.row_number().over(Window.partitionBy("org").orderBy(*order))
+    return kept.where(F.col("action") != Action.DELETE).select(*versions.drop("dominated").columns, position.alias("position"))

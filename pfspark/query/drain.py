@@ -51,7 +51,7 @@ def presumed_lists(lists: DataFrame, *, unread: DataFrame) -> DataFrame:
 
 
 @rule("folder string, is_listed boolean, has_peer boolean")
-def hosted(replicas: DataFrame, *, lists: DataFrame, draining: DataFrame, stores: DataFrame) -> DataFrame:
+def hosted_folders(replicas: DataFrame, *, lists: DataFrame, draining: DataFrame, stores: DataFrame) -> DataFrame:
     """Return the folders, other than the hierarchy, that have a replica on the `draining` store.
 
     `is_listed` is true if the store's copy of the replica list includes the store, and `has_peer` if it includes another store
@@ -92,7 +92,7 @@ def _planned_replicas(
     )
     entries = pending.select(*REPLICA_KEY, "edit_order", F.explode("properties").alias("key", "listing"))
     edited = entries.where(F.col("key").startswith(REPLICA_PREFIX)).withColumn("peer", edit_refs.peer_of(F.col("key")))
-    both = current.unionByName(edited, allowMissingColumns=True)  # a null `nth` sorts before every edit
+    both = current.unionByName(edited, allowMissingColumns=True)  # a null `edit_order` sorts before every edit
     latest = (
         both.groupBy(*REPLICA_KEY, "peer")
         .agg(F.max(F.struct("edit_order", "listing")).alias("last"))

@@ -40,7 +40,7 @@ _CHANGE = (
 def logs(reader: SnapshotReader) -> Iterator[event_log.EventLog]:
     """Yield the event log of each organization. Its events are read page by page."""
     evaluator = reader.replication.evaluator
-    for org, names in reader.views.items():
+    for org, names in reader.folder_names.items():
         tables = {name: history(reader.snapshot, evaluator, name, org).node for name in SOURCES}
         incarnations = evaluator.collect(_first_incarnations(tables["replicas"])).to_pylist()
         origins = evaluator.collect(_first_origins(tables["changes"], tables["messages"])).to_pylist()

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from functools import cached_property
 from typing import Any
 
+from pfspark.aliases import WithAliases
 from pfspark.model import paths
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, ROOT
 from pfspark.model.output_schemas import JsonRecord
@@ -16,7 +17,7 @@ from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 
 
-class FolderNames:
+class FolderNames(WithAliases):
     """The stores and folder paths of one organization.
 
     A hierarchy that fits the cache is read once. Otherwise folders are fetched on demand, so call `prefetch` for each page of
@@ -50,7 +51,7 @@ class FolderNames:
         return {row["store"]: row["site"] for row in self._directory}
 
     @cached_property
-    def members(self) -> list[str]:
+    def active_stores(self) -> list[str]:
         """The sorted names of the stores that are not retired."""
         return sorted(row["store"] for row in self._directory if not row["retired"])
 

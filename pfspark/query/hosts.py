@@ -74,7 +74,7 @@ def _live_fields(peer: Peer, local: str, snapshot: Snapshot) -> JsonRecord:
     record["round"] = peer.snapshot.row.round
     if peer.error is None:
         try:
-            record |= _lag(peer.snapshot, cursors.key("sent", peer.org, local), peer.after) if peer.has_unread else _NO_LAG
+            record |= _lag(peer.snapshot, cursors.key("sent", peer.org, local), peer.unread_after) if peer.has_unread else _NO_LAG
         except READ_ERRORS as error:
             record["error"] = f"The ledger of host {peer.host} cannot be read: {short_cause(error)}. Run `pfspark audit` there."
     return record

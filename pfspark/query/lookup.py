@@ -88,7 +88,7 @@ class Lookup:
         if _matches_nothing(matches):
             return Relation.empty(schema)
         row_filter = reduce(and_, (_condition(pc.field(name), match) for name, match in matches.items()))
-        if snapshot.is_at_hand(table) and (rows := snapshot.arrow(table, row_filter, columns)) is not None:
+        if snapshot.is_readable_on_driver(table) and (rows := snapshot.arrow(table, row_filter, columns)) is not None:
             return Relation.of(rows, schema)
         return self.where(Relation(lambda _spark: snapshot.read(table), schema=schema_of(table)), *columns, **matches)
 

@@ -14,6 +14,7 @@ from typing import Any
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
+from pfspark.aliases import WithAliases
 from pfspark.config.policy import OPTIONS, Policy, load_profile, text_of
 from pfspark.config.resources import conf_folder
 from pfspark.config.schedules import RoundGrid
@@ -37,17 +38,17 @@ PEER_SUMMARY = ("host", "reachable", "read_until", "lag_rounds", "lag_s", "await
 
 
 @dataclass(frozen=True)
-class SnapshotReader:
+class SnapshotReader(WithAliases):
     """A reader of a lake as of one round. Nothing is loaded until it is queried."""
 
     snapshot: Snapshot
     replication: ReplicationState
     """The state of all organizations. Its tables are read on first use."""
-    views: Mapping[str, FolderNames]
+    folder_names: Mapping[str, FolderNames]
     """The stores and folder paths of each selected organization."""
     at: Mapping[str, datetime]
     """The time of each organization's last round, or its start time if it has had none."""
-    played: Mapping[str, bool]
+    has_run: Mapping[str, bool]
     """Whether each organization has had a round."""
     policies: Mapping[str, Policy]
     organizations: Mapping[str, JsonRecord]
@@ -99,7 +100,7 @@ class SnapshotReader:
     @cached_property
     def selected(self) -> ReplicationState:
         """The state of the selected organizations."""
-        return self.replication.restricted(organizations(self.views))
+        return self.replication.restricted(organizations(self.folder_names))
 
     @property
     def conflict_methods(self) -> dict[str, int]:
@@ -135,7 +136,7 @@ class SnapshotReader:
 
     def _directory(self, table: str, kind: str, *key: str) -> Iterator[JsonRecord]:
         for row in self.replication.evaluator.records(self.replication.relation(table), ("org", *key)):
-            if row["org"] in self.views:
+            if row["org"] in self.folder_names:
                 yield {**row, "kind": kind, "at": json_records.format_time(self.at[row["org"]])}
 
     def summary(self) -> dict[str, Mapping[str, Any]]:
@@ -144,13 +145,13 @@ class SnapshotReader:
 
     def _by_organization(self, totals: DataFrame) -> dict[str, Mapping[str, Any]]:
         rows = {row["org"]: row for row in self.replication.evaluator.collect(totals).to_pylist()}
-        return {org: rows.get(org, store_state.EMPTY_SUMMARY) for org in self.views}
+        return {org: rows.get(org, store_state.EMPTY_SUMMARY) for org in self.folder_names}
 
     def status(self, now: datetime | None) -> Iterator[JsonRecord]:
         """Yield the status of each organization. With the system time `now`, it includes how far the clock is ahead."""
         for org, totals in self._by_organization(store_state.totals(self.selected)).items():
             record = status.organization(
-                totals, org, self.at[org], has_run=self.played[org], suspended=bool(self.organizations[org]["suspended"]),
+                totals, org, self.at[org], has_run=self.has_run[org], suspended=bool(self.organizations[org]["suspended"]),
                 due=self._next_round_time(org), now=now,
             )  # fmt: skip
             if org in self.hosts:
@@ -176,7 +177,7 @@ class SnapshotReader:
         Work that was due at or before the last round came too late for it, and waits for the next one.
         """
         due = self.due(org)
-        if due is None or due > self.at[org] or not self.played[org] or org not in self.policies:
+        if due is None or due > self.at[org] or not self.has_run[org] or org not in self.policies:
             return due
         return self.grid(org).next_round(due, self.at[org])
 
@@ -190,7 +191,7 @@ class SnapshotReader:
         If `now` is None, each organization's own clock is used. A host also reports each peer that it cannot replicate with, and
         messages that have not been pulled, in either direction, for `age`.
         """
-        deadlines = {org: time_before(now or self.at[org], age) for org in self.views}
+        deadlines = {org: time_before(now or self.at[org], age) for org in self.folder_names}
         late_rounds = (
             (org, f"a round has been due since {json_records.format_time(due)}")
             for org, deadline in deadlines.items()
@@ -208,18 +209,18 @@ class SnapshotReader:
 
     def edits(self) -> Iterator[JsonRecord]:
         """Yield the edits and their outcomes, by organization and time."""
-        for org in self.views:
+        for org in self.folder_names:
             yield from self._edits(org, newest_first=False)
 
     def last_edits(self, some: Callable[[JsonRecord], bool], most: int) -> Iterator[JsonRecord]:
         """Yield the last `most` edits of each organization that match the filter `some`."""
-        for org in self.views:
+        for org in self.folder_names:
             yield from reversed([*islice(filter(some, self._edits(org, newest_first=True)), most)])
 
     def _edits(self, org: str, *, newest_first: bool) -> Iterator[JsonRecord]:
         evaluator = self.replication.evaluator
         tables = {name: history(self.snapshot, evaluator, name, org).node for name in edits.SOURCES}
-        return edits.records(evaluator, tables, self.views[org], newest_first=newest_first)
+        return edits.records(evaluator, tables, self.folder_names[org], newest_first=newest_first)
 
     def links(self) -> Iterator[JsonRecord]:
         """Yield the links between sites."""
@@ -271,7 +272,7 @@ class SnapshotReader:
 
     def messages(self) -> Iterator[JsonRecord]:
         """Yield all messages, by organization and round."""
-        sent = self.replication.evaluator.matching(scan(self.snapshot, "messages"), organizations(self.views))
+        sent = self.replication.evaluator.matching(scan(self.snapshot, "messages"), organizations(self.folder_names))
         return json_records.messages(self.replication, sent)
 
     def referrals(
@@ -283,7 +284,7 @@ class SnapshotReader:
 
     def selection_by_id(self, store: str | None, folders: Collection[str] | None) -> records.Selection:
         """Select a store and folder IDs. None selects all."""
-        keys = None if folders is None else [(org, folder) for org in self.views for folder in folders]
+        keys = None if folders is None else [(org, folder) for org in self.folder_names for folder in folders]
         return records.Selection(self.replication, self.at, store, keys)
 
     def rounds(self) -> Iterator[JsonRecord]:

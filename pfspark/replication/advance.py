@@ -51,7 +51,7 @@ def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFra
     evaluator, clock = state.evaluator, clock_rows(clocks)
     state.table("mail").materialized()
     unscoped = _read_tables(state, SCHEMAS, state.relation) | {"clock": clock}
-    if all(unscoped[name].is_cached and unscoped[name].largest <= UNSCOPED_ROWS for name in BY_FOLDER):
+    if all(unscoped[name].is_cached and unscoped[name].estimated_rows <= UNSCOPED_ROWS for name in BY_FOLDER):
         return evaluator.run_all(nodes, unscoped)
 
     round_scope = evaluator.run_all(find_scope(), unscoped)

@@ -37,7 +37,7 @@ def execute_round(
         admitted = prepare(head, state, round_times, disconnected)
         outputs = stored_outputs(advance(state, head.clocks_at(round_times)))
         if not (violations := outputs["violations"]).is_empty:
-            raise _violation_error(next(state.evaluator.records(violations, violations.columns.names)), violations.largest)
+            raise _violation_error(next(state.evaluator.records(violations, violations.columns.names)), violations.estimated_rows)
     state.replace("conditions", ())  # a disconnection lasts for one round
     state.replace("confirmed", ())
     return outputs | {
@@ -47,7 +47,7 @@ def execute_round(
 
 def prepare(head: Head, state: ReplicationState, round_times: Mapping[str, datetime], disconnected: Iterable[str]) -> Relation:
     """Mark duplicate edits and disconnected stores, and admit new stores. Return the new hierarchy replicas."""
-    state.replace("taken", head.duplicates(state, round_times))
+    state.replace("taken", head.duplicate_edit_ids(state, round_times))
     state.replace(
         "conditions", [{"org": org, "store": name, "cut": True, "down": False} for org in round_times for name in disconnected]
     )

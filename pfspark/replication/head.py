@@ -39,7 +39,7 @@ class Head:
         last_round_at: The time of each organization's last round.
         policies: The directory entry and policy of each organization that can run.
         config_errors: The configuration error of each organization that cannot run.
-        entries: The directory.
+        directory: The directory.
         hosts: The hosts of each organization that has several.
         reconfigured: The organizations whose directory entries changed after their last round, each with the stores that
             returned from retirement.
@@ -47,13 +47,13 @@ class Head:
 
     def __init__(self, snapshot: Snapshot, versions: Mapping[str, int], materializer: Materializer) -> None:
         """Read the directory at `versions`. The state is read when it is used."""
-        self.snapshot = replace(snapshot, people=versions)
+        self.snapshot = replace(snapshot, user_table_versions=versions)
         self.state = load_state(self.snapshot, materializer)
         self.last_round_at = last_round_times(self.snapshot)
         self._work: dict[str, Work] | None = None
         self._next_edits: dict[str, datetime] | None = None
         self._read_directory()
-        self.reconfigured = reconfigured_since_last_round(self.snapshot, self.policies, self.entries)
+        self.reconfigured = reconfigured_since_last_round(self.snapshot, self.policies, self.directory)
         unchanged = self.policies.keys() - self.reconfigured.keys()
         self.state.merge_policies = {org: self.policies[org].policy.hierarchy_merge for org in unchanged}
 
@@ -64,7 +64,7 @@ class Head:
         It is not trusted in older formats, where simulations left out the stores that were down.
         """
         row = self.snapshot.row
-        is_unchanged = self.snapshot.people.items() <= row.versions.items() and not self.reconfigured
+        is_unchanged = self.snapshot.user_table_versions.items() <= row.versions.items() and not self.reconfigured
         return row.has_state_tables and is_unchanged
 
     def catch_up(self, versions: Mapping[str, int]) -> None:
@@ -73,11 +73,11 @@ class Head:
         Raises:
             PySparkException: If the history of `edits` no longer covers these versions.
         """
-        previous_versions, self.snapshot = self.snapshot.people, replace(self.snapshot, people=versions)
+        previous_versions, self.snapshot = self.snapshot.user_table_versions, replace(self.snapshot, user_table_versions=versions)
         if any(versions[name] != previous_versions[name] for name in DIRECTORY):
-            previous_entries = self.entries
+            previous_entries = self.directory
             self._read_directory()
-            for org, stores in changed_organizations(previous_entries, self.entries).items():
+            for org, stores in changed_organizations(previous_entries, self.directory).items():
                 self.reconfigured.setdefault(org, set()).update(stores)
             self._work = self._next_edits = None
         if versions["edits"] > previous_versions["edits"]:
@@ -132,7 +132,7 @@ class Head:
         """Return the `clock` columns of each organization in a round."""
         return {org: clock_columns(*self.policies[org], now, self.last_round_at.get(org)) for org, now in round_times.items()}
 
-    def duplicates(self, state: ReplicationState, round_times: Mapping[str, datetime]) -> Relation:
+    def duplicate_edit_ids(self, state: ReplicationState, round_times: Mapping[str, datetime]) -> Relation:
         """Return the IDs of pending edits that were already ingested within their organization's `edit_memory`.
 
         An edit that another host ingested has no receipt here. It is recognized once `state` has its change.
@@ -167,9 +167,9 @@ class Head:
         return self._next_edits
 
     def _read_directory(self) -> None:
-        self.entries = directory(self.snapshot)
-        self.policies, self.config_errors = policies_of(**self.entries)
+        self.directory = directory(self.snapshot)
+        self.policies, self.config_errors = policies_of(**self.directory)
         for name in ("stores", "links"):
-            self.state.replace(name, Relation.of(self.entries[name], SCHEMAS[name]))
-        self.hosts = topology.by_organization(self.entries)
+            self.state.replace(name, Relation.of(self.directory[name], SCHEMAS[name]))
+        self.hosts = topology.by_organization(self.directory)
         self.state.replace("remote", topology.remote_stores(self.hosts))

@@ -64,7 +64,7 @@ def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: 
 def scan(snapshot: Snapshot, name: str) -> Relation:
     """Return the committed rows of a Delta table: cached if delta-rs can read them within the limits, or else as a lazy scan."""
     schema = schema_of(name)
-    if snapshot.untouched(name):
+    if snapshot.is_unwritten(name):
         return Relation.empty(schema)
     path = snapshot.tables.local_path(name)
     if path and delta_rs.is_within(path, snapshot.version(name), limits.cache_rows(), limits.MAX_BYTES // COMPRESSION):
@@ -122,8 +122,10 @@ class Loader:
     def __init__(self, snapshot: Snapshot, evaluator: Evaluator, *, from_history: bool = False) -> None:
         """Pin the tables that users write, unless the snapshot already does."""
         # `edits` comes first, so that the directory has every store that an edit names.
-        unpinned = {name: snapshot.tables.version(name) for name in ("edits", *DIRECTORY) if name not in snapshot.people}
-        self._snapshot = replace(snapshot, people={**snapshot.people, **unpinned})
+        unpinned = {
+            name: snapshot.tables.version(name) for name in ("edits", *DIRECTORY) if name not in snapshot.user_table_versions
+        }
+        self._snapshot = replace(snapshot, user_table_versions={**snapshot.user_table_versions, **unpinned})
         self._evaluator = evaluator
         self._from_history = from_history or not snapshot.row.has_state_tables
         self._loaded: dict[str, Relation] = {}
@@ -191,9 +193,9 @@ class Loader:
         return self._trees[name]
 
     def _rebuilt_deferred(self) -> Relation:
-        at_cursor = {**self._snapshot.people, "edits": self._snapshot.row.cursors["edits"]}
+        at_cursor = {**self._snapshot.user_table_versions, "edits": self._snapshot.row.cursors["edits"]}
         try:
-            return self._without_receipts(replace(self._snapshot, people=at_cursor))
+            return self._without_receipts(replace(self._snapshot, user_table_versions=at_cursor))
         except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Reading the latest version of `edits`, because the version of the cursor is unavailable: %r", error)
             return self._without_receipts(self._snapshot)
@@ -201,7 +203,9 @@ class Loader:
     def _pending_edits(self) -> Relation:
         snapshot = self._snapshot
         try:
-            submitted = submitted_edits(snapshot, self._evaluator, snapshot.row.cursors["edits"], snapshot.people["edits"])
+            submitted = submitted_edits(
+                snapshot, self._evaluator, snapshot.row.cursors["edits"], snapshot.user_table_versions["edits"]
+            )
         except SPARK_ERRORS as error:
             # Without the feed, duplicates cannot be distinguished from their originals. They get no receipt and are not ingested.
             logger.info("Comparing all edits with their receipts, because the change feed is unavailable: %r", error)

@@ -41,7 +41,7 @@ def migrate(head: Head, writer: LedgerWriter) -> LedgerRow:
 def _require_no_committed_rows(head: Head) -> None:
     """Refuse a state table whose rows would become visible. Those of an interrupted migration would not."""
     tables, row = head.snapshot.tables, head.snapshot.row
-    adopted = replace(head.snapshot, row=replace(row, versions=tables.versions(STATE_TABLES)), as_found=True)
+    adopted = replace(head.snapshot, row=replace(row, versions=tables.versions(STATE_TABLES)), reads_latest=True)
     for name in STATE_TABLES:
         if not head.state.evaluator.run(scan(adopted, name).node).is_empty:
             raise table_creation.name_taken(tables, name)

@@ -1,7 +1,7 @@
 """Edit resubmission: find out whether an edit has taken effect, and count its attempts.
 
 An `edit_id` makes an edit idempotent: it is ingested once. An edit that was rejected, or whose change was lost in a restore, has
-no effect. It is resubmitted under a new ID, `<id>~<times>`, so that the outcome of the first attempt stays on record.
+no effect. It is resubmitted under a new ID, `<id>~<attempt>`, so that the outcome of the first attempt stays on record.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ def original_id(edit_id: str | Column) -> Column:
     return F.regexp_replace(F.regexp_replace(edit_id, REINGESTED_PATTERN, ""), RETRY_PATTERN, "")
 
 
-@rule("org string, first string, times bigint, counts boolean")
+@rule("org string, original_id string, attempts bigint, is_effective boolean")
 def attempts(edits: DataFrame, *, receipts: DataFrame, lost: DataFrame) -> DataFrame:
-    """Return each original edit ID (`first`), its number of attempts (`times`), and whether one is effective (`counts`).
+    """Return each `original_id` with its number of `attempts`, and whether one of them `is_effective`.
 
     An attempt is effective if it is pending, or was ingested and is not in `lost` (org, edit_id). A rejected one is not.
     """
@@ -34,20 +34,20 @@ def attempts(edits: DataFrame, *, receipts: DataFrame, lost: DataFrame) -> DataF
         .select("org", "edit_id")
         .unionByName(lost.select("org", "edit_id"))
         .distinct()
-        .withColumn("void", F.lit(True))
+        .withColumn("has_failed", F.lit(True))
     )
     return (
         edits.select("org", "edit_id")
         .distinct()
         .join(failed, ["org", "edit_id"], "left")
-        .groupBy("org", original_id("edit_id").alias("first"))
-        .agg(F.count(F.lit(1)).alias("times"), F.max(F.col("void").isNull()).alias("counts"))
+        .groupBy("org", original_id("edit_id").alias("original_id"))
+        .agg(F.count(F.lit(1)).alias("attempts"), F.max(F.col("has_failed").isNull()).alias("is_effective"))
     )
 
 
-def lost(changes: DataFrame, *, table: DataFrame, replicas: DataFrame, mail: DataFrame) -> DataFrame:
-    """Return the changes of which no copy remains (`losses.copies`). `table` is the replication state table."""
-    return cnset.without(changes, losses.copies(table, mail, replicas=replicas), ORIGIN_KEY)
+def lost(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, mail: DataFrame) -> DataFrame:
+    """Return the changes of which no copy remains (`losses.copies`). `state_table` is the replication state table."""
+    return cnset.without(changes, losses.copies(state_table, mail, replicas=replicas), ORIGIN_KEY)
 
 
 @rule("edit_ids")
@@ -57,9 +57,11 @@ def without_copy(ids: DataFrame, *, changes: tuple[DataFrame, ...], copies: tupl
     Unlike in a single lake, an ID can have no change, after a withdrawal, or several, if two hosts ingested it.
     """
     remaining = ids.select(*EDIT_KEY).distinct()
-    made = union_all(*(each.select(*CHANGE_KEY, "edit_id") for each in changes)).join(remaining, list(EDIT_KEY), "left_semi")
+    matching_changes = union_all(*(each.select(*CHANGE_KEY, "edit_id") for each in changes)).join(
+        remaining, list(EDIT_KEY), "left_semi"
+    )
     for ranges in copies:
-        remaining = remaining.join(in_ranges(made, ranges), list(EDIT_KEY), "left_anti")
+        remaining = remaining.join(in_ranges(matching_changes, ranges), list(EDIT_KEY), "left_anti")
     return remaining
 
 

@@ -55,10 +55,10 @@ def reconfigured_since_last_round(snapshot: Snapshot, orgs: Iterable[str], entri
     for versions in {tuple(row.versions[name] for name in DIRECTORY) for row in last_rows.values()}:
         old_versions = dict(zip(DIRECTORY, versions, strict=True))
         affected = {org for org, row in last_rows.items() if old_versions.items() <= row.versions.items()}
-        if old_versions.items() <= snapshot.people.items():
+        if old_versions.items() <= snapshot.user_table_versions.items():
             continue
         try:
-            before = directory(replace(snapshot, people={**snapshot.people, **old_versions}))
+            before = directory(replace(snapshot, user_table_versions={**snapshot.user_table_versions, **old_versions}))
         except (LakeError, *SPARK_ERRORS):
             changed |= {org: set() for org in affected}
         else:

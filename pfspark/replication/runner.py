@@ -169,14 +169,16 @@ class Runner:
         """Return whether the ledger shows no work due, users have written nothing since, and all clocks are before `now`."""
         row = snapshot.row
         unchanged = user_versions == {name: row.versions[name] for name in (*DIRECTORY, "edits")}
-        clocks_behind = snapshot.furthest is None or snapshot.furthest < now
+        clocks_behind = snapshot.latest_round_time is None or snapshot.latest_round_time < now
         return unchanged and clocks_behind and all(due > now for due in row.next_due.values())
 
     def _is_idle_until(self, end: datetime) -> bool:
         """Return whether the ledger alone shows that no round is due by `end`, so that Spark need not be started."""
         head = self._refresh()
         snapshot = head.snapshot
-        is_idle = head.is_next_due_current and (not snapshot.row.next_due or self._is_idle(snapshot, snapshot.people, end))
+        is_idle = head.is_next_due_current and (
+            not snapshot.row.next_due or self._is_idle(snapshot, snapshot.user_table_versions, end)
+        )
         return is_idle and not self._has_unread(head)
 
     def _has_unread(self, head: Head) -> bool:
@@ -336,7 +338,7 @@ class Runner:
         that the caller has rewritten.
         """
         removals = rewritten or {}
-        tables, previous, user_versions = self.tables, head.snapshot.row, head.snapshot.people
+        tables, previous, user_versions = self.tables, head.snapshot.row, head.snapshot.user_table_versions
         number = previous.round + 1
         head.mark_advanced(round_times)
         with reporting_failures():
@@ -345,7 +347,7 @@ class Runner:
         # A catalog needs one query per table, so refresh all versions only periodically. The refresh is still needed, because
         # external maintenance removes the files of old versions.
         digests = appended.digests | {name: digest for name, (_, digest) in removals.items()}
-        tables_to_refresh = ROUND_TABLES if tables.folder is not None or number % VERSION_REFRESH_ROUNDS == 0 else digests
+        tables_to_refresh = ROUND_TABLES if tables.local_dir is not None or number % VERSION_REFRESH_ROUNDS == 0 else digests
         edits_cursor = {} if restored else {"edits": user_versions["edits"]}  # a restore ingests nothing
         row = LedgerRow(
             round=number,

@@ -319,7 +319,7 @@ def _edit_properties(scenario: Scenario, step: Step) -> dict[str, str]:
 
 def faults(scenario: Scenario, now: datetime) -> Iterator[Row]:
     """Yield the scenario's `faults` rows at `now`."""
-    for (store, peer), (lost, twice, late) in scenario.ways(now).items():
+    for (store, peer), (lost, twice, late) in scenario.fault_effects(now).items():
         late_s = int(late.total_seconds())
         yield {
             "org": scenario.name,

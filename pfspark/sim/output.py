@@ -42,10 +42,10 @@ def _refused(receipts: DataFrame) -> DataFrame:
 
 def show_records(state: ReplicationState, runs: Mapping[str, ScenarioRun]) -> Iterator[JsonRecord]:
     """Yield the results of a round's `show` steps, in the order of the organizations and their steps."""
-    for batch in _ascending_batches(org for org, run in runs.items() if run.shows):
+    for batch in _ascending_batches(org for org, run in runs.items() if run.show_kinds):
         queries: dict[tuple[str, int], dict[str, int]] = defaultdict(dict)
         for org in batch:
-            kinds = runs[org].shows
+            kinds = runs[org].show_kinds
             for position, kind in enumerate(kinds):
                 queries[kind, kinds[:position].count(kind)][org] = position
         streams = [_show(state, runs, kind, positions) for (kind, _), positions in queries.items()]
@@ -90,7 +90,7 @@ def ends(world: ReplicationState, playing: Mapping[str, ScenarioRun]) -> Iterato
         scenario, summary, violated = run.scenario, summaries.get(org, store_state.EMPTY_SUMMARY), violations[org]
         yield {
             "org": scenario.name,
-            "at": json_records.format_time(run.at_end()),
+            "at": json_records.format_time(run.end_time()),
             "kind": "end",
             "rounds": (scenario.end - scenario.start) // scenario.interval + 1,
             "converged": summary["converged"],

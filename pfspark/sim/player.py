@@ -109,7 +109,7 @@ def rounds(
 ) -> Iterator[Played]:
     """Run rounds lazily and yield their results, without producing output records."""
     for run in playing.values():
-        run.remember(world)
+        run.save_backup(world)
     numbers = count(1)
     due = due_times(world, suspended=_suspended(playing))
     while indexes := _next_rounds(playing, due):
@@ -154,7 +154,7 @@ def _round(
     """Run a round. Return it, and when each organization's next message or task is due."""
     edits: list[Any] = []
     for org, index in indexes.items():
-        steps = runs[org].take_steps(index)
+        steps = runs[org].advance_to(index)
         edits += initial_state.edits(runs[org].scenario, steps)
         _restore_and_restart(state, runs[org], steps, history, record)
     round_times = {org: runs[org].now for org in indexes}
@@ -163,19 +163,19 @@ def _round(
     state.replace(
         "conditions",
         [
-            {"org": org, "store": store, "cut": store in run.cut, "down": store in run.down}
+            {"org": org, "store": store, "cut": store in run.disconnected, "down": store in run.down}
             for org, run in runs.items()
-            for store in sorted(run.cut | run.down)
+            for store in sorted(run.disconnected | run.down)
         ],
     )
     state.replace("faults", [row for org in round_times for row in initial_state.faults(runs[org].scenario, runs[org].time)])
-    clock = {org: runs[org].turn() for org in round_times}
+    clock = {org: runs[org].clock_row() for org in round_times}
     outputs = advance(state, clock)
-    history.remember(outputs, edits, round_times, indexes)
+    history.record_round(outputs, edits, round_times, indexes)
     for row in state.evaluator.collect(_violation_counts(outputs.relation("violations").node)).to_pylist():
         runs[row["org"]].violations[row["check"]] += row["count"]
     for org in round_times:
-        runs[org].remember(state)
+        runs[org].save_backup(state)
     suspended = _suspended(runs)
     due = due_times(state, suspended=suspended)
     if record:
@@ -195,9 +195,9 @@ def _records(
     yield from output.refusals(state, outputs.relation("receipts"))
     yield from json_records.messages(state, outputs.relation("messages"), names)
     yield from output.show_records(state, {org: runs[org] for org in round_times})
-    if why_steps := {org: runs[org].whys for org in round_times if runs[org].whys}:
+    if why_steps := {org: runs[org].why_steps for org in round_times if runs[org].why_steps}:
         now = rows_of("clock", ({"org": org, **columns} for org, columns in result.clock.items()))
-        yield from history.why(why_steps, now, round_times)
+        yield from history.answer_steps(why_steps, now, round_times)
 
 
 def _restore_and_restart(
@@ -207,15 +207,15 @@ def _restore_and_restart(
     org = run.scenario.name
     for step in steps:
         if step.verb == "restore":
-            backup_time, backup = run.back_at(step.args["to"])
+            backup_time, backup = run.backup_at(step.args["to"])
             recovery.restore_store(state, org, step.args["store"], backup, run.now)
             history.restored(org, step.args["store"], run.now)
             if record:
                 record.restored(org, step.args["store"], backup_time, run.now, state)
             state.take_unsaved()  # otherwise, without a lake, these rows would become outputs of the next round
     mode = run.scenario.policy.startup_status
-    if run.started and mode != "off":
-        recovery.restart(state, org, sorted(run.started), run.now, only_gaps=mode == "seeming_gaps")
+    if run.restarted and mode != "off":
+        recovery.restart(state, org, sorted(run.restarted), run.now, only_gaps=mode == "seeming_gaps")
 
 
 @rule("org string, check string, count bigint")

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pfspark import cntext
+from pfspark.aliases import WithAliases
 from pfspark.config.files import grammar, values
 from pfspark.config.files.documents import parse_toml, text_of
 from pfspark.config.files.properties import DEFAULT_SITE
@@ -118,7 +119,7 @@ class Folder:
 
 
 @dataclass(frozen=True)
-class Scenario:
+class Scenario(WithAliases):
     """A parsed scenario file: an organization, its initial state, and its steps by time and then file order."""
 
     name: str
@@ -137,7 +138,7 @@ class Scenario:
     edits: str = "step"
     """The prefix of the scenario's edit IDs."""
 
-    def ways(self, now: datetime) -> dict[tuple[str, str], tuple[float, float, timedelta]]:
+    def fault_effects(self, now: datetime) -> dict[tuple[str, str], tuple[float, float, timedelta]]:
         """Return (lost, twice, late) by (sender, recipient) for messages sent at `now`.
 
         If faults overlap, each value is the maximum among them.
@@ -154,7 +155,7 @@ class Scenario:
         """Return the scheduled round times: one every `interval`, from `start` up to and including `end`."""
         return (self.start + index * self.interval for index in range((self.end - self.start) // self.interval + 1))
 
-    def unplayed(self) -> list[Step]:
+    def skipped_steps(self) -> list[Step]:
         """Return the steps that never run because they follow the last round."""
         last = self.start + (self.end - self.start) // self.interval * self.interval
         return [step for step in self.steps if step.at > last]
@@ -263,7 +264,7 @@ def _check_holds(scenario: Scenario) -> None:
 
     An initial replica continues after its highest number in `holds`. A replica that is added later starts at 1.
     """
-    skipped = {step.number for step in scenario.unplayed()}
+    skipped = {step.number for step in scenario.skipped_steps()}
     executed = [step for step in scenario.steps if step.number not in skipped]
     for index, folder in enumerate(scenario.folders):
         lowest: dict[str, dict[int, int]] = {}

@@ -72,7 +72,7 @@ class History:
             if (rows := result.made.relation(name).select(parts[0].columns)).is_empty:
                 continue
             # Merging parts of similar size keeps plans short, without rewriting the whole history in every round.
-            while parts and parts[-1].largest <= 2 * rows.largest:
+            while parts and parts[-1].estimated_rows <= 2 * rows.estimated_rows:
                 rows = parts.pop().union(rows)
             parts.append(rows if rows.is_cached else evaluator.run(materialized(rows.node)))
         self.rounds.update(round_times.keys())

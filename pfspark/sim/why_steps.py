@@ -9,6 +9,7 @@ from datetime import datetime
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
+from pfspark.aliases import WithAliases
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.keys import STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
@@ -30,8 +31,8 @@ _STEPS = "org string, store string, folder string, item string, properties map<s
 Replica = tuple[str, str, str]
 
 
-class WhyHistory:
-    """The history of the organizations whose scenario has a `why` step."""
+class WhyHistory(WithAliases):
+    """The history of the organizations whose scenario has a `answer_steps` step."""
 
     def __init__(self, world: ReplicationState, scenarios: Sequence[Scenario]) -> None:
         """Record the initial state, timestamped at the start of each scenario."""
@@ -44,15 +45,19 @@ class WhyHistory:
         if self._scenarios:
             self._record_state(self._orgs, {name: each.start for name, each in self._scenarios.items()})
 
-    def remember(
-        self, made: ArrowTables, edits: Sequence[JsonRecord], turns: Mapping[str, datetime], places: Mapping[str, int]
+    def record_round(
+        self,
+        outputs: ArrowTables,
+        edits: Sequence[JsonRecord],
+        round_times: Mapping[str, datetime],
+        round_indexes: Mapping[str, int],
     ) -> None:
-        """Record a round's outputs and new edits. `places` counts the earlier rounds of each organization."""
+        """Record a round's outputs and new edits. `round_indexes` counts the earlier rounds of each organization."""
         if self._scenarios:
             for name in TABLES:
-                self._append(name, self._evaluator.matching(made.relation(name), self._orgs))
+                self._append(name, self._evaluator.matching(outputs.relation(name), self._orgs))
             self._append("edits", Relation.of((row for row in edits if row["org"] in self._scenarios), SCHEMAS["edits"]))
-            self._rounds |= {(org, now): places[org] + 1 for org, now in turns.items() if org in self._scenarios}
+            self._rounds |= {(org, now): round_indexes[org] + 1 for org, now in round_times.items() if org in self._scenarios}
 
     def restored(self, org: str, store: str, now: datetime) -> None:
         """Replace the history of a store's state with what it has after a restore."""
@@ -70,16 +75,18 @@ class WhyHistory:
             both = self._history[name].union(rows)
             self._history[name] = both if both.is_cached else self._evaluator.run(materialized(both.node))
 
-    def why(self, asked: Mapping[str, Sequence[Step]], clock: pa.Table, at: Mapping[str, datetime]) -> Iterator[JsonRecord]:
+    def answer_steps(
+        self, due_steps: Mapping[str, Sequence[Step]], clock: pa.Table, at: Mapping[str, datetime]
+    ) -> Iterator[JsonRecord]:
         """Yield the records of the `why` steps that are due, by organization and step."""
-        state = self._state.restricted(organizations(asked))
-        rounds = ({"org": org, "now": now, "round": number} for (org, now), number in self._rounds.items() if org in asked)
-        grids = {org: RoundGrid(at[org], self._scenarios[org].interval) for org in asked}
+        state = self._state.restricted(organizations(due_steps))
+        rounds = ({"org": org, "now": now, "round": number} for (org, now), number in self._rounds.items() if org in due_steps)
+        grids = {org: RoundGrid(at[org], self._scenarios[org].interval) for org in due_steps}
         context = why_queries.Context(
             state, self._history.__getitem__, Relation.of(rounds, why_queries.ROUNDS).node, clock, grids, at
         )
         records = defaultdict(list)
-        for batch in self._batches(asked, state):
+        for batch in self._batches(due_steps, state):
             targets = subjects.relation((*replica, step["item"]) for replica, step in batch.items())
             results = why_queries.compute_findings(context, targets, all_refusals=True)
             for row in self._evaluator.records(reasons.describe(results.node), reasons.SORT):

@@ -84,7 +84,7 @@ class Evaluator:
 
     def frame(self, relation: Relation) -> DataFrame:
         """Return a relation as a DataFrame to be written, in the session that suits its size."""
-        return self.materializer.in_session(self.spark, relation.frame, relation.largest)
+        return self.materializer.in_session(self.spark, relation.frame, relation.estimated_rows)
 
     def view(self, output: DataFrame) -> Relation:
         """Materialize a node if all its inputs are cached. Otherwise return its plan, into which filters can be pushed."""
@@ -136,10 +136,10 @@ class Evaluator:
         """
         relation = self.run(result.node if isinstance(result, Relation) else result)
         keys = [(name, "ascending") for name in order]
-        if relation.rows is not None or relation.largest <= PAGE_ROWS:
+        if relation.rows is not None or relation.estimated_rows <= PAGE_ROWS:
             yield self.collect(relation).sort_by(keys)
             return
-        count = -(-relation.largest // PAGE_ROWS)
+        count = -(-relation.estimated_rows // PAGE_ROWS)
         ranges = relation.frame(self.spark).repartitionByRange(count, *map(F.asc_nulls_last, order))
         paged = self.materializer.keep(ranges.withColumn("_page", F.spark_partition_id()))
         for page in range(count):

@@ -11,19 +11,20 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import BooleanType, LongType, StructField, StructType
 
+from pfspark.aliases import WithAliases
 from pfspark.spark import limits
 from pfspark.spark.conversion import arrow, empty_table, local_frame, struct
 from pfspark.spark.dag import Node
 
 
-class Relation:
+class Relation(WithAliases):
     """An input or result of a rule.
 
     Attributes:
         rows: The rows, if they are cached on the driver.
         schema: The columns. None for a fused step, whose columns its rule declares.
         count: The number of rows, if they are cached or materialized.
-        largest: The row count of the largest table that must be read to produce it. An unknown size counts as large.
+        estimated_rows: The row count of the largest table that must be read to produce it. An unknown size counts as large.
         scratch: The materialized results that it reads, which are released when nothing references them.
         fused: The inline step that it stands for, which is computed inside the plans that read it.
     """
@@ -35,14 +36,14 @@ class Relation:
         *,
         schema: StructType | None = None,
         count: int | None = None,
-        largest: int = limits.MAX_ROWS,
+        estimated_rows: int = limits.MAX_ROWS,
         scratch: Iterable[object] = (),
         fused: Node | None = None,
     ) -> None:
         """`build` returns the DataFrame for a session, and is called only when a plan needs it."""
         self.rows, self.schema, self.fused = rows, schema, fused
         self.count: int | None = count if rows is None else rows.num_rows
-        self.largest = largest if self.count is None else self.count
+        self.estimated_rows = estimated_rows if self.count is None else self.count
         self.scratch = frozenset(scratch)
         self._build = build
         self._frames: dict[SparkSession, DataFrame] = {}

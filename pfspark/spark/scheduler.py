@@ -227,19 +227,21 @@ class Execution:
 
     def _fused(self, step: Node) -> Relation:
         """Return the step as a lazy relation, to be fused into the plans that read it."""
-        largest, inputs = self._largest(step.inputs), {each: self.results[each] for each in step.inputs}
+        estimated_rows, inputs = self._estimated_rows(step.inputs), {each: self.results[each] for each in step.inputs}
         if step.rule and (pushdown := step.rule.pushdown):
             table, keys = step.inputs_for([pushdown.table, pushdown.keys])
             if inputs[table].rows is None:
                 inputs[table] = narrowed(inputs[table], inputs[keys], pushdown)
-        return Relation(lambda spark: step.call(lambda each: inputs[each].frame(spark)), largest=largest, fused=step)
+        return Relation(
+            lambda spark: step.call(lambda each: inputs[each].frame(spark)), estimated_rows=estimated_rows, fused=step
+        )
 
-    def _largest(self, inputs: Iterable[Node]) -> int:
+    def _estimated_rows(self, inputs: Iterable[Node]) -> int:
         """Return the row count of the largest table that the given nodes read."""
-        return max((self.results[each].largest for each in inputs), default=0)
+        return max((self.results[each].estimated_rows for each in inputs), default=0)
 
     def _frame(self, relation: Relation) -> DataFrame:
-        return self._materializer.in_session(self._session(), relation.frame, relation.largest)
+        return self._materializer.in_session(self._session(), relation.frame, relation.estimated_rows)
 
     def _session(self) -> SparkSession:
         """Return the session, starting it on first use: a graph whose steps are all skipped needs none."""

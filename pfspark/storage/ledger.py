@@ -14,6 +14,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from pfspark.aliases import WithAliases
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import STORED_AS, TABLES
 from pfspark.rules.history_invariants import APPEND_ONLY_TABLES
@@ -61,7 +62,7 @@ class RestoredStore:
 
 
 @dataclass(frozen=True, kw_only=True)
-class LedgerRow:
+class LedgerRow(WithAliases):
     """A row of the ledger (`schemas.TABLES["rounds"]`)."""
 
     round: int
@@ -91,7 +92,7 @@ class LedgerRow:
         turns = {turn["org"]: turn["now"] for turn in row["turns"] or ()}
         return cls(**{**row, **maps, "turns": turns, "restored": parse_restored(row["restored"])})
 
-    def written(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """Return the row as a dictionary that Arrow accepts."""
         maps = {name: sorted(getattr(self, name).items()) for name in MAP_COLUMNS}
         turns = [{"org": org, "now": now} for org, now in sorted(self.turns.items())]

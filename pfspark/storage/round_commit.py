@@ -41,10 +41,10 @@ class LedgerWriter:
         self.name = f"{socket.gethostname()[:40]}:{os.getpid()}:{uuid.uuid4().hex[:12]}"
         self.last: LedgerRow | None = None
         """The last ledger row, or None if it is unknown."""
-        if tables.folder is not None:
-            self._lock = open_lock_file(tables.folder / WRITER_LOCK)
+        if tables.local_dir is not None:
+            self._lock = open_lock_file(tables.local_dir / WRITER_LOCK)
             try:
-                lock(self._lock, tables.folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                lock(self._lock, tables.local_dir, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError as error:
                 holder = self._lock.read(200).decode("utf-8", "replace").partition("\n")[0] or "unknown"
                 self._lock.close()
@@ -60,14 +60,14 @@ class LedgerWriter:
 
         The directory may then hold a different lake, which another writer could be using.
         """
-        folder = self._tables.folder
-        if self._lock is None or folder is None:
+        lake_dir = self._tables.local_dir
+        if self._lock is None or lake_dir is None:
             return
         with suppress(OSError):
-            if os.path.samestat(os.fstat(self._lock.fileno()), os.stat(folder / WRITER_LOCK)):
+            if os.path.samestat(os.fstat(self._lock.fileno()), os.stat(lake_dir / WRITER_LOCK)):
                 return
         raise OtherWriterError(
-            f"The writer's lock file in {folder} no longer exists: the lake was moved or replaced, or the file was deleted. "
+            f"The writer's lock file in {lake_dir} no longer exists: the lake was moved or replaced, or the file was deleted. "
             "Nothing was written. Reopen the lake and try again."
         )
 
@@ -103,7 +103,7 @@ class LedgerWriter:
         tables, last = self._tables, self.last
         self.check_lock()
         sealed = row.sealed(last.digest if last else "")
-        data = rows_of(LEDGER, [sealed.written()])
+        data = rows_of(LEDGER, [sealed.to_dict()])
         self.last = None
         if not (tables.uses_delta_rs and self._record_with_delta_rs(row, tables.conform(LEDGER, data, None))):
             self._record_with_spark(row.round, data)

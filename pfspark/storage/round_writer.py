@@ -28,7 +28,7 @@ class Appended(NamedTuple):
 
 def row_counts(outputs: Mapping[str, Relation]) -> dict[str, int]:
     """Return the number of new rows of each history table that has any."""
-    return {name: outputs[name].largest for name in HISTORY_TABLES if name in outputs and not outputs[name].is_empty}
+    return {name: outputs[name].estimated_rows for name in HISTORY_TABLES if name in outputs and not outputs[name].is_empty}
 
 
 def append_round(tables: TableIO, evaluator: Evaluator, number: int, outputs: Mapping[str, Relation]) -> Appended:

@@ -68,10 +68,10 @@ class Scratch:
             _drop(self._tables, name)
 
     def _materialize(self, frame: DataFrame) -> Materialized:
-        folder = self._tables.folder
-        is_usable = self.is_writer and not PATTERN_CHARACTERS.search(str(folder))
-        if folder is not None and is_usable and not file_systems.executors_are_local(frame.sparkSession):
-            return spill.materialize_in_files(frame, folder / SCRATCH)
+        lake_dir = self._tables.local_dir
+        is_usable = self.is_writer and not PATTERN_CHARACTERS.search(str(lake_dir))
+        if lake_dir is not None and is_usable and not file_systems.executors_are_local(frame.sparkSession):
+            return spill.materialize_in_files(frame, lake_dir / SCRATCH)
         if self._supports_checkpoints:
             try:
                 return spill.keep(frame)
@@ -102,15 +102,15 @@ def sweep(tables: TableIO) -> None:
 
 
 def _path(tables: TableIO, name: str) -> str:
-    return f"{'file:' if tables.folder else ''}{tables.where}/{SCRATCH}/{name}"
+    return f"{'file:' if tables.local_dir else ''}{tables.where}/{SCRATCH}/{name}"
 
 
 def _drop(tables: TableIO, name: str) -> None:
     try:
         if tables.in_schema:
             tables.spark.sql(f"DROP TABLE IF EXISTS {tables.name(name)}")
-        elif tables.folder is not None:
-            shutil.rmtree(tables.folder / SCRATCH / name, ignore_errors=True)
+        elif tables.local_dir is not None:
+            shutil.rmtree(tables.local_dir / SCRATCH / name, ignore_errors=True)
         else:  # Spark Connect cannot delete files, but an overwrite does.
             tables.spark.range(0).write.mode("overwrite").parquet(_path(tables, name))
     except SPARK_ERRORS as error:

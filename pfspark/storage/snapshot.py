@@ -16,6 +16,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import TABLES
@@ -43,7 +44,7 @@ INITIAL_VERSION = 0
 
 
 @dataclass(frozen=True)
-class Snapshot:
+class Snapshot(WithAliases):
     """A lake as of one round. Round tables are read at the versions that the round's ledger row pins.
 
     A reader therefore sees exactly one round, even while rounds or maintenance run concurrently.
@@ -51,17 +52,17 @@ class Snapshot:
 
     tables: TableIO
     row: LedgerRow
-    void: frozenset[int] | None
+    uncommitted_rounds: frozenset[int] | None
     """The numbers of uncommitted rounds, or None if there are more than `MAX_UNCOMMITTED`. See `uncommitted`."""
     restores: Mapping[int, tuple[RestoredStore, ...]] = field(default_factory=dict)
     """The rounds in which stores were restored."""
-    people: Mapping[str, int] = field(default_factory=dict)
+    user_table_versions: Mapping[str, int] = field(default_factory=dict)
     """The pinned versions of user tables. A table without an entry is read at its latest version."""
-    as_found: bool = False
+    reads_latest: bool = False
     """Whether round tables are read at their latest version too, including changes by external writers."""
-    furthest: datetime | None = None
+    latest_round_time: datetime | None = None
     """The latest round time of any organization, or None if no round has run."""
-    follows_tidying: bool = False
+    follows_compaction: bool = False
     """Whether a round table is read at the latest version that has the same rows as the pinned one.
 
     After an external OPTIMIZE and VACUUM, the files of the pinned version may be gone.
@@ -69,16 +70,16 @@ class Snapshot:
 
     def arrow(self, name: str, keep: pc.Expression | None = None, columns: Sequence[str] = ()) -> pa.Table | None:
         """Read the committed rows that match the filter `keep` with delta-rs, or return None if Spark is required."""
-        if self.untouched(name):
+        if self.is_unwritten(name):
             return rows_of(name, ()).select(list(columns or TABLES[name].names))
         if self.tables.local_path(name) is None:  # checked first, because resolving the version may need Spark
             return None
         filters = [] if keep is None else [keep]
         if name in (*ROUND_TABLES, LEDGER):
             filters.append(pc.field("round") <= self.row.round)
-        if name in ROUND_TABLES and self.void:
-            filters.append(~pc.field("round").isin(sorted(self.void)))
-        if name in ROUND_TABLES and self.void is None:
+        if name in ROUND_TABLES and self.uncommitted_rounds:
+            filters.append(~pc.field("round").isin(sorted(self.uncommitted_rounds)))
+        if name in ROUND_TABLES and self.uncommitted_rounds is None:
             return self._committed_rows(name, reduce(operator.and_, filters), columns or TABLES[name].names)
         if name == LEDGER:
             if (ledger := self.tables.ledger()) is None:
@@ -101,7 +102,7 @@ class Snapshot:
             return None
         return rows.filter(pc.invert(pc.is_in(rows["round"], opened["round"].combine_chunks()))).select(list(columns))
 
-    def few(self, name: str) -> pa.Table | None:
+    def read_if_small(self, name: str) -> pa.Table | None:
         """Read the committed rows of a small local table, or return None if it is large or Spark is required."""
         table_dir = self.tables.local_path(name)
         is_small = table_dir is not None and delta_rs.is_within(
@@ -109,42 +110,44 @@ class Snapshot:
         )
         return self.arrow(name) if is_small else None
 
-    def is_at_hand(self, name: str) -> bool:
+    def is_readable_on_driver(self, name: str) -> bool:
         """Return whether delta-rs can read a table and some of its columns fit in memory."""
         table_dir = self.tables.local_path(name)
         return table_dir is not None and delta_rs.fits_in_memory(table_dir, self.version(name))
 
     def version(self, name: str) -> int | None:
         """Return the version at which a table is read, or None for the latest."""
-        pinned = self.people if name in USER_TABLES else {} if self.as_found or name == LEDGER else self.row.versions
+        pinned = (
+            self.user_table_versions if name in USER_TABLES else {} if self.reads_latest or name == LEDGER else self.row.versions
+        )
         version = pinned.get(name)
-        if version is not None and name in ROUND_TABLES and self.follows_tidying:
+        if version is not None and name in ROUND_TABLES and self.follows_compaction:
             with suppress(LakeError, *SPARK_ERRORS):  # the read that follows reports the error
                 return self.tables.last_equivalent_version(name, version)
         return version
 
-    def untouched(self, name: str) -> bool:
+    def is_unwritten(self, name: str) -> bool:
         """Return whether this is a round table that no round has written to."""
         pinned = self.row.versions.get(name)  # None if the table was added after this round
-        return name in ROUND_TABLES and (pinned is None or (pinned == INITIAL_VERSION and not self.as_found))
+        return name in ROUND_TABLES and (pinned is None or (pinned == INITIAL_VERSION and not self.reads_latest))
 
     def after(self, row: LedgerRow) -> Snapshot:
         """Return the snapshot of the ledger row that follows this one, without reading the ledger."""
         return replace(
             self,
             row=row,
-            void=cap_uncommitted(self.void | {row.round})
-            if row.kind == RoundKind.OPENED and self.void is not None
-            else self.void,
+            uncommitted_rounds=cap_uncommitted(self.uncommitted_rounds | {row.round})
+            if row.kind == RoundKind.OPENED and self.uncommitted_rounds is not None
+            else self.uncommitted_rounds,
             restores={**self.restores, row.round: row.restored} if row.restored else self.restores,
-            furthest=max(filter(None, (self.furthest, *row.turns.values())), default=None),
+            latest_round_time=max(filter(None, (self.latest_round_time, *row.turns.values())), default=None),
         )
 
     def uncommitted(self) -> DataFrame:
         """Return the numbers of the uncommitted rounds up to this one, in the column `round`."""
-        if self.void is None:
+        if self.uncommitted_rounds is None:
             return self.read(LEDGER).where(F.col("kind") == RoundKind.OPENED).select("round")
-        numbers = pa.array(sorted(number for number in self.void if number <= self.row.round), pa.int64())
+        numbers = pa.array(sorted(number for number in self.uncommitted_rounds if number <= self.row.round), pa.int64())
         return F.broadcast(local_frame(self.tables.spark, pa.table({"round": numbers}), struct("round bigint")))
 
     def rounds(self) -> Iterator[LedgerRow]:
@@ -192,10 +195,10 @@ class Snapshot:
         """
         if name not in TABLES:
             raise LakeError(f"Unknown table {name!r}. Use one of: {', '.join(TABLES)}.")
-        if self.untouched(name):
+        if self.is_unwritten(name):
             return empty_frame(self.tables.spark, name)
         version = self.version(name)
-        if (small := self.few(name)) is not None:
+        if (small := self.read_if_small(name)) is not None:
             return local_frame(self.tables.spark, small, schema_of(name))
         try:
             rows = self._read_version(name, version)
@@ -239,9 +242,13 @@ class Snapshot:
 
     def _exclude_uncommitted(self, rows: DataFrame) -> DataFrame:
         """Exclude the rows of uncommitted rounds."""
-        if self.void is None or len(self.void) > MAX_IN_LIST:
+        if self.uncommitted_rounds is None or len(self.uncommitted_rounds) > MAX_IN_LIST:
             return rows.join(self.uncommitted(), "round", "left_anti").select(*rows.columns)
-        return rows.where(f"round NOT IN ({', '.join(map(str, sorted(self.void)))})") if self.void else rows
+        return (
+            rows.where(f"round NOT IN ({', '.join(map(str, sorted(self.uncommitted_rounds)))})")
+            if self.uncommitted_rounds
+            else rows
+        )
 
 
 def cap_uncommitted(uncommitted: Collection[int]) -> frozenset[int] | None:

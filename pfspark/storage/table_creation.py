@@ -39,7 +39,7 @@ def create(tables: TableIO, name: str, history: timedelta) -> None:
 
 def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
     table = TABLES[name]
-    columns = ", ".join(f"`{each.name}` {each.type} COMMENT {quoting.literal(each.says)}" for each in table.columns)
+    columns = ", ".join(f"`{each.name}` {each.type} COMMENT {quoting.literal(each.description)}" for each in table.columns)
     properties = {
         "delta.checkpointInterval": "100",
         **retention,
@@ -48,14 +48,16 @@ def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
     properties_sql = ", ".join(f"{quoting.literal(key)} = {quoting.literal(value)}" for key, value in properties.items())
     try:
         if (table_dir := tables.local_path(name)) and not table_dir.exists():
-            comments = {each.name: each.says for each in table.columns}
+            comments = {each.name: each.description for each in table.columns}
             try:
-                delta_rs.create(table_dir, arrow_schema_of(name), comments, table.row, properties)
+                delta_rs.create(table_dir, arrow_schema_of(name), comments, table.row_description, properties)
                 return
             except DeltaRsUnsupportedError as error:
                 logger.info("Creating %s with Spark, because delta-rs cannot: %s", name, error)
         _create_with_spark(
-            tables, name, f"({columns}) USING DELTA COMMENT {quoting.literal(table.row)} TBLPROPERTIES ({properties_sql})"
+            tables,
+            name,
+            f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} TBLPROPERTIES ({properties_sql})",
         )
     except Exception as error:
         if isinstance(error, LakeError) or not (isinstance(error, SPARK_ERRORS) or is_storage_error(error)):
@@ -107,8 +109,8 @@ def drop(tables: TableIO, name: str) -> None:
 
 
 def _already_exists(tables: TableIO, name: str) -> bool:
-    if tables.folder is not None:
-        table_dir = tables.folder / name
+    if tables.local_dir is not None:
+        table_dir = tables.local_dir / name
         _clear_half_created(table_dir)
         if not table_dir.exists():
             return False
@@ -152,19 +154,19 @@ def _require_empty(tables: TableIO, name: str, create_error: PySparkException) -
 
 def prepare_location(tables: TableIO) -> None:
     """Create the directory or schema of a new lake. Raise `LakeError` if it holds a lake or other data."""
-    if tables.folder:
+    if tables.local_dir:
         for name in TABLES:
-            _clear_half_created(tables.folder / name)
+            _clear_half_created(tables.local_dir / name)
     if _has_ledger(tables):
         raise LakeError(f"A lake already exists at {tables.where}. Use it, or choose another location.")
-    for file in delta_log.data_files(tables.folder) if tables.folder else ():
+    for file in delta_log.data_files(tables.local_dir) if tables.local_dir else ():
         if file.parent.name != LEDGER:  # uncommitted ledger data only means an interrupted `init`
             raise damage_error(LEDGER, tables.where, "_delta_log")
     tables.create_schema()
-    if tables.folder:
+    if tables.local_dir:
         try:
-            tables.folder.mkdir(parents=True, exist_ok=True)
-            foreign_files = sorted({*os.listdir(tables.folder)} - {*TABLES} - sidecar_files.NAMES)
+            tables.local_dir.mkdir(parents=True, exist_ok=True)
+            foreign_files = sorted({*os.listdir(tables.local_dir)} - {*TABLES} - sidecar_files.NAMES)
         except OSError as error:
             raise LakeError(f"Cannot create a lake at {tables.where}: {error.strerror}. Choose a writable directory.") from error
         if foreign_files:
@@ -175,7 +177,7 @@ def prepare_location(tables: TableIO) -> None:
 
 def _has_ledger(tables: TableIO) -> bool:
     """Return whether the location has a ledger with at least one row."""
-    if tables.folder and not (tables.folder / LEDGER).exists():
+    if tables.local_dir and not (tables.local_dir / LEDGER).exists():
         return False
     rows = tables.arrow(LEDGER)
     if rows is not None:

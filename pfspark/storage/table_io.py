@@ -23,6 +23,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 
+from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.schemas import ADDED_COLUMNS, TABLES
 from pfspark.spark import limits
@@ -79,7 +80,7 @@ def _is_append_only(commit: Mapping[str, Any]) -> bool:
     return commit["operation"] in APPEND_OPERATIONS and not _overwrites(commit)
 
 
-class TableIO:
+class TableIO(WithAliases):
     """Reader and writer for the tables of one lake, in a directory or a catalog schema."""
 
     def __init__(self, spark: Session, where: str | os.PathLike[str], hook: Hook = lambda point: None) -> None:
@@ -105,8 +106,8 @@ class TableIO:
         location = os.fspath(where)
         local = locations.unambiguous_local_folder(location) if callable(spark) else None
         local = local if local and delta_rs.can_access(local) else None
-        self.folder, self._schema = (local, None) if local else locations.resolve(location, lambda: self.spark)
-        self.where = str(self.folder or locations.normalize_path(location))
+        self.local_dir, self._schema = (local, None) if local else locations.resolve(location, lambda: self.spark)
+        self.where = str(self.local_dir or locations.normalize_path(location))
 
     @property
     def spark(self) -> SparkSession:
@@ -124,7 +125,7 @@ class TableIO:
     @cached_property
     def _spark_path(self) -> str:
         """The lake's location as Spark must address it."""
-        return f"file:{self.where}" if self.folder and not files_are_local(self.spark) else self.where
+        return f"file:{self.where}" if self.local_dir and not files_are_local(self.spark) else self.where
 
     @property
     def uses_delta_rs(self) -> bool:
@@ -133,7 +134,7 @@ class TableIO:
 
     def local_path(self, name: str) -> Path | None:
         """Return a table's directory if delta-rs can access it, otherwise None."""
-        return self.folder / name if self.folder is not None and delta_rs.can_access(self.folder) else None
+        return self.local_dir / name if self.local_dir is not None and delta_rs.can_access(self.local_dir) else None
 
     @property
     def in_schema(self) -> bool:
@@ -178,9 +179,9 @@ class TableIO:
         Raises:
             DamageError: If the table has no log.
         """
-        if self.folder is None:
+        if self.local_dir is None:
             return int(self.spark.sql(f"DESCRIBE HISTORY {self.name(table)} LIMIT 1").collect()[0]["version"])
-        newest = delta_log.latest_version(self.folder / table)
+        newest = delta_log.latest_version(self.local_dir / table)
         if newest is None:
             raise damage_error(table, self.where, "_delta_log")
         return newest
@@ -411,15 +412,15 @@ class TableIO:
 
     def append_with_delta_rs(self, name: str, rows: pa.Table, round: int | None) -> None:
         """Append rows to a local table with delta-rs. Raise `DeltaRsUnsupportedError` if Spark is required."""
-        assert self.folder is not None
+        assert self.local_dir is not None
         with self._committing(name):
-            delta_rs.append(self.folder / name, rows, None if round is None else str(round))
+            delta_rs.append(self.local_dir / name, rows, None if round is None else str(round))
 
     def append_once(self, name: str, rows: pa.Table, app: str, number: int) -> bool:
         """Append rows like `append_with_delta_rs`, but return False if the transaction number is already committed."""
-        assert self.folder is not None
+        assert self.local_dir is not None
         with self._committing(name):
-            return delta_rs.append_once(self.folder / name, rows, str(number), app, number)
+            return delta_rs.append_once(self.local_dir / name, rows, str(number), app, number)
 
     def save(self, name: str, frame: DataFrame, mode: str, options: Mapping[str, str]) -> None:
         """Write a DataFrame to a table with the given save mode and Delta options."""
@@ -452,7 +453,7 @@ class TableIO:
                 rows = self.spark.sql(query)
         except SPARK_ERRORS as error:
             damaged_files = self.damaged_log_files(name)
-            if damaged_files or (self.folder is not None and not isinstance(error, PySparkException)):
+            if damaged_files or (self.local_dir is not None and not isinstance(error, PySparkException)):
                 raise damage_error(name, self.where, damaged_files[0] if damaged_files else "_delta_log") from error
             if isinstance(error, PySparkException):
                 raise
@@ -464,7 +465,7 @@ class TableIO:
 
     def damaged_log_files(self, name: str) -> list[str]:
         """Return the missing or corrupt log files of a local table. See `delta_log.damaged_log_files`."""
-        return [] if self.folder is None else delta_log.damaged_log_files(self.folder, name)
+        return [] if self.local_dir is None else delta_log.damaged_log_files(self.local_dir, name)
 
     @contextlib.contextmanager
     def _append_lock(self, name: str) -> Iterator[None]:
@@ -472,11 +473,11 @@ class TableIO:
 
         Round tables need no lock here because they have a single writer.
         """
-        if self.folder is None or name in ROUND_TABLES:
+        if self.local_dir is None or name in ROUND_TABLES:
             yield
             return
-        with open_lock_file(self.folder / APPEND_LOCK) as file:
-            lock(file, self.folder, fcntl.LOCK_EX)
+        with open_lock_file(self.local_dir / APPEND_LOCK) as file:
+            lock(file, self.local_dir, fcntl.LOCK_EX)
             try:
                 yield
             finally:
@@ -485,10 +486,10 @@ class TableIO:
     @contextlib.contextmanager
     def _cleanup_on_failure(self, name: str) -> Iterator[None]:
         """Delete the uncommitted files of a failed append to a user table. The caller must hold the append lock."""
-        if self.folder is None or name in ROUND_TABLES or not (self.folder / name / "_delta_log").is_dir():
+        if self.local_dir is None or name in ROUND_TABLES or not (self.local_dir / name / "_delta_log").is_dir():
             yield
             return
-        table_dir, version = self.folder / name, self.version(name)
+        table_dir, version = self.local_dir / name, self.version(name)
         before = delta_log.list_entries(table_dir)
         try:
             yield

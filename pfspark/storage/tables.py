@@ -81,13 +81,13 @@ class Tables(TableIO):
 
         If `needs_ledger` is false, the directory of any one table is enough.
         """
-        folder = locations.local_folder(where)
-        if folder and not folder.exists():
-            raise NoPlaceError(f"{folder} is not a lake: the directory does not exist. Create a lake with `pfspark init`.")
-        if folder and needs_ledger and not (folder / LEDGER / "_delta_log").is_dir():
-            raise NoLakeError(f"{folder} is not a lake: it has no ledger. Create a lake with `pfspark init`.")
-        if folder and not any((folder / name).is_dir() for name in TABLES):
-            raise NoLakeError(f"{folder} is not a lake: it contains no pfspark tables. Create a lake with `pfspark init`.")
+        lake_dir = locations.local_folder(where)
+        if lake_dir and not lake_dir.exists():
+            raise NoPlaceError(f"{lake_dir} is not a lake: the directory does not exist. Create a lake with `pfspark init`.")
+        if lake_dir and needs_ledger and not (lake_dir / LEDGER / "_delta_log").is_dir():
+            raise NoLakeError(f"{lake_dir} is not a lake: it has no ledger. Create a lake with `pfspark init`.")
+        if lake_dir and not any((lake_dir / name).is_dir() for name in TABLES):
+            raise NoLakeError(f"{lake_dir} is not a lake: it contains no pfspark tables. Create a lake with `pfspark init`.")
 
     def snapshot(self, as_of: AsOf = None, org: str | None = None) -> Snapshot:
         """Return the snapshot of the latest round, of a round number, or of the last round at or before a time.
@@ -118,15 +118,15 @@ class Tables(TableIO):
         }
         user_versions = {} if as_of is None else {name: row.versions[name] for name in USER_TABLES}
         # In a local directory, finding the latest equivalent version is cheap.
-        follows_maintenance = as_of is None and (self.folder is not None or datetime.now(UTC) - row.ended > MIN_FILE_RETENTION)
+        follows_maintenance = as_of is None and (self.local_dir is not None or datetime.now(UTC) - row.ended > MIN_FILE_RETENTION)
         return Snapshot(
             self,
             row,
             cap_uncommitted(resolved["uncommitted"]),
             restores,
             user_versions,
-            furthest=resolved["latest_round_time"],
-            follows_tidying=follows_maintenance,
+            latest_round_time=resolved["latest_round_time"],
+            follows_compaction=follows_maintenance,
         )
 
     def _resolve_from_cache(self, as_of: AsOf, org: str | None) -> dict[str, Any] | None:
@@ -149,7 +149,7 @@ class Tables(TableIO):
         except SPARK_ERRORS as error:
             if converted := as_damage_error(error):
                 raise converted from error
-            if self.folder is None and not is_missing(error):
+            if self.local_dir is None and not is_missing(error):
                 raise read_error(self.where, LEDGER, error) from error
             raise NoLakeError(f"{self.where} is not a lake: it has no ledger. Create a lake with `pfspark init`.") from error
         return cast(dict[str, Any], resolved)

@@ -32,7 +32,7 @@ def test_reference_lists_every_record_and_table(capsys: pytest.CaptureFixture[st
         column for each in (*RECORD_SCHEMAS.values(), *TABLES.values()) for column in getattr(each, "keys", None) or each.columns
     ]
     rows = re.findall(r"^\| `([a-z_]+\??)` \| `(.+?)` \| (.+) \|$", text, re.MULTILINE)
-    assert rows == [(column.name, column.type, column.says) for column in columns]
+    assert rows == [(column.name, column.type, column.description) for column in columns]
 
 
 def test_reference_json_output(capsys: pytest.CaptureFixture[str]) -> None:

@@ -206,7 +206,7 @@ def test_failed_time_travel_reports_its_cause(schema: str, spark: SparkSession) 
     tables = Tables(spark, schema)
     table_creation.create(tables, "stores", timedelta(days=30))
     row = LedgerRow(round=3, kind=RoundKind.PLAYED, writer="w", began=START, ended=START, versions={}, cursors={})
-    past = Snapshot(tables, row, frozenset(), people={"stores": 7})
+    past = Snapshot(tables, row, frozenset(), user_table_versions={"stores": 7})
     with pytest.raises(
         LakeError, match=r"Round 3 of .* can no longer be read: it is older than the retained history of table `stores`"
     ):

@@ -65,7 +65,7 @@ def replace_body(lake, old, new):
     from deltalake import DeltaTable
 
     digest = hashlib.sha256(old).hexdigest()
-    DeltaTable(lake._context.tables.folder / "content").delete(f"hash = '{digest}'")
+    DeltaTable(lake._context.tables.local_dir / "content").delete(f"hash = '{digest}'")
     if new is not None:
         lake._context.tables.append("content", rows_of("content", [{"hash": digest, "body": new, "size": len(new), "at": START}]))
 

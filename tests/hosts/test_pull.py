@@ -50,7 +50,7 @@ def replace_body(lake, name, body):
     from deltalake import DeltaTable
 
     digest = hashlib.sha256(name.encode()).hexdigest()
-    DeltaTable(lake._context.tables.folder / "content").delete(f"hash = '{digest}'")
+    DeltaTable(lake._context.tables.local_dir / "content").delete(f"hash = '{digest}'")
     if body is not None:
         lake._context.tables.append(
             "content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": START}])

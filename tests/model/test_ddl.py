@@ -30,7 +30,7 @@ def test_parser_matches_spark(spark: SparkSession) -> None:
 
 def test_column_descriptions_have_no_placeholders() -> None:
     tables = [*TABLES_AND_VIEWS.values(), *INTERMEDIATE_SCHEMAS.values()]
-    descriptions = {f"{table.name}.{column.name}": column.says for table in tables for column in table.columns}
+    descriptions = {f"{table.name}.{column.name}": column.description for table in tables for column in table.columns}
     assert "create_folder" in descriptions["edits.action"]
     assert not {name for name, text in descriptions.items() if "{" in text or not text}
 

@@ -35,7 +35,7 @@ def reader(spark: SparkSession) -> SnapshotReader:
     stores = [{"org": "o", "store": store, "site": "here", "retired": False} for store in ("PFS1", "PFS2")]
     state = ReplicationState(spark, {"changes": changes, "replicas": replicas, "state": ranges, "stores": stores})
     return SnapshotReader(
-        cast(Snapshot, None), state, views={"o": FolderNames(state, "o")}, at={"o": NOW}, played={"o": True},
+        cast(Snapshot, None), state, folder_names={"o": FolderNames(state, "o")}, at={"o": NOW}, has_run={"o": True},
         policies={"o": load_profile("modern", conf_folder())}, organizations={"o": {}}, load_next_due=dict,
     )  # fmt: skip
 

@@ -46,7 +46,7 @@ def test_submissions_are_grouped_by_original_id(spark: SparkSession, seeds: list
     edit_rows, receipts = frames
     lost = edit_rows.select("org", "edit_id").limit(0)
     submitted = resubmission.attempts(edit_rows, receipts=receipts, lost=lost)
-    actual = {(row["org"], row["first"]): tuple(row)[2:] for row in submitted.collect()}
+    actual = {(row["org"], row["original_id"]): tuple(row)[2:] for row in submitted.collect()}
     valid: dict[tuple[str, str], list[bool]] = {}
     for nth, (ids, rejected) in enumerate(cases):
         for edit in ids:
@@ -93,5 +93,5 @@ def test_changes_without_a_live_copy_are_lost(spark: SparkSession) -> None:
         name: local_frame(spark, rows_of(name, rows), schema_of(name))
         for name, rows in (("changes", numbers), ("state", states), ("replicas", replicas), ("mail", in_flight))
     }
-    lost = resubmission.lost(frames["changes"], table=frames["state"], replicas=frames["replicas"], mail=frames["mail"])
+    lost = resubmission.lost(frames["changes"], state_table=frames["state"], replicas=frames["replicas"], mail=frames["mail"])
     assert sorted(row["cn"] for row in lost.collect()) == [4, 5, 7, 8]

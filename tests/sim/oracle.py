@@ -410,7 +410,7 @@ class Simulation:
         # a clock that was set back advances one tick
         self.now = max(time + self.skew, self.now + TICK if self.rounds else self.now)
         steps = [replace(step, at=step.at + self.skew) for step in steps]
-        self.faults = self.scenario.ways(self.time)
+        self.faults = self.scenario.fault_effects(self.time)
         self.rounds += 1
         self.records = []
         shows = [table for step in steps for table in self.apply_step(step)]

@@ -148,7 +148,7 @@ def test_last_round_is_at_or_before_end() -> None:
 
 def test_step_after_last_round_never_runs() -> None:
     steps = [f'[[steps]]\nat = "{at}"\ncut = ["PFS1"]\n' for at in ("1h", "1h10m", "1h15m", "1h16m")]
-    assert [step.number for step in scenario(*steps, head=HEAD.replace('"4h"', '"1h20m"')).unplayed()] == [4]
+    assert [step.number for step in scenario(*steps, head=HEAD.replace('"4h"', '"1h20m"')).skipped_steps()] == [4]
 
 
 def test_all_store_link_and_folder_options_are_parsed() -> None:
@@ -227,10 +227,10 @@ twice = 0.5
     found = scenario(faults, head="seed = 3" + HEAD)
     assert found.seed == 3 and scenario().seed == 0
     mild, both, alone = (0.2, 0.0, HOUR), (1.0, 0.5, HOUR), (1.0, 0.5, timedelta(0))
-    assert found.ways(START) == {("PFS1", "PFS2"): mild, ("PFS1", "PFS3"): mild}
-    assert found.ways(START + HOUR) == {("PFS1", "PFS2"): both, ("PFS1", "PFS3"): mild}
-    assert found.ways(START + 2 * HOUR) == {("PFS1", "PFS2"): alone}
-    assert found.ways(found.end) == {}
+    assert found.fault_effects(START) == {("PFS1", "PFS2"): mild, ("PFS1", "PFS3"): mild}
+    assert found.fault_effects(START + HOUR) == {("PFS1", "PFS2"): both, ("PFS1", "PFS3"): mild}
+    assert found.fault_effects(START + 2 * HOUR) == {("PFS1", "PFS2"): alone}
+    assert found.fault_effects(found.end) == {}
 
 
 def test_ineffective_faults_are_reported() -> None:

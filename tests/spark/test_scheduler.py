@@ -220,7 +220,7 @@ def test_large_results_stay_on_the_executors(spark: SparkSession, scan_operator:
     last = both(many, others=few)
     results, execution = execute(spark, {"many": many, "last": last}, 1, 2, 3)
     assert results == {"many": [1, 2, 3, 11, 12, 13], "last": [13]}
-    assert (execution.results[node(many)].rows, execution.results[node(many)].largest) == (None, 6)
+    assert (execution.results[node(many)].rows, execution.results[node(many)].estimated_rows) == (None, 6)
     assert scan_operator in plan(execution.results[node(many)].frame(spark))
     assert execution.results[node(few)].rows == pa.table({"n": pa.array([13], pa.int64())})
 

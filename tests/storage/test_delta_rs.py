@@ -177,7 +177,7 @@ def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypat
         assert few.schema.simpleString() == many.schema.simpleString(), name
         contents = [sorted(repr(row) for row in frame.toArrow().to_pylist()) for frame in (few, many)]
         assert contents[0] == contents[1], name
-        if not snapshot.untouched(name):
+        if not snapshot.is_unwritten(name):
             plans = [frame._jdf.queryExecution().toString() for frame in (few, many)]
             assert "LocalRelation" in plans[0] and "parquet" in plans[1].lower(), name
 
@@ -234,8 +234,8 @@ def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkS
 
 def test_transaction_number_is_committed_once(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
     """Covers a number that delta-rs, Spark or a concurrent writer has already committed."""
-    assert tables.folder is not None
-    path, row = tables.folder / LEDGER, rows(LEDGER).slice(0, 1)
+    assert tables.local_dir is not None
+    path, row = tables.local_dir / LEDGER, rows(LEDGER).slice(0, 1)
 
     def by_spark(number: int) -> None:
         options = {"txnAppId": "test", "txnVersion": str(number)}

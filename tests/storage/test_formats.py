@@ -158,7 +158,7 @@ def test_adding_tables_to_a_schema(spark: SparkSession, tmp_path: Path) -> None:
 def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.open(golden_lake(3, tmp_path), spark) as lake:
         migrate(lake)
-        snapshot = replace(lake._context.tables.snapshot(), as_found=True)
+        snapshot = replace(lake._context.tables.snapshot(), reads_latest=True)
         assert mismatches(snapshot, Evaluator(spark)) == []
         forged = [("changes", 3, 1), ("changes", snapshot.row.round, 1), ("hierarchy", snapshot.row.round - 1, 1)]
         for name, number, _ in forged:

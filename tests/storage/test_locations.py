@@ -80,9 +80,9 @@ def test_init_refuses_lake_with_data_but_no_ledger(
 
 def test_directory_may_be_named_like_a_schema(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    assert Tables(spark, "mail.lake").folder == tmp_path / "mail.lake"
+    assert Tables(spark, "mail.lake").local_dir == tmp_path / "mail.lake"
     for name in ("spark_catalog.lake", "Spark_Catalog.lake"):  # catalog names are case-insensitive
-        assert Tables(spark, name).folder is None
+        assert Tables(spark, name).local_dir is None
 
 
 def test_init_refuses_schema_in_temporary_warehouse(
@@ -119,12 +119,12 @@ def test_unreachable_file_system_is_not_reported_as_damage(spark: SparkSession) 
 def test_python_and_spark_resolve_location_identically(spark: SparkSession, tmp_path: Path) -> None:
     """This also holds when the default file system is remote."""
     for name in (f"file:{tmp_path}/a", f"file://{tmp_path}/a/", f"{tmp_path}/a"):
-        assert Tables(spark, name).folder == tmp_path / "a"
+        assert Tables(spark, name).local_dir == tmp_path / "a"
     hadoop = spark._jsc.hadoopConfiguration()
     before = hadoop.get("fs.defaultFS")
     hadoop.set("fs.defaultFS", "hdfs://nowhere.invalid:8020")
     try:
-        assert Tables(spark, f"{tmp_path}/a").folder is None
+        assert Tables(spark, f"{tmp_path}/a").local_dir is None
         local = Tables(spark, f"file:{tmp_path}/a")
         table_creation.create(local, "agenda", timedelta(days=30))
         assert local.read_raw("agenda").count() == 0

@@ -94,15 +94,15 @@ def test_long_ledger_stays_off_the_driver(lake: Tables, spark: SparkSession, mon
     monkeypatch.setattr(snapshot, "LEDGER_PAGE", 3)
     assert list(lake.snapshot().rounds()) == expected and len(expected) == 5
     monkeypatch.setattr(snapshot, "MAX_UNCOMMITTED", 2)
-    assert lake.snapshot().void == {2, 4}
-    assert lake.snapshot().after(replace(expected[-1], round=6, kind="opened")).void is None
+    assert lake.snapshot().uncommitted_rounds == {2, 4}
+    assert lake.snapshot().after(replace(expected[-1], round=6, kind="opened")).uncommitted_rounds is None
 
     monkeypatch.setattr(snapshot, "MAX_UNCOMMITTED", 1)
     monkeypatch.setattr(ledger_module, "MAX_CACHED_ROUNDS", 4)
     monkeypatch.setattr(delta_rs, "SMALL_ROWS", 0)
     tables = Tables(spark, lake.where)
     latest = tables.snapshot()
-    assert (tables.ledger(), latest.void, latest.arrow("rounds")) == (None, None, None)
+    assert (tables.ledger(), latest.uncommitted_rounds, latest.arrow("rounds")) == (None, None, None)
     for rows in (latest.read("replicas").toArrow(), latest.arrow("replicas", columns=["store"])):
         assert sorted(rows["store"].to_pylist()) == ["PFS1", "PFS3"]
     assert list(latest.rounds()) == expected

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterator
-from dataclasses import asdict
 from importlib.resources import files
 from pathlib import Path
 from typing import Annotated, Any
@@ -88,13 +87,13 @@ def _declarations() -> Iterator[dict[str, Any]]:
     for schema in RECORD_SCHEMAS.values():
         yield _declaration("line", schema.kind, schema.description, [], list(schema.commands), schema.keys)
     for table in TABLES.values():
-        yield _declaration("table", table.name, table.row, list(table.key), [table.written_by], table.columns)
+        yield _declaration("table", table.name, table.row_description, list(table.key), [table.written_by], table.columns)
 
 
 def _declaration(
     kind: str, name: str, description: str, key: list[str], written_by: list[str], columns: tuple[Column, ...]
 ) -> dict[str, Any]:  # fmt: skip
-    column_dicts = [asdict(column) for column in columns]
+    column_dicts = [{"name": column.name, "type": column.type, "says": column.description} for column in columns]
     return {"name": name, "is": kind, "says": description, "key": key, "written_by": written_by, "columns": column_dicts}
 
 

@@ -82,7 +82,7 @@ def audit(
         all_checked = all(record["rows"] is not None for record in checks)
         can_plan = violated and certificate["round"] is not None
         remedies = plan_repairs(opened._context, unreadable=not all_checked) if can_plan and (plan or repair) else []
-        screen.print_records([remedy.line() for remedy in remedies], json=json)
+        screen.print_records([remedy.to_record() for remedy in remedies], json=json)
         if violated and (plan or repair) and not remedies:
             screen.note("No automatic repair is available.")
         if repair and remedies:

@@ -45,7 +45,7 @@ def play(
         [_resolve_scenario(each) for each in files], conf_folder()
     )  # reject bad files before the JVM starts
     for each in scenarios:
-        for step in each.unplayed():
+        for step in each.skipped_steps():
             screen.note(f"{each.file}: step {step.number} is after the last round and will not run.")
         for number in each.idle_faults():
             screen.note(f"{each.file}: fault {number} has no effect. Check its stores, times and action.")

@@ -47,7 +47,7 @@ class OrganizationSpec:
     """The columns of `links`, by source and target site."""
     folders: Mapping[str, Folder]
     """The folders by path, parents first."""
-    left_out: tuple[str, ...]
+    ignored_keys: tuple[str, ...]
     """The scenario-only keys that were ignored."""
     hosts: Mapping[str, str] = field(default_factory=dict)
     """The location of each host's lake, as written."""
@@ -88,7 +88,7 @@ def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) ->
         hosts=parse_hosts(config.hosts),
         links={(link.from_site, link.to_site): {"cost": link.cost, "delay_s": int(link.delay.total_seconds())} for link in links},
         folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=_depth)},
-        left_out=tuple(
+        ignored_keys=tuple(
             [key for key in SCENARIO_KEYS if key in config.specified()]
             + [HOLDS_KEY] * any(isinstance(x, dict) and HOLDS_KEY in x for x in entries.values())
         ),

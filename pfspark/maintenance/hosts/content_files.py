@@ -98,10 +98,10 @@ def _drop(tables: TableIO, files: Sequence[Path]) -> None:
     """Move the files aside and commit their removal. If this is interrupted, the next repair finds them missing."""
     from deltalake import PostCommitHookProperties
 
-    assert tables.folder is not None
-    table_dir = tables.folder / "content"
-    with open_lock_file(tables.folder / APPEND_LOCK) as lock_file:
-        lock(lock_file, tables.folder, fcntl.LOCK_EX)
+    assert tables.local_dir is not None
+    table_dir = tables.local_dir / "content"
+    with open_lock_file(tables.local_dir / APPEND_LOCK) as lock_file:
+        lock(lock_file, tables.local_dir, fcntl.LOCK_EX)
         try:
             for path in filter(Path.exists, files):
                 (table_dir / QUARANTINE).mkdir(exist_ok=True)

@@ -42,7 +42,7 @@ def why(
     Raises:
         UsageError: If the folder or item is unknown.
     """
-    orgs = [each for each in reader.views if org in (None, each)]
+    orgs = [each for each in reader.folder_names if org in (None, each)]
     context, statuses = _context(reader, orgs), hosts.read_statuses(reader)
     with hosts.mentioning_hosts(statuses):
         questions = context.state.evaluator.run(_questions(context.state, orgs, org, store, folder, item))
@@ -101,7 +101,7 @@ def _context(reader: SnapshotReader, orgs: Sequence[str]) -> why_queries.Context
         )
 
     # The first round of an organization runs at its start time.
-    now = {org: reader.at[org] if reader.played[org] else reader.at[org] - TICK for org in reader.views}
+    now = {org: reader.at[org] if reader.has_run[org] else reader.at[org] - TICK for org in reader.folder_names}
     rounds = round_times(history("rounds").node)
     return why_queries.Context(state, history, rounds, reader.clock(now), {org: reader.grid(org) for org in orgs}, reader.at)
 
@@ -150,7 +150,7 @@ def trace_item(
     if hop_rows.is_empty:
         with hosts.mentioning_hosts(statuses):
             raise _unknown_item(reader, questions, folder, item)
-    if hop_rows.largest > limits.MAX_ROWS:
+    if hop_rows.estimated_rows > limits.MAX_ROWS:
         raise UsageError(f"The trace of {item!r} has more than {limits.MAX_ROWS:,} events. Specify fewer change numbers.")
     rows = evaluator.collect(hop_rows).to_pylist()
     timestamps = Relation.of(({"org": org, "now": at} for at in {row["at"] for row in rows}), "org string, now timestamp")
@@ -164,7 +164,7 @@ def trace_item(
         for source in sources(round_number, requests[round_number]):
             candidates[round_number, source["store"], source["folder"]].append(source)
     hosts.warn_if_behind(statuses)
-    return hosts.label_hops(hops.to_records(rows, reader.views, round_at, candidates, _send_intervals(reader)), statuses)
+    return hosts.label_hops(hops.to_records(rows, reader.folder_names, round_at, candidates, _send_intervals(reader)), statuses)
 
 
 def first_and_last(rounds: Iterable[int]) -> set[int]:

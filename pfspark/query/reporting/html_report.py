@@ -93,7 +93,7 @@ def _sanitize(value: Any) -> Any:
 
 def report_data(reader: SnapshotReader, org: str) -> ReportData:
     """Return the template variables of the report as JSON-serializable values."""
-    at, row, stores = reader.at[org], reader.snapshot.row, reader.views[org].stores
+    at, row, stores = reader.at[org], reader.snapshot.row, reader.folder_names[org].stores
     state = reader.replication.restricted(organizations([org]))
     evaluator = state.evaluator
     all_hosts = reader.with_peers(PEER_TABLES, organizations([org])) if org in reader.hosts else state
@@ -114,7 +114,7 @@ def report_data(reader: SnapshotReader, org: str) -> ReportData:
         "stores": stores,
         "folders": list(listed.values()),
         "unlisted": (folders.count or 0) - len(listed),
-        "equal": reader.played[org] and totals["equal"] and (org not in reader.hosts or reader.equal_everywhere(org)),
+        "equal": reader.has_run[org] and totals["equal"] and (org not in reader.hosts or reader.equal_everywhere(org)),
         **{name: totals[name] for name in ("replicas", "missing", "lost", "waiting")},
         "oldest": show_span(at - min(since)) if since else None,
         "audit": last_audit(reader.snapshot),
@@ -142,7 +142,7 @@ def _hosts(reader: SnapshotReader, all_hosts: ReplicationState, org: str) -> Rep
 
 def last_audit(snapshot: Snapshot) -> JsonRecord | None:
     """Return the last saved audit result, if any: its time, its round, and the checks that failed or could not run."""
-    certificate = certificates.load(snapshot.tables.folder) if snapshot.tables.folder else None
+    certificate = certificates.load(snapshot.tables.local_dir) if snapshot.tables.local_dir else None
     if certificate is None:
         return None
     rows = snapshot.tables.read_raw(LEDGER).where(F.col("round") == certificate["round"]).select("digest").toArrow().to_pylist()
@@ -196,7 +196,7 @@ def _plotted_ranges(
 
 def _history(reader: SnapshotReader, state: ReplicationState, org: str) -> ReportData:
     """Return the missing changes over time, the latest deliveries and the traffic on each link."""
-    evaluator, names = state.evaluator, reader.views[org]
+    evaluator, names = state.evaluator, reader.folder_names[org]
 
     def read(name: str) -> DataFrame:
         return history(reader.snapshot, evaluator, name, org).node

@@ -86,7 +86,7 @@ def _gaps(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], floa
     state = reader.replication
     rows = state.evaluator.collect(overview.gaps_by_store(store_state.gaps(state))).to_pylist()
     by_store = {(row["org"], row["store"]): row for row in rows}
-    for org, names in reader.views.items():
+    for org, names in reader.folder_names.items():
         hosts = reader.hosts.get(org)
         stores = hosts.stores_of(hosts.local) if hosts else names.stores
         at, gaps = reader.at[org], {store: by_store.get((org, store), {}) for store in stores}

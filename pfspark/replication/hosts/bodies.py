@@ -23,7 +23,7 @@ LOCATIONS = struct("hash string, at timestamp")
 
 def content_of(snapshot: Snapshot) -> Relation:
     """Return the latest version of a lake's `content`, which includes the bodies that were repaired since the last round."""
-    return scan(replace(snapshot, people={}), "content")
+    return scan(replace(snapshot, user_table_versions={}), "content")
 
 
 def stored_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -> Relation:
@@ -46,7 +46,7 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     if content.is_cached:
         return _copy_materialized(evaluator, content, target, hashes, dry_run=dry_run)
     # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
-    locations, is_bulk = content.select(LOCATIONS), hashes.largest > PUSHED_KEYS
+    locations, is_bulk = content.select(LOCATIONS), hashes.estimated_rows > PUSHED_KEYS
     locations = locations if is_bulk else evaluator.matching(locations, hashes)
     availability = evaluator.run(transfer.survey_bodies(hashes.node, content=locations.node))
     total = evaluator.run(transfer.wanted_total(availability.node))
@@ -86,7 +86,7 @@ def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
 
 def _wanted_candidates(evaluator: Evaluator, candidates: Relation, hashes: Relation, surplus: Relation) -> DataFrame:
     """Return the candidates with the given hashes. If most are wanted, excluding the `surplus` avoids a shuffle of all bodies."""
-    if surplus.largest >= hashes.largest:
+    if surplus.estimated_rows >= hashes.estimated_rows:
         return evaluator.matching(candidates, hashes).node
     return candidates.node if surplus.is_empty else transfer.absent_bodies(candidates.node, present=surplus.node)
 

@@ -69,7 +69,7 @@ class Exchange:
         """Read the peers of the organizations that can run, and warn about each problem once."""
         self._failed = {key: entry for key, entry in self._failed.items() if time.monotonic() < entry[0]}
         runnable = {org: hosts for org, hosts in head.hosts.items() if org in head.policies}
-        all_peers = self.reader.read(runnable, head.snapshot.row.cursors, head.entries)
+        all_peers = self.reader.read(runnable, head.snapshot.row.cursors, head.directory)
         peers = [each for org in sorted(runnable) for each in self._peers_of(org, all_peers)]
         for peer in peers:
             self._warn(peer)
@@ -148,7 +148,7 @@ def peer_work(head: Head, peers: Iterable[Peer]) -> PeerWork:
     for peer in peers:
         if peer.has_unread or peer.is_ahead:
             # A lake that was idle for days should not date new mail days before it was sent. No rule depends on this time.
-            sent_at = min(cursors.from_micros(peer.theirs.sent_at), datetime.now(UTC))
+            sent_at = min(cursors.from_micros(peer.their_record.sent_at), datetime.now(UTC))
             unread[peer.org] = max(sent_at, unread.get(peer.org, MIN_TIME), head.time_of(peer.org))
         if peer.is_awaited:
             waiting.add(peer.org)
@@ -165,7 +165,7 @@ def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: M
         record = replace(peer.record, acknowledged=peer.acknowledged)
         if peer.snapshot is not None and peer.error is None:
             record = replace(
-                record, cursor=peer.position, read_at=cursors.to_micros(peer.snapshot.row.ended), echo=peer.theirs.sent_at
+                record, cursor=peer.position, read_at=cursors.to_micros(peer.snapshot.row.ended), echo=peer.their_record.sent_at
             )
         if {"org": peer.org, "host": peer.host} in addressed:
             record = replace(record, sent=head.snapshot.row.round + 1, sent_at=cursors.to_micros(round_times[peer.org]))

@@ -13,6 +13,7 @@ from typing import Any
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
+from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError, NoLakeError, UsageError
 from pfspark.model.units import parse_duration, show_duration
 from pfspark.replication.directory import DIRECTORY, directory, policy_of
@@ -34,7 +35,7 @@ READ_ERRORS = (LakeError, OSError, *SPARK_ERRORS)
 
 
 @dataclass(frozen=True)
-class Peer:
+class Peer(WithAliases):
     """Another host, as just read.
 
     Attributes:
@@ -44,8 +45,8 @@ class Peer:
         record: What this lake's ledger records about the peer.
         snapshot: The peer's last committed round, or None if it is unreachable.
         position: The cursor that points at this round.
-        theirs: What the peer's ledger records about this lake.
-        after: The round after which the peer's messages are unread.
+        their_record: What the peer's ledger records about this lake.
+        unread_after: The round after which the peer's messages are unread.
         error: Why its messages cannot be pulled, with the next step.
         differences: The parts of its policy and directory that differ from this lake's.
         is_ahead: Whether the peer has read rounds that this lake has lost, so that new incarnations must start.
@@ -58,8 +59,8 @@ class Peer:
     record: PeerRecord
     snapshot: Snapshot | None = None
     position: Cursor | None = None
-    theirs: PeerRecord = field(default_factory=PeerRecord)
-    after: int = 0
+    their_record: PeerRecord = field(default_factory=PeerRecord)
+    unread_after: int = 0
     error: str | None = None
     differences: tuple[str, ...] = ()
     is_ahead: bool = False
@@ -69,24 +70,24 @@ class Peer:
     def withdrawn(self) -> int:
         """The peer's last round that withdrew changes, if this lake has not read it yet. Otherwise zero."""
         number = self.snapshot.row.cursors.get(cursors.key(cursors.WITHDRAWN, self.org), 0) if self.snapshot else 0
-        return number if number > self.read_in_chain else 0
+        return number if number > self.last_read_round else 0
 
     @property
-    def read_in_chain(self) -> int:
+    def last_read_round(self) -> int:
         """The last round of the peer's present ledger that this lake has read, or zero."""
         cursor = self.record.cursor
-        return cursor.round if cursor and cursor.digest != self.theirs.abandoned else 0
+        return cursor.round if cursor and cursor.digest != self.their_record.abandoned else 0
 
     @property
     def has_unread(self) -> bool:
         """Whether the peer has committed something that the next round must pull."""
-        is_resuming = self.after != self.read_in_chain
-        return self.error is None and (self.theirs.sent > self.after or is_resuming or self.withdrawn > 0)
+        is_resuming = self.unread_after != self.last_read_round
+        return self.error is None and (self.their_record.sent > self.unread_after or is_resuming or self.withdrawn > 0)
 
     @property
     def acknowledged(self) -> int:
         """The last local round that the peer has read, as far as is known."""
-        cursor = self.theirs.cursor
+        cursor = self.their_record.cursor
         is_current = cursor is not None and not self.is_ahead and cursor.digest != self.record.abandoned
         return cursor.round if cursor and is_current and self.error is None else self.record.acknowledged
 
@@ -176,14 +177,14 @@ class PeerReader:
             if os.path.isabs(locations.normalize_path(peer.lake)):
                 Tables.require_lake(peer.lake)
             tables = self._opened[peer.lake] = Tables(self._tables.session, peer.lake)
-        if tables.folder is not None:  # without this check, Spark would be started only to report a missing directory
-            Tables.require_lake(f"file:{tables.folder}")
+        if tables.local_dir is not None:  # without this check, Spark would be started only to report a missing directory
+            Tables.require_lake(f"file:{tables.local_dir}")
         snapshot = tables.snapshot()
         digests = ledger_digests(snapshot, {1, peer.record.cursor.round if peer.record.cursor else 1})
         versions = {name: tables.version(name) for name in DIRECTORY}
         fingerprint = snapshot.row.digest, versions  # versions alone can repeat after a rollback
         if peer.lake not in self._directories or self._directories[peer.lake][0] != fingerprint:
-            self._directories[peer.lake] = fingerprint, directory(replace(snapshot, people=versions))
+            self._directories[peer.lake] = fingerprint, directory(replace(snapshot, user_table_versions=versions))
         return _Ledger(snapshot, self._directories[peer.lake][1], digests)
 
     def _validate_peer(self, peer: Peer, ledger: _Ledger, hosts: Hosts, entries: TablesByName | None) -> Peer:
@@ -197,13 +198,13 @@ class PeerReader:
             peer,
             snapshot=ledger.snapshot,
             position=Cursor(ledger.digests.get(1, ""), row.round, row.digest),
-            theirs=cursors.peer_record(row.cursors, peer.org, hosts.local),
+            their_record=cursors.peer_record(row.cursors, peer.org, hosts.local),
             differences=tuple(_differences(peer.org, entries, ledger.entries)) if entries else (),
         )
         return self._check_their_cursor(_check_our_cursor(peer, ledger.digests), hosts)
 
     def _check_their_cursor(self, peer: Peer, hosts: Hosts) -> Peer:
-        cursor = peer.theirs.cursor
+        cursor = peer.their_record.cursor
         if cursor is None or cursor.digest == peer.record.abandoned:
             return peer
         # This ledger is read after the peer's, so it has every round that the peer can have seen, unless it lost some.
@@ -218,9 +219,9 @@ class PeerReader:
 def _check_our_cursor(peer: Peer, digests: Mapping[int, str]) -> Peer:
     cursor = peer.record.cursor
     if cursor is None or digests.get(cursor.round) == cursor.digest:
-        return replace(peer, after=cursor.round if cursor else 0)
-    if cursor.digest == peer.theirs.abandoned:
-        return replace(peer, after=peer.theirs.resume_after)
+        return replace(peer, unread_after=cursor.round if cursor else 0)
+    if cursor.digest == peer.their_record.abandoned:
+        return replace(peer, unread_after=peer.their_record.resume_after)
     if digests.get(1) == cursor.lake:
         problem = (
             f"was rolled back: its ledger no longer has round {cursor.round}, which this lake has read. Its messages are refused "

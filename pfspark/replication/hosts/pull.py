@@ -77,7 +77,7 @@ class Puller:
         """Read a peer's unread messages. Raises one of `READ_ERRORS` if the peer fails."""
         assert peer.snapshot is not None
         peer_stores = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
-        unread = _rounds_after(peer.snapshot, "messages", peer.after).node
+        unread = _rounds_after(peer.snapshot, "messages", peer.unread_after).node
         messages = self._evaluator.run(transfer.addressed_to_local(unread, local=self._local, hosted=peer_stores))
         own_entries = state_rules.own_rows(self._state.node("state"), replicas=self._state.node("replicas"))
         applied = state_rules.ranges_of(own_entries, entry=Entry.APPLIED)
@@ -167,7 +167,9 @@ class Puller:
     def _stale_replies(self, offer: Offer) -> DataFrame:
         replies = self._evaluator.run(transfer.of_type(offer.messages.node, type=MessageType.STATUS, flag=Flag.DELETE_PENDING))
         ledger = (
-            Relation.empty(schema_of(LEDGER)) if replies.is_empty else _rounds_after(offer.snapshot, LEDGER, offer.peer.after)
+            Relation.empty(schema_of(LEDGER))
+            if replies.is_empty
+            else _rounds_after(offer.snapshot, LEDGER, offer.peer.unread_after)
         )
         echo_key = cursors.key("echo", self._org, self._hosts.local)
         return transfer.stale_replies(replies.node, ledger=ledger.node, echo_key=echo_key, replicas=self._state.node("replicas"))

@@ -46,14 +46,14 @@ class Findings:
     """What the peers know that this lake must adopt. Finding it changes nothing.
 
     Attributes:
-        floor: The highest incarnation that a local store may have used.
-        theirs: The changes of local stores that the peers which are ahead hold.
+        incarnation_floor: The highest incarnation that a local store may have used.
+        held_by_peers: The changes of local stores that the peers which are ahead hold.
         collided: The local changes from the first number with two meanings on. Their edits are submitted again.
         withdrawn: These changes, those that peers have withdrawn, and all that depend on them.
     """
 
-    floor: int
-    theirs: Relation
+    incarnation_floor: int
+    held_by_peers: Relation
     collided: Relation
     withdrawn: Relation
 
@@ -100,7 +100,7 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
     if not peer.withdrawn or peer.snapshot is None:
         return
     tables = Tables(peer.snapshot.tables.session, peer.lake)
-    for number in sorted(each for each in peer.snapshot.restores if peer.read_in_chain < each <= peer.withdrawn):
+    for number in sorted(each for each in peer.snapshot.restores if peer.last_read_round < each <= peer.withdrawn):
         before, after = (scan(tables.snapshot(each), "changes").node for each in (number - 1, number))
         try:
             yield head.state.evaluator.run(rollback.withdrawn_by_peer(changes, before=before, after=after))
@@ -139,9 +139,11 @@ def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now
         row["store"] for row in evaluator.collect(recovery.stores_with_replicas(org_state.node("replicas"))).to_pylist()
     }
     stores = [each for each in hosts.stores_of(hosts.local) if each in with_replicas or each not in hosts.retired]
-    receipts = evaluator.run(rollback.already_numbered(org_state.node("edits"), peer_changes=findings.theirs.node, clocks=clocks))
+    receipts = evaluator.run(
+        rollback.already_numbered(org_state.node("edits"), peer_changes=findings.held_by_peers.node, clocks=clocks)
+    )
     new_cursors = _with_resume_points(last_row.cursors, peers, last_row.round + 1) | {
-        cursors.key(cursors.LIFE_FLOOR, org): findings.floor
+        cursors.key(cursors.LIFE_FLOOR, org): findings.incarnation_floor
     }
     backup, rewritten = state.copy(), {}
     restored = tuple(RestoredStore(org, store, last_row.round) for store in stores)
@@ -149,7 +151,7 @@ def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now
         [first] = evaluator.collect(rollback.first_round(findings.withdrawn.node))["first"].to_pylist()
         restored = tuple(replace(each, to=_undone_since(head.snapshot, org, first - 1)) for each in restored)
         _resubmit(head, org, findings, now)
-        rewritten = {"changes": (findings.withdrawn.largest, _remove_changes(head, findings.withdrawn))}
+        rewritten = {"changes": (findings.withdrawn.estimated_rows, _remove_changes(head, findings.withdrawn))}
         backup = _state_without(head, org, findings.withdrawn, restored)
         cancelled = evaluator.run(rollback.cancel_deliveries(org_state.node("mail"), clocks=clocks))
         no_messages = Relation.empty(schema_of("messages")).node
@@ -158,7 +160,7 @@ def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now
             "letters", evaluator.run(transitions.statuses_in_flight(state.node("letters"), in_flight=state.node("mail")))
         )
         receipts, new_cursors = receipts.union(cancelled), new_cursors | {cursors.key(cursors.WITHDRAWN, org): last_row.round + 1}
-    floors = Relation.of([{"org": org, "life": findings.floor}], SCHEMAS["floors"]).node
+    floors = Relation.of([{"org": org, "life": findings.incarnation_floor}], SCHEMAS["floors"]).node
     store_keys = recovery.store_keys({org: stores}).node
     state.update(
         {
@@ -185,8 +187,8 @@ def _undone_since(snapshot: Snapshot, org: str, number: int) -> int:
 def _with_resume_points(entries: cursors.Cursors, peers: Sequence[Peer], number: int) -> dict[str, int]:
     """Tell each peer that is ahead to resume after round `number`. A rejoined lake skips the messages to its predecessor."""
     for peer in peers:
-        if peer.is_ahead and peer.theirs.cursor:
-            record = replace(peer.record, abandoned=peer.theirs.cursor.digest, resume_after=number, acknowledged=0)
+        if peer.is_ahead and peer.their_record.cursor:
+            record = replace(peer.record, abandoned=peer.their_record.cursor.digest, resume_after=number, acknowledged=0)
             record = replace(record, cursor=record.cursor or peer.position)
             entries = cursors.with_peer_record(entries, peer.org, peer.host, record)
     return dict(entries)
@@ -198,7 +200,7 @@ def _resubmit(head: Head, org: str, findings: Findings, now: datetime) -> None:
     They are appended before the commit, so that a crash loses nothing. A round refuses them if no new incarnation has started.
     """
     snapshot, evaluator = head.snapshot, head.state.evaluator
-    changes = evaluator.run(rollback.except_by(findings.collided.node, others=findings.theirs.node, key=EDIT_KEY)).node
+    changes = evaluator.run(rollback.except_by(findings.collided.node, others=findings.held_by_peers.node, key=EDIT_KEY)).node
     originals = intake.well_formed(losses.edits_of(changes, edits=scan(snapshot, "edits").node))
     ids = losses.new_ids(changes, receipts=scan(snapshot, "receipts").node)
     edits = evaluator.run(losses.resubmitted(originals, changes=changes, ids=ids, clocks=times({org: now}).node))
@@ -245,12 +247,12 @@ def _log_recovery(local: str, peers: Sequence[Peer], findings: Findings) -> None
     if ahead := [peer.host for peer in peers if peer.is_ahead]:
         logger.warning(
             "Host %s has lost rounds that %s had read. Its replicas start incarnation %d and backfill from their peers.",
-            local, " and ".join(ahead), findings.floor + 1,
+            local, " and ".join(ahead), findings.incarnation_floor + 1,
         )  # fmt: skip
     if not findings.collided.is_empty:
-        amount = counted(findings.collided.largest, "change")
+        amount = counted(findings.collided.estimated_rows, "change")
         logger.warning("%s may have reused numbers after the rollback. Their edits are submitted again.", amount)
-    if others := findings.withdrawn.largest - findings.collided.largest:
+    if others := findings.withdrawn.estimated_rows - findings.collided.estimated_rows:
         logger.warning(
             "Removed %s that a rolled-back host withdrew or that depended on them. That host submits its own edits again. Local "
             "edits to its withdrawn folders and items are undone: recover them with `pfspark export --as-of`.",
