@@ -10,7 +10,9 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
+
+T = TypeVar("T")
 
 _EVENTLOG_MODULES = (
     "csv_format", "dates", "decoding", "description", "event", "powershell_format", "reading", "records", "text_format",
@@ -22,6 +24,26 @@ _MAIL_MODULES = (
     "outlook.libpff", "outlook.msg", "outlook.parts", "outlook.properties", "outlook.pst", "outlook.rtf", "posts", "processes",
     "register", "rows", "selection", "staging", "trees", "writing",
 )  # fmt: skip
+
+STORED_AS = {
+    "folders": "hierarchy",
+    "tree": "folder_properties",
+    "lists": "replica_lists",
+    "array": "backfill_array",
+    "mail": "in_flight",
+    "deferred": "deferred_edits",
+    "contacts": "peer_contacts",
+    "lives": "peer_incarnations",
+}
+TABLE_ALIASES = STORED_AS | {"letters": "in_flight_statuses", "taken": "ingested_edit_ids"}
+"""Maps the released name of each table of the replication state to its current name."""
+_RELEASED_TABLES = {current: released for released, current in TABLE_ALIASES.items()}
+_OTHER_TABLE_NAME: dict[object, str] = dict([*TABLE_ALIASES.items(), *_RELEASED_TABLES.items()])
+_RENAMED_FIELDS = {
+    "Hierarchy": ("tree", "folders", "lists"),
+    "RoundInputs": ("tree", "folders", "lists", "array", "contacts", "lives", "mail", "letters", "taken"),
+    "RoundOutputs": ("tree", "folders", "lists", "array", "contacts", "lives"),
+}
 
 ALIASES: dict[str, str] = {
     "ancestors": "rules.ancestors",
@@ -276,6 +298,12 @@ ALIASES: dict[str, str] = {
     "maintenance.repair:Remedy.line": "maintenance.repair:Remedy.to_record",
     "materializer": "spark.checkpoint",
     "merging": "replication.tree_rebuild",
+    **{
+        f"model.round_data:{owner}.{name}": f".{TABLE_ALIASES[name]}"
+        for owner, names in _RENAMED_FIELDS.items()
+        for name in names
+    },
+    "model.schemas:STORED_AS": "aliases:STORED_AS",
     "model.table:Column.says": ".description",
     "model.table:Table.row": ".row_description",
     "naming": "rules.edit_refs",
@@ -454,6 +482,51 @@ class WithAliases(metaclass=_AliasType):
             if any(name in vars(base) for base in type(self).__mro__):  # a property raised AttributeError: do not mask it
                 return object.__getattribute__(self, name)
             return _former_member(type(self), name).__get__(self, type(self))
+
+
+def accepts_released_fields(cls: type[T]) -> type[T]:
+    """Let the constructor of a dataclass whose fields are tables take their released names as keywords."""
+    initialize = cls.__init__
+
+    @wraps(initialize)
+    def with_current_names(self: T, *args: Any, **kwargs: Any) -> None:
+        # `dataclasses.replace` passes every field under its current name, so the released name takes precedence.
+        released_last = sorted(kwargs, key=TABLE_ALIASES.__contains__)
+        initialize(self, *args, **{current_table(name): kwargs[name] for name in released_last})
+
+    cls.__init__ = with_current_names  # type: ignore[method-assign,assignment]
+    return cls
+
+
+def current_table(name: str) -> str:
+    """Return the current name of a table, given either of its names."""
+    return TABLE_ALIASES.get(name, name)
+
+
+def released_table(name: str) -> str:
+    """Return the released name of a table, given either of its names."""
+    return _RELEASED_TABLES.get(name, name)
+
+
+class ByTableName(dict[str, T]):
+    """A dictionary in which a lookup finds a table under both its current and its released name."""
+
+    def __missing__(self, name: str) -> T:
+        if name not in self:
+            raise KeyError(name)
+        return self[_OTHER_TABLE_NAME[name]]
+
+    def __contains__(self, name: object) -> bool:
+        return super().__contains__(name) or super().__contains__(_OTHER_TABLE_NAME.get(name))
+
+    def get(self, name: str, default: Any = None, /) -> Any:
+        """Return the entry of a table, or `default`."""
+        return self[name] if name in self else default  # noqa: SIM401
+
+
+def with_released_keys(tables: Mapping[str, T]) -> ByTableName[T]:
+    """Return a copy for API users. It lists the released names, because a program may copy it or compare its keys."""
+    return ByTableName({released_table(name): table for name, table in tables.items()})
 
 
 class _AliasModule(ModuleType):

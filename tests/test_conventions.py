@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from pyspark.sql import functions
 
-from pfspark.aliases import ALIASES
+from pfspark.aliases import ALIASES, TABLE_ALIASES
 
 ROOT = Path(__file__).parents[1]
 TOP_LEVEL = {"README.md", "conf", "notebooks", "pfspark", "pyproject.toml", "tests"}
@@ -67,6 +67,10 @@ SERVERLESS = {
 OLDEST_SPARK = (4, 0)
 """The Spark version of the oldest supported runtime, Databricks Runtime 17.3 LTS."""
 PROFILES = {"exchange_2000", "exchange_2003", "exchange_2007", "modern"}
+TAKE_A_TABLE_NAME = {
+    "append", "exists", "frame", "input_schema", "load_from", "node", "records", "relation", "replace", "rule", "schema_of",
+    "source", "table", "values", "where",
+}  # fmt: skip
 VAGUE_NAMES = {"base", "common", "core", "helper", "helpers", "manager", "util", "utils"}
 
 
@@ -211,6 +215,13 @@ def aliases_are_not_imported(module: str, tree: ast.AST) -> Iterator[str]:
             yield f"line {line} imports {target}: use its current path, which `pfspark.aliases` lists"
 
 
+def tables_have_their_stored_names(module: str, tree: ast.AST) -> Iterator[str]:
+    for call in calls(tree):
+        name = getattr(call.args[0], "value", None) if call.args else None
+        if callee(call) in TAKE_A_TABLE_NAME and isinstance(name, str) and name in TABLE_ALIASES:
+            yield f"line {call.lineno} names the table {name!r}: use {TABLE_ALIASES[name]!r}"
+
+
 CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     aliases_are_not_imported,
     code_runs_on_oldest_spark,
@@ -220,6 +231,7 @@ CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     phases_bind_each_name_once,
     rules_are_pure,
     tables_are_not_collected,
+    tables_have_their_stored_names,
 ]
 
 
@@ -253,9 +265,10 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.rules.state", "x = F.when(F.col('profile') == 'exchange_2000', 1)", "branches on the Exchange version"),
         ("pfspark.config.policy", "match profile:\n    case 'modern': pass", "line 2 branches on the Exchange version"),
         ("pfspark.replication.phases.delivery", "def f():\n    a = 1\n    a = 2", "line 3 binds a again"),
-        ("pfspark.query.gaps", "x = state.tables['array']", "reads .tables, which collects a whole table"),
+        ("pfspark.query.gaps", "x = state.tables['backfill_array']", "reads .tables, which collects a whole table"),
+        ("pfspark.query.gaps", "x = state.node('array')", "names the table 'array': use 'backfill_array'"),
         ("pfspark.lake.rounds", "x = result.made.get('changes')", "reads .made, which collects"),
-        ("pfspark.lake.rounds", "x = result.world['mail']", "reads .world, which collects"),
+        ("pfspark.lake.rounds", "x = result.world['in_flight']", "reads .world, which collects"),
         ("pfspark.sim.player", "from pfspark.between import Between", "imports pfspark.between.Between"),
         ("pfspark.sim.player", "from pfspark import words", "imports pfspark.words"),
         ("pfspark.query.gaps", "x = F.chr('a')", "line 1 calls F.chr: it needs Spark 4.1"),

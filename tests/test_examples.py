@@ -17,7 +17,8 @@ from pyspark.sql.types import TimestampType
 
 import pfspark.lake
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
-from pfspark.model.schemas import TABLES_AND_VIEWS
+from pfspark.model.schemas import TABLES
+from pfspark.model.state_schemas import VIEWS
 from pfspark.model.units import parse_time
 from pfspark.spark.conversion import arrow, local_frame, struct
 
@@ -35,7 +36,7 @@ def frame_builder(spark: SparkSession) -> Callable[..., DataFrame]:
     """Return a function that builds a DataFrame from a schema name and rows. Omitted columns are null, and times are UTC."""
 
     def frame(name: str, *rows: Mapping[str, Any]) -> DataFrame:
-        schema = struct({**INTERMEDIATE_SCHEMAS, **TABLES_AND_VIEWS}[name].ddl)
+        schema = struct({**INTERMEDIATE_SCHEMAS, **TABLES, **VIEWS}[name].ddl)
         times = {field.name for field in schema if isinstance(field.dataType, TimestampType)}
         parsed = [{key: parse_time(value) if key in times else value for key, value in row.items()} for row in rows]
         return local_frame(spark, arrow(schema, parsed), schema)

@@ -294,7 +294,7 @@ def _matching_folders(readers: Sequence[SnapshotReader], folder: str) -> set[str
     lookups = [(Lookup.of(reader.replication), reader.folder_names) for reader in readers]
     viewers = [(lookup, org, store) for lookup, orgs in lookups for org in orgs for store in folder_refs.stores_of(lookup, org)]
     if cntext.is_number(folder):
-        folder_ids = {folder for lookup, _ in lookups if lookup.exists("tree", folder=folder)}
+        folder_ids = {folder for lookup, _ in lookups if lookup.exists("folder_properties", folder=folder)}
     else:
         folder_ids = {each for viewer in viewers for each in folder_refs.folders_at_path(*viewer, folder)}
     if not folder_ids:

@@ -200,7 +200,9 @@ def submissions(context: LakeContext, org: str, part: str) -> Iterator[tuple[str
         lost = _lost_at_all_hosts(context, org, pulled, receipts).node if is_restored else lost
     elif is_restored:
         changes = matching("changes", *CHANGE_KEY, "edit_id").node
-        lost = _lost(changes, state_table=state.node("state"), replicas=store_state.replicas(state), mail=state.node("mail"))
+        lost = _lost(
+            changes, state_table=state.node("state"), replicas=store_state.replicas(state), in_flight=state.node("in_flight")
+        )
     submissions = resubmission.attempts(edits.node, receipts=outcomes, lost=lost)
     for row in lookup.evaluator.records(submissions, ["original_id"]):
         yield row["original_id"], row["attempts"], row["is_effective"]
@@ -249,8 +251,8 @@ def resolve_item(context: LakeContext, org: str, store: str, folder: str, item: 
 
 
 @rule(like="changes")
-def _lost(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, mail: DataFrame) -> DataFrame:
-    return resubmission.lost(changes, state_table=state_table, replicas=replicas, mail=mail)
+def _lost(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, in_flight: DataFrame) -> DataFrame:
+    return resubmission.lost(changes, state_table=state_table, replicas=replicas, in_flight=in_flight)
 
 
 def _names_of_posts(posts: pa.Table) -> dict[str, str | None]:

@@ -251,7 +251,9 @@ def _find_deleted(context: LakeContext, org: str, folder: str) -> tuple[str, int
     for row in lookup.records(deletions, object=folder):
         return folder, row["round"] - 1
     is_id = cntext.is_number(folder)
-    former_names = lookup.evaluator.run(deleted_folders.former_names(changes.node, folders=lookup.where("folders", org=org).node))
+    former_names = lookup.evaluator.run(
+        deleted_folders.former_names(changes.node, folders=lookup.where("hierarchy", org=org).node)
+    )
     is_plausible = is_id or lookup.exists(former_names, name=_basename(folder))
     for row in lookup.evaluator.records(deletions, ["age", "object"]) if is_plausible else ():
         before = context.lookup(row["round"] - 1, org)

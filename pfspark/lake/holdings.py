@@ -42,7 +42,7 @@ class Holdings:
         self._viewer, self._is_read = viewer or store, viewer is None
         self._keys = store_keys({org: [store]})
         self._directory = {"draining": self._keys.node, "stores": state.node("stores")}
-        lists, replicas, self._content = state.node("lists"), store_state.replicas(state), store_state.content(state)
+        lists, replicas, self._content = state.node("replica_lists"), store_state.replicas(state), store_state.content(state)
         if not self._is_read:
             lists = drain.presumed_lists(lists, unread=self._keys.node)
             replicas, self._content = keys_of(lists), union_all(self._content, self._reported_by(self._keys.node))
@@ -98,7 +98,7 @@ class Holdings:
 
 def drain_at_host(reader: SnapshotReader, org: str, store: str, end: datetime) -> JsonRecord:
     """Return the `drain` record of a store at any host, without a forecast."""
-    state = reader.with_peers({*hosts.HOLDINGS, *hosts.PLACEMENT, "tree"}, organizations([org]))
+    state = reader.with_peers({*hosts.HOLDINGS, *hosts.PLACEMENT, "folder_properties"}, organizations([org]))
     topology, unread, names = reader.hosts[org], hosts.unread_stores(state, org), FolderNames(state, org)
     viewer = next((each for each in names.active_stores if each not in unread), store) if store in unread else None
     holdings = Holdings(state, org, store, names, viewer)

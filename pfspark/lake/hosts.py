@@ -64,7 +64,7 @@ def check_hierarchy_is_current(context: LakeContext, org: str, hosting: Hosting)
     peers = _read_peers(context, org, hosting)
     name = _peer_with_unknown_folders(context, org, peers)
     has_rejoined = hosting.hosts is not None and hosting.hosts.rejoined
-    if name is None and has_rejoined and not context.current().exists(context.current().where("folders", org=org)):
+    if name is None and has_rejoined and not context.current().exists(context.current().where("hierarchy", org=org)):
         name = next((peer.host for peer in peers if peer.snapshot is None), None)
     if name is not None:
         raise RefusedError(

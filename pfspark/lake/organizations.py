@@ -271,7 +271,9 @@ def folder_records(
     lookup = context.lookup(as_of, org)
     records = list(query_records(context, "folders", as_of, org=org, store=store, folder=folder))
     values_by_folder: dict[tuple[str, str, str], dict[str, str]] = defaultdict(dict)
-    for row in lookup.records("tree", org={record["org"] for record in records}, folder={record["id"] for record in records}):
+    for row in lookup.records(
+        "folder_properties", org={record["org"] for record in records}, folder={record["id"] for record in records}
+    ):
         values_by_folder[row["org"], row["store"], row["folder"]][row["property"]] = row["value"]
     for record in records:
         properties = properties_of(values_by_folder[record["org"], record["store"], record["id"]])

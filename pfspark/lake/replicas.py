@@ -174,7 +174,9 @@ def relocate_replica(
     if recursive:
         return _move_subtree(context, org, store, folder, source, target, wait, at)
     folder_id = context.resolve_folder(org, store, folder)
-    holders = sorted(context.current().values("lists", "peer", org=org, store=store, folder=folder_id, listing=Listing.LISTED))
+    holders = sorted(
+        context.current().values("replica_lists", "peer", org=org, store=store, folder=folder_id, listing=Listing.LISTED)
+    )
     if source not in holders:
         raise RefusedError(
             f"Store {source} is not on the replica list of {folder!r}. "
@@ -271,7 +273,7 @@ def _outstanding(context: LakeContext, org: str, folders: Collection[str], sourc
     if (topology := context.hosts(org)) is None:
         return _steps(context.current(), org, folders, source, target)
     scope = Relation.of(({"org": org, "folder": folder} for folder in folders), "org string, folder string")
-    state = open_reader(context, org=org).with_peers((*hosts.HOLDINGS, "lists"), scope)
+    state = open_reader(context, org=org).with_peers((*hosts.HOLDINGS, "replica_lists"), scope)
     if unread := {host for store, host in hosts.unread_stores(state, org).items() if store not in topology.retired}:
         return {folder: [f"host {host} to become readable" for host in sorted(unread)] for folder in folders}
     names = {store: f"{store} at host {host}" for store, host in topology.stores.items() if host != topology.local}
@@ -305,7 +307,7 @@ def _steps(
         return store_state.held(state)
 
     informed_stores, missing_ranges = defaultdict(set), defaultdict(list)
-    for row in lookup.records("lists", "store", "folder", org=org, folder=folders, peer=target, listing=Listing.LISTED):
+    for row in lookup.records("replica_lists", "store", "folder", org=org, folder=folders, peer=target, listing=Listing.LISTED):
         informed_stores[row["folder"]].add(row["store"])
     for row in lookup.records(lookup.evaluator.run(_not_copied(held(source), target=held(target)))):
         missing_ranges[row["folder"]].append(row)

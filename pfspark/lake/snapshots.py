@@ -137,7 +137,7 @@ def _exists(lookup: Lookup, org: str, store: str, name: str) -> bool:
     if name.startswith("@"):
         edits = lookup.records("edits", "action", org=org, store=store, edit_id=name[1:])
         return any(row["action"] == Action.CREATE_FOLDER for row in edits)
-    return any(not row["dead"] for row in lookup.records("folders", "dead", org=org, store=store, folder=name))
+    return any(not row["dead"] for row in lookup.records("hierarchy", "dead", org=org, store=store, folder=name))
 
 
 def _folder_aliases(reader: SnapshotReader, folder: str) -> Iterator[tuple[str, str, str]]:

@@ -10,7 +10,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.lake.context import LakeContext, When, round_or_time
-from pfspark.model.schemas import STORED_AS, TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.query import store_state
 from pfspark.query.paths import folder_paths
 from pfspark.query.sql import Query, usage_errors
@@ -26,8 +26,6 @@ VIEWS: Mapping[str, Callable[[ReplicationState], DataFrame]] = {
     "folder_paths": folder_paths,
 }
 """The views that a query can name in addition to the tables."""
-
-_STATE_TABLES = {table: name for name, table in STORED_AS.items()}
 
 
 class Sql:
@@ -90,6 +88,6 @@ class Sql:
 def _load(snapshot: Snapshot, state: ReplicationState, name: str) -> DataFrame:
     if name in VIEWS:
         return state.evaluator.dataframe(state.evaluator.view(VIEWS[name](state)))
-    if name in _STATE_TABLES:
-        return state.evaluator.dataframe(state.relation(_STATE_TABLES[name]))
+    if name in STATE_TABLES:
+        return state.evaluator.dataframe(state.relation(name))
     return snapshot.read(name)

@@ -80,7 +80,7 @@ def _initial_state(reader: SnapshotReader, baseline: Baseline, *, head: Head | N
     state = reader.replication.restricted(organizations([org]))
     state.replace("remote", ())  # only retired stores can be at other hosts
     if head:
-        state.replace("taken", head.duplicate_edit_ids(head.state, {}))
+        state.replace("ingested_edit_ids", head.duplicate_edit_ids(head.state, {}))
     if head and org in head.reconfigured:
         next_round = RoundGrid(baseline.scenario.start, baseline.scenario.interval).next_round(
             reader.at[org], baseline.last_round_at
@@ -138,7 +138,7 @@ def _folders(state: ReplicationState, references: Iterable[str]) -> dict[str, Fo
     words = Relation.of(({"word": word} for each in references for word in slash_path(each).split("/")), "word string")
     if words.is_empty:
         return {}
-    live = _live_paths(folder_paths(state), lists=state.node("lists"), stores=state.node("stores"))
+    live = _live_paths(folder_paths(state), lists=state.node("replica_lists"), stores=state.node("stores"))
     rows = state.evaluator.collect(_relevant_paths(live, words=words.node, extra=SUGGESTED_PATHS))
     # If stores disagree about a folder's path, the later entry wins, so sort the first store last.
     ordered = rows.sort_by([("store", "descending"), ("path", "descending")]).to_pylist()

@@ -18,7 +18,7 @@ from pfspark.maintenance.audit_invariants import INVARIANTS, AuditInputs, Invari
 from pfspark.maintenance.integrity import Mismatch, mismatches
 from pfspark.maintenance.state_comparison import disagreements
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.loading import scan
 from pfspark.rules import invariants
 from pfspark.rules.dataframe_ops import union_all
@@ -27,7 +27,7 @@ from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.threads import inheriting_thread_pool
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
-from pfspark.storage.ledger import HISTORY_TABLES, STATE_TABLES, AsOf, LedgerRow
+from pfspark.storage.ledger import HISTORY_TABLES, AsOf, LedgerRow
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

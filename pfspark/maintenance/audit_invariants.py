@@ -104,7 +104,7 @@ def missing_bodies(changes: DataFrame, *, state_table: DataFrame, replicas: Data
 def _unequal_replicas(frames: Frames) -> DataFrame:
     return invariants.diverged(
         invariants.AuditedState.of(frames.__getitem__),
-        in_flight=frames["mail"],
+        in_flight=frames["in_flight"],
         agenda=frames["agenda"],
         repeating=frames["repeating"],
     )
@@ -138,7 +138,7 @@ BODIES_PRESENT = Invariant(
 REPLICAS_EQUAL = Invariant(
     "I2",
     "replicas are equal when no work is pending",
-    (*invariants.AUDITED_TABLES, "mail", "agenda", "repeating"),
+    (*invariants.AUDITED_TABLES, "in_flight", "agenda", "repeating"),
     _unequal_replicas,
     spans_hosts=True,
 )

@@ -23,7 +23,7 @@ from pfspark.maintenance.hosts.outbox import unpulled_bodies
 from pfspark.maintenance.integrity import stored_rounds
 from pfspark.model.constants import Outcome, RoundKind
 from pfspark.model.keys import CNSET_KEY, FOLDER_KEY, PEER_KEY, REPLICA_KEY, STORE_KEY
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.directory import newest
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.bodies import content_of
@@ -36,7 +36,7 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage import scratch, sidecar_files, table_creation
 from pfspark.storage.digests import table_digests
-from pfspark.storage.ledger import LEDGER, ROUND_TABLES, STATE_TABLES
+from pfspark.storage.ledger import LEDGER, ROUND_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import MAX_ROWS_PER_FILE, TableIO
 
@@ -103,7 +103,7 @@ def needed_backfill_events(
     These are all events of replicas that still have gaps, each store's last request to each peer, and the requests that it sent
     since it last received a message from that peer.
     """
-    array = backfill_array(
+    gaps = backfill_array(
         backfill_events,
         state_table=state_table,
         replicas=newest(replicas, REPLICA_KEY, "round"),
@@ -120,7 +120,7 @@ def needed_backfill_events(
     contacts = with_rounds.where("round = last_request_round or round >= coalesce(received_round, 0)").select(
         *backfill_events.columns
     )
-    return backfill_events.join(array.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").unionByName(contacts).distinct()
+    return backfill_events.join(gaps.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").unionByName(contacts).distinct()
 
 
 @rule(like="rounds")
@@ -180,7 +180,7 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
         for org, (row, policy) in head.policies.items()
     )
     policies, changes, replicas = Relation.of(defaults, retention.POLICIES).node, state.node("changes"), state.node("replicas")
-    folders = retention.folder_retention(state.node("tree"), replicas=replicas, policies=policies)
+    folders = retention.folder_retention(state.node("folder_properties"), replicas=replicas, policies=policies)
     return (
         retention.retained(changes, policies=policies, folders=folders),
         retention.in_use(changes, state_table=state.node("state"), replicas=replicas),

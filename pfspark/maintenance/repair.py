@@ -37,7 +37,7 @@ from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tabl
 from pfspark.maintenance.retention import hashes_except
 from pfspark.maintenance.state_comparison import disagreements
 from pfspark.model.keys import STORE_KEY
-from pfspark.model.schemas import STORED_AS
+from pfspark.model.schemas import STATE_TABLES
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.bodies import content_of
@@ -50,7 +50,7 @@ from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
-from pfspark.storage.ledger import HISTORY_TABLES, LEDGER, STATE_TABLES
+from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.quoting import in_list
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
@@ -233,7 +233,7 @@ def apply(head: Head, remedies: Collection[Remedy], read_peers: PeerSource) -> d
     if bodies:
         tables.delete("content", f"{in_list('hash', bodies)} AND NOT ({INTACT})")
     history = load_state(snapshot, evaluator.materializer, from_history=True)
-    rebuilt = {table: history.table(name).materialized() for name, table in STORED_AS.items() if table in inconsistent}
+    rebuilt = {name: history.table(name).materialized() for name in STATE_TABLES if name in inconsistent}
     # The rebuilt rows need the number of a committed round, and round 1 is always committed.
     rows = {name: each.with_constant("deleted", False).with_constant("round", 1) for name, each in rebuilt.items()}
     return rewrite(snapshot, evaluator, rows)

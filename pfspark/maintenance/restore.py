@@ -149,7 +149,7 @@ class RestorePlan:
 
     @cached_property
     def _local_copies(self) -> DataFrame:
-        return losses.copies(self._state.node("state"), self._state.node("mail"), replicas=store_state.replicas(self._state))
+        return losses.copies(self._state.node("state"), self._state.node("in_flight"), replicas=store_state.replicas(self._state))
 
     @cached_property
     def _peers(self) -> PeerCopies:
@@ -174,9 +174,11 @@ class RestorePlan:
         return self._evaluator.run(losses.lost(content, backup=backup, copies=copies, restored=self._restored))
 
     def _unknown_reference(self, edits: DataFrame) -> JsonRecord | None:
-        tree, content = self._backup.node("tree"), store_state.content(self._backup)
+        folder_properties, content = self._backup.node("folder_properties"), store_state.content(self._backup)
         return self._first(
-            restore_checks.unknown_reference(edits, tree=tree, content=content, changes=self._state.node("changes"))
+            restore_checks.unknown_reference(
+                edits, folder_properties=folder_properties, content=content, changes=self._state.node("changes")
+            )
         )
 
     def _first(self, query: DataFrame) -> JsonRecord | None:

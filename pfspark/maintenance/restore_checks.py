@@ -53,13 +53,14 @@ def due_edits(edits: DataFrame, *, clocks: DataFrame) -> DataFrame:
 
 
 @rule(_REFERENCE)
-def unknown_reference(edits: DataFrame, *, tree: DataFrame, content: DataFrame, changes: DataFrame) -> DataFrame:
-    """Find an edit whose folder, parent or item is not in the backup's `tree` or `content`."""
+def unknown_reference(edits: DataFrame, *, folder_properties: DataFrame, content: DataFrame, changes: DataFrame) -> DataFrame:
+    """Find an edit whose folder, parent or item is not in the backup's `folder_properties` or `content`."""
     references = F.posexplode(F.array("folder", F.col("properties")[PARENT])).alias("reference_index", "object")
     folders = edits.where(F.col("action").isin(*HIERARCHY_ACTIONS)).select("org", "action", *_INTAKE_ORDER, references)
     items = edits.select(*FOLDER_KEY, "action", *_INTAKE_ORDER, F.lit(2).alias("reference_index"), F.col("item").alias("object"))
     held = cnset.within(changes.select(*OBJECT_KEY, "origin", "cn"), content, ORIGIN_KEY)
-    unknown = folders.join(tree.select("org", F.col("folder").alias("object")), ["org", "object"], "left_anti").unionByName(
+    known_folders = folder_properties.select("org", F.col("folder").alias("object"))
+    unknown = folders.join(known_folders, ["org", "object"], "left_anti").unionByName(
         items.join(held, list(OBJECT_KEY), "left_anti").drop("folder")
     )
     return unknown.where(_is_id("object")).orderBy(*_INTAKE_ORDER, "reference_index", "action", "object").limit(1)

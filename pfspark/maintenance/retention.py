@@ -20,12 +20,12 @@ FOREVER = 2**63 - 1
 
 
 @rule("org string, folder string, folder_retention_s bigint")
-def folder_retention(tree: DataFrame, *, replicas: DataFrame, policies: DataFrame) -> DataFrame:
+def folder_retention(folder_properties: DataFrame, *, replicas: DataFrame, policies: DataFrame) -> DataFrame:
     """Return the retention of each folder that overrides the policy, taking the longest among its live replicas.
 
     A replica that has not received the property uses the policy. A value that is not a number means forever.
     """
-    overrides = tree.where(F.col("property") == PROPERTY).select(*REPLICA_KEY, "value")
+    overrides = folder_properties.where(F.col("property") == PROPERTY).select(*REPLICA_KEY, "value")
     live = replicas.where(F.col("standing").isin(*LIVE)).join(overrides.select(*FOLDER_KEY), list(FOLDER_KEY), "left_semi")
     parsed = F.coalesce(F.when(F.col("value").rlike(r"\A[0-9]+\z"), F.expr("try_cast(value as bigint)")), F.lit(FOREVER))
     seconds = F.when(F.col("value").isNull(), F.col("retention_s")).otherwise(parsed)

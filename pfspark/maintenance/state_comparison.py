@@ -14,7 +14,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY
 from pfspark.model.keys import REPLICA_ORIGIN_KEY
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.schemas import STORED_AS
+from pfspark.model.schemas import STATE_TABLES
 from pfspark.model.table import EXACT_JSON
 from pfspark.replication.directory import DIRECTORY, directory, object_merge_organizations, policies_of
 from pfspark.replication.loading import load_state, scan
@@ -60,10 +60,10 @@ def disagreements(snapshot: Snapshot, materializer: Materializer) -> list[Disagr
     receipts = scan(snapshot, "receipts")
 
     def comparable(state: ReplicationState) -> dict[str, DataFrame]:
-        return {name: state.node(name) for name in STORED_AS if name != "deferred"} | {
-            "lists": _applied_lists(state.node("lists"), up_to_date=organizations(up_to_date).node),
+        return {name: state.node(name) for name in STATE_TABLES if name != "deferred_edits"} | {
+            "replica_lists": _applied_lists(state.node("replica_lists"), up_to_date=organizations(up_to_date).node),
             # The history cannot tell a duplicate from its original, nor always a deferred edit from a new one.
-            "deferred": pending_edits(state.node("edits"), receipts=receipts.node),
+            "deferred_edits": pending_edits(state.node("edits"), receipts=receipts.node),
         }
 
     rebuilt = load_state(snapshot, materializer, from_history=True)
@@ -71,7 +71,7 @@ def disagreements(snapshot: Snapshot, materializer: Materializer) -> list[Disagr
 
 
 def compare(evaluator: Evaluator, stored: Mapping[str, DataFrame], rebuilt: Mapping[str, DataFrame]) -> list[Disagreement]:
-    """Compare the stored and the rebuilt rows of each table. Both mappings use the keys of `STORED_AS`.
+    """Compare the stored and the rebuilt rows of each state table.
 
     Row order, duplicates and the way ranges are split are ignored.
     """
@@ -107,6 +107,6 @@ def _unmatched_rows(*, stored: tuple[DataFrame, ...], rebuilt: tuple[DataFrame, 
 
 
 def _as_json(name: str, rows: DataFrame, is_stored: bool) -> DataFrame:
-    merged = cnset.canonical(rows, (*REPLICA_ORIGIN_KEY, "heard", "attempt", "asked")) if name == "array" else rows
+    merged = cnset.canonical(rows, (*REPLICA_ORIGIN_KEY, "heard", "attempt", "asked")) if name == "backfill_array" else rows
     text = F.to_json(F.struct(*sorted(rows.columns)), EXACT_JSON)
-    return merged.select(F.lit(STORED_AS[name]).alias("table"), text.alias("row"), F.lit(is_stored).alias("is_stored"))
+    return merged.select(F.lit(name).alias("table"), text.alias("row"), F.lit(is_stored).alias("is_stored"))

@@ -5,25 +5,29 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from pfspark.aliases import WithAliases, accepts_released_fields
+
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
 
 
+@accepts_released_fields
 @dataclass(frozen=True)
-class Hierarchy:
+class Hierarchy(WithAliases):
     """Each store's view of the hierarchy: folder properties, folders and replica lists."""
 
-    tree: DataFrame
-    folders: DataFrame
-    lists: DataFrame
+    folder_properties: DataFrame
+    hierarchy: DataFrame
+    replica_lists: DataFrame
 
 
+@accepts_released_fields
 @dataclass(frozen=True)
-class RoundInputs:
-    """The inputs of a round: the directory, pending edits and each store's replication state (`schemas.TABLES_AND_VIEWS`).
+class RoundInputs(WithAliases):
+    """The inputs of a round: the directory, pending edits and each store's replication state (`state_schemas.VIEWS`).
 
-    `mail` has the in-flight messages and `letters` their status parts. `array` has the backfill arrays, `agenda` the scheduled
-    tasks, and `lives` the peers' known incarnations. `taken` has the IDs of pending edits that were already ingested.
+    `in_flight_statuses` has the status parts of the messages in `in_flight`, and `agenda` the scheduled tasks.
+    `ingested_edit_ids` has the IDs of pending edits that were already ingested.
     `remote`, `confirmed` and `floors` concern only organizations with several hosts, and may be omitted.
     """
 
@@ -32,19 +36,19 @@ class RoundInputs:
     conditions: DataFrame
     faults: DataFrame
     edits: DataFrame
-    taken: DataFrame
+    ingested_edit_ids: DataFrame
     changes: DataFrame
-    mail: DataFrame
-    letters: DataFrame
-    tree: DataFrame
-    folders: DataFrame
-    lists: DataFrame
+    in_flight: DataFrame
+    in_flight_statuses: DataFrame
+    folder_properties: DataFrame
+    hierarchy: DataFrame
+    replica_lists: DataFrame
     replicas: DataFrame
     state: DataFrame
-    array: DataFrame
+    backfill_array: DataFrame
     agenda: DataFrame
-    contacts: DataFrame
-    lives: DataFrame
+    peer_contacts: DataFrame
+    peer_incarnations: DataFrame
     remote: DataFrame | None = None
     confirmed: DataFrame | None = None
     floors: DataFrame | None = None
@@ -52,11 +56,12 @@ class RoundInputs:
     @property
     def trees(self) -> Hierarchy:
         """The hierarchy before the round."""
-        return Hierarchy(self.tree, self.folders, self.lists)
+        return Hierarchy(self.folder_properties, self.hierarchy, self.replica_lists)
 
 
+@accepts_released_fields
 @dataclass(frozen=True)
-class RoundOutputs:
+class RoundOutputs(WithAliases):
     """The outputs of a round: new table rows, and rows that replace state by key (`state_schemas.REPLACEMENT_KEYS`).
 
     `named` has further `backfill` rows, for the stores that must respond to a status request. `dirty` has the keys of the
@@ -71,11 +76,11 @@ class RoundOutputs:
     backfill: DataFrame
     named: DataFrame
     agenda: DataFrame
-    tree: DataFrame
-    folders: DataFrame
-    lists: DataFrame
-    array: DataFrame
+    folder_properties: DataFrame
+    hierarchy: DataFrame
+    replica_lists: DataFrame
+    backfill_array: DataFrame
     dirty: DataFrame
-    contacts: DataFrame
-    lives: DataFrame
+    peer_contacts: DataFrame
+    peer_incarnations: DataFrame
     violations: DataFrame

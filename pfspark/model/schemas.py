@@ -1,7 +1,7 @@
 """Schemas of the Delta tables of a lake.
 
 `TABLES` are stored as Delta tables. A row that a round writes has the `round` number and the round's time `at`.
-`state_schemas.VIEWS` are the inputs of a round; those in `STORED_AS` have their own Delta table. Intermediate results are
+`state_schemas.VIEWS` are the inputs of a round; those in `STATE_TABLES` are also Delta tables. Intermediate results are
 declared in `intermediate_schemas`, and JSON records in `output_schemas`. Spark schemas, DDL, empty DataFrames and the output of
 `pfspark docs` are all derived from these declarations.
 
@@ -10,6 +10,11 @@ Ranges are inclusive, `cn_min` to `cn_max`. `origin` and `about` are replica lab
 
 from __future__ import annotations
 
+from collections import ChainMap
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pfspark import aliases
 from pfspark.model.constants import PRIORITIES, Action, Flag, Outcome, ReplicaStatus, RoundKind, TaskKind
 from pfspark.model.keys import EDIT_KEY, TASK_KEY
 from pfspark.model.state_schemas import REPLACEMENT_KEYS, VIEWS
@@ -276,17 +281,11 @@ ADDED_COLUMNS = {"rounds": ("facts",), "receipts": ("counts",), "organizations":
 
 An older table gains them with its next write, and they are null in its earlier rows.
 """
-STORED_AS = {
-    "folders": "hierarchy",
-    "tree": "folder_properties",
-    "lists": "replica_lists",
-    "array": "backfill_array",
-    "mail": "in_flight",
-    "deferred": "deferred_edits",
-    "contacts": "peer_contacts",
-    "lives": "peer_incarnations",
-}
-"""The name of the Delta table that stores each of these state views.
+STATE_TABLES = (
+    "hierarchy", "folder_properties", "replica_lists", "backfill_array", "in_flight", "deferred_edits", "peer_contacts",
+    "peer_incarnations",
+)  # fmt: skip
+"""The tables that store the replication state. They can be rebuilt from the history tables.
 
 Rounds only append to these tables. A key's current rows come from the latest committed round that wrote the key, excluding
 tombstones. Updating in place would defeat fencing: a superseded writer's appends can be ignored by their round number, but its
@@ -298,16 +297,19 @@ deleted | boolean | whether the row is a tombstone, which has only its key and r
 round | bigint | round that wrote the row; the rows of the latest committed round are current for their key
 """)
 _DEFERRED = Table(
-    "deferred",
+    "deferred_edits",
     "an edit that a round has read but not ingested, because it was not due or its organization did not run",
     EDIT_KEY,
     tuple(column for column in TABLES["edits"].columns if column.name != "written"),
 )
 TABLES |= by_name(
-    Table(STORED_AS[view.name], view.row_description, REPLACEMENT_KEYS[view.name], view.columns + _VERSIONING)
+    Table(view.name, view.row_description, REPLACEMENT_KEYS[view.name], view.columns + _VERSIONING)
     for view in (*VIEWS.values(), _DEFERRED)
-    if view.name in STORED_AS
+    if view.name in STATE_TABLES
 )
 
-TABLES_AND_VIEWS = {**TABLES, **VIEWS}
-"""All tables and views by name, without the intermediate schemas."""
+TABLES_AND_VIEWS = ChainMap(TABLES, VIEWS)
+"""All tables and views by name, without the intermediate schemas. A state table has its stored columns here."""
+
+if not TYPE_CHECKING:
+    __getattr__ = partial(aliases.renamed, __name__)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from pfspark.aliases import ByTableName
 from pfspark.model.keys import EDIT_KEY, MESSAGE_KEY, PEER_KEY, REPLICA_KEY, TASK_KEY
 from pfspark.model.table import RANGE, STAMP, STATUS_RANGE, Table, by_name, columns
 
-VIEWS = by_name(
+_VIEWS = by_name(
     [
         Table(
             "clock",
@@ -102,7 +103,7 @@ life | bigint | incarnation
             "runner",
         ),
         Table(
-            "mail",
+            "in_flight",
             "a message in flight to one recipient",
             ("org", "message_id", "recipient"),
             columns(f"""
@@ -124,7 +125,7 @@ at | timestamp | time of sending
             derived_from="messages - receipts",
         ),
         Table(
-            "letters",
+            "in_flight_statuses",
             "the status of an in-flight message, kept once for all recipients because its size grows with the number of stores",
             ("org", "message_id"),
             columns(f"""
@@ -135,7 +136,7 @@ status | array<{STATUS_RANGE}> | as in messages
             derived_from="messages - receipts",
         ),
         Table(
-            "tree",
+            "folder_properties",
             "a folder property as one store sees it: the value with the highest stamp that the store holds",
             ("org", "store", "folder", "property"),
             columns(f"""
@@ -149,7 +150,7 @@ stamp | {STAMP} | the change that set it
             derived_from="changes of 1-1 that the store holds",
         ),
         Table(
-            "folders",
+            "hierarchy",
             "a folder as one store sees it",
             ("org", "store", "folder"),
             columns("""
@@ -159,10 +160,10 @@ folder | string | folder ID
 parent | string | parent folder ID; empty for a top-level folder
 dead | boolean | whether the folder or one of its ancestors is deleted (R140)
 """),
-            derived_from="tree",
+            derived_from="folder_properties",
         ),
         Table(
-            "lists",
+            "replica_lists",
             "an entry of a folder's replica list as one store sees it",
             ("org", "store", "folder", "peer"),
             columns("""
@@ -172,10 +173,10 @@ folder | string | folder ID
 peer | string | store on the list
 listing | string | listed, removed, gone
 """),
-            derived_from="tree",
+            derived_from="folder_properties",
         ),
         Table(
-            "lives",
+            "peer_incarnations",
             "the latest incarnation of a peer's replica that a store has seen; first incarnations have no row",
             ("org", "store", "folder", "peer"),
             columns("""
@@ -188,7 +189,7 @@ life | bigint | incarnation, from 2
             derived_from="labels in messages",
         ),
         Table(
-            "array",
+            "backfill_array",
             "a range of missing changes in a store's backfill array",
             ("org", "store", "folder", "origin", "cn_min"),
             columns("""
@@ -205,7 +206,7 @@ asked | timestamp | time of the last request; null before the first
             derived_from="backfill - applied",
         ),
         Table(
-            "contacts",
+            "peer_contacts",
             "a store's latest contacts with a peer, used to rank backfill sources",
             ("org", "store", "peer"),
             columns("""
@@ -221,18 +222,22 @@ silent | timestamp | when the peer counts as unavailable unless a message arrive
         ),
     ]
 )
+VIEWS = ByTableName(_VIEWS)
+"""The inputs of a round. A state table has its current rows here, without the stored columns `deleted` and `round`."""
 
-REPLACEMENT_KEYS = {
-    "tree": REPLICA_KEY,
-    "folders": REPLICA_KEY,
-    "lists": REPLICA_KEY,
-    "replicas": REPLICA_KEY,
-    "array": REPLICA_KEY,
-    "agenda": TASK_KEY,
-    "contacts": PEER_KEY,
-    "lives": (*REPLICA_KEY, "peer"),
-    "state": REPLICA_KEY,
-    "mail": (*MESSAGE_KEY, "recipient"),
-    "deferred": EDIT_KEY,
-}
+REPLACEMENT_KEYS = ByTableName(
+    {
+        "folder_properties": REPLICA_KEY,
+        "hierarchy": REPLICA_KEY,
+        "replica_lists": REPLICA_KEY,
+        "replicas": REPLICA_KEY,
+        "backfill_array": REPLICA_KEY,
+        "agenda": TASK_KEY,
+        "peer_contacts": PEER_KEY,
+        "peer_incarnations": (*REPLICA_KEY, "peer"),
+        "state": REPLICA_KEY,
+        "in_flight": (*MESSAGE_KEY, "recipient"),
+        "deferred_edits": EDIT_KEY,
+    }
+)
 """The replacement key of each view. A round's output rows replace all earlier rows with the same key."""

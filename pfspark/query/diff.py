@@ -30,13 +30,15 @@ def changed(before: ReplicationState, after: ReplicationState) -> DataFrame:
     """
     both = before, after
     parts = (
-        _changed_values(*(_properties(each.node("tree")) for each in both), what="tree", name="property", value="value"),
+        _changed_values(
+            *(_properties(each.node("folder_properties")) for each in both), what="tree", name="property", value="value"
+        ),
         _changed_values(*map(store_state.replica_lists, both), what="list", name="peer", value="listing"),
         _changed_values(*(each.node("replicas") for each in both), what="standing", name=None, value="standing"),
         _changed_ranges(
             *(state.contents_of(each.node("state"), replicas=each.node("replicas")) for each in both), what="numbers"
         ),
-        _changed_ranges(*(each.node("array") for each in both), what="holes"),
+        _changed_ranges(*(each.node("backfill_array") for each in both), what="holes"),
     )
     # The hierarchy's replica list is derived from the directory, so it also has rows for the stores of other hosts.
     return materialized(transfer.local_only(union_all(*parts), remote=after.node("remote")))
@@ -76,10 +78,10 @@ def record(row: JsonRecord) -> JsonRecord:
     }
 
 
-@rule(like="tree", inline=True)
-def _properties(tree: DataFrame) -> DataFrame:
+@rule(like="folder_properties", inline=True)
+def _properties(folder_properties: DataFrame) -> DataFrame:
     """Drop replica list entries, which are compared separately, and the bookkeeping of whole-object merges."""
-    return tree.where(~(F.col("property").startswith(REPLICA_PREFIX) | F.col("property").startswith(WHOLE_OBJECT)))
+    return folder_properties.where(~(F.col("property").startswith(REPLICA_PREFIX) | F.col("property").startswith(WHOLE_OBJECT)))
 
 
 @rule(DIFFERENCES)

@@ -70,8 +70,13 @@ def planned_replicas(state: ReplicationState) -> DataFrame:
     `viewer` is a store whose list has the replica. Pending edits are applied, so a folder pending creation appears as
     `@<edit_id>`. Subfolders of a folder pending deletion are still included.
     """
-    tables = {name: state.node(name) for name in ("folders", "replicas", "stores")}
-    return _planned_replicas(state.node("lists"), store_state.pending_edits(state), **tables)
+    return _planned_replicas(
+        state.node("replica_lists"),
+        store_state.pending_edits(state),
+        folders=state.node("hierarchy"),
+        replicas=state.node("replicas"),
+        stores=state.node("stores"),
+    )
 
 
 @rule("keys", adds="viewer string")

@@ -87,7 +87,7 @@ class FolderNames(WithAliases):
     @property
     def _properties(self) -> Relation:
         columns = "store", "folder", "property", "value"
-        return self._lookup.memoized("properties", lambda: self._lookup.where("tree", *columns, org=self._org))
+        return self._lookup.memoized("properties", lambda: self._lookup.where("folder_properties", *columns, org=self._org))
 
     def _fetch(self, folders: set[str]) -> None:
         if self._properties.rows is not None:
@@ -121,7 +121,7 @@ class FolderNames(WithAliases):
             similar = (self._lookup.values(self._properties, "folder", property=NAME, value=match) for match in matches)
             candidates = folders.union(names, *similar)
             self._fetch(candidates)
-        rows = self._lookup.records("lists", "store", "folder", org=self._org, folder=candidates)
+        rows = self._lookup.records("replica_lists", "store", "folder", org=self._org, folder=candidates)
         live = {(row["store"], row["folder"]) for row in rows}
         counts = Counter((store, self.path(store, folder)) for store, folder in live)
         self._ambiguous |= {key for key, count in counts.items() if count > 1}

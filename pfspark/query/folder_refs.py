@@ -144,7 +144,7 @@ def resolve_query_folders(state: Source, org: str, store: str | None, folder: st
 
 def _exists(state: Source, org: str, folder: str) -> bool:
     """Return whether a folder with this ID is in any store's hierarchy or has a pending creation."""
-    name, value, column = ("edits", folder[1:], "edit_id") if folder.startswith("@") else ("tree", folder, "folder")
+    name, value, column = ("edits", folder[1:], "edit_id") if folder.startswith("@") else ("folder_properties", folder, "folder")
     return Lookup.of(state).exists(name, org=org, **{column: value})
 
 

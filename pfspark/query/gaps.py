@@ -23,12 +23,15 @@ def query(selection: Selection, *, backfill_events: DataFrame, clock: DataFrame)
     `backfill_events` is a node of the `backfill` table, and `clock` is a node with each organization's policy.
     """
     replication = selection.state
-    array = in_folders(replication.node("array"), selection.labels)
+    backfill_array = in_folders(replication.node("backfill_array"), selection.labels)
     applied, reported_ranges = store_state.held(replication), store_state.reported_ranges(replication)
     with_due = _with_due_time(
-        array, applied=applied, reported_ranges=reported_ranges, replicas=replication.node("replicas"), clock=clock
+        backfill_array, applied=applied, reported_ranges=reported_ranges, replicas=replication.node("replicas"), clock=clock
     )
-    node = labelled(gaps(array, backfill_events=in_folders(backfill_events, array), with_due=with_due), labels=selection.labels)
+    node = labelled(
+        gaps(backfill_array, backfill_events=in_folders(backfill_events, backfill_array), with_due=with_due),
+        labels=selection.labels,
+    )
     return selection.query(
         node, "origin", *BOUNDS, "heard", "attempt", "asked", "of", "due", order=(*REPLICA_ORIGIN_KEY, "cn_min")
     )
@@ -36,11 +39,11 @@ def query(selection: Selection, *, backfill_events: DataFrame, clock: DataFrame)
 
 @rule("timed_gaps")
 def _with_due_time(
-    array: DataFrame, *, applied: DataFrame, reported_ranges: DataFrame, replicas: DataFrame, clock: DataFrame
+    backfill_array: DataFrame, *, applied: DataFrame, reported_ranges: DataFrame, replicas: DataFrame, clock: DataFrame
 ) -> DataFrame:
     """Return the gaps that a peer offers, with the time of their next request, which is null during a suspension."""
-    held, offered = in_folders(applied, array), state.report_layer(in_folders(reported_ranges, array))
-    coverage = backfill.coverage(held, held.where("false"), offered, array)
+    held, offered = in_folders(applied, backfill_array), state.report_layer(in_folders(reported_ranges, backfill_array))
+    coverage = backfill.coverage(held, held.where("false"), offered, backfill_array)
     due = backfill.with_due_time(backfill.record_gaps(backfill.missing(coverage), replicas=replicas, clock=clock), clock=clock)
     return due.withColumn("due", F.when(~backfill.is_suspended(), F.col("due")))
 
@@ -50,9 +53,9 @@ def requests_with_source(backfill_events: DataFrame) -> DataFrame:
     return backfill_events.where((F.col("step") == BackfillStep.ASKED) & F.col("of").isNotNull())
 
 
-@rule("array", adds="of string, due timestamp")
-def gaps(array: DataFrame, *, backfill_events: DataFrame, with_due: DataFrame) -> DataFrame:
-    """Return each gap in the backfill `array`, with the source of its last request (`of`, or null) and `due`.
+@rule("backfill_array", adds="of string, due timestamp")
+def gaps(backfill_array: DataFrame, *, backfill_events: DataFrame, with_due: DataFrame) -> DataFrame:
+    """Return each gap in `backfill_array`, with the source of its last request (`of`, or null) and `due`.
 
     `due` is the time of the next request, from `with_due`. It is null if no peer offers the range, and during a suspension. A
     range that was split between two sources has a row for each part.
@@ -64,7 +67,7 @@ def gaps(array: DataFrame, *, backfill_events: DataFrame, with_due: DataFrame) -
     peers = requests.select(*REPLICA_KEY, "of").distinct().withColumn("peer", F.row_number().over(by_source))
     segments = cnset.coverage(
         key,
-        array.select(*key, *BOUNDS, F.lit(1).alias("is_gap"), F.unix_micros("heard").alias("heard"), "attempt"),
+        backfill_array.select(*key, *BOUNDS, F.lit(1).alias("is_gap"), F.unix_micros("heard").alias("heard"), "attempt"),
         requests.join(peers, [*REPLICA_KEY, "of"]).select(*key, *BOUNDS, "peer"),
         with_due.select(*key, *BOUNDS, F.unix_micros("due").alias("due")),
     ).where("is_gap > 0")

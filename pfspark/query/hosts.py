@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 HOLDINGS = ("replicas", "state")
 """The tables that say which changes a store holds."""
-PLACEMENT = ("replicas", "lists", "folders", "edits")
+PLACEMENT = ("replicas", "replica_lists", "hierarchy", "edits")
 """The tables that say which replicas a store has or is about to get."""
 
 
@@ -176,7 +176,7 @@ def equal_everywhere(state: ReplicationState, org: str, hosts: Hosts, peers: Seq
 def has_unknown_folders(state: ReplicationState, peer: Snapshot, org: str) -> bool:
     """Return whether a peer has a folder that no local store knows."""
     peer_state = load_state(peer, state.materializer).restricted(organizations([org]))
-    return not state.evaluator.run(_unknown_folders(peer_state.node("folders"), known=state.node("folders"))).is_empty
+    return not state.evaluator.run(_unknown_folders(peer_state.node("hierarchy"), known=state.node("hierarchy"))).is_empty
 
 
 @rule("keys")

@@ -20,11 +20,11 @@ def folder_paths(state: ReplicationState) -> DataFrame:
     The traversal runs eagerly, with one self-join per doubling of the depth, because each join would double a lazy plan.
     """
     run = state.evaluator.run
-    partial_paths, previous = run(_last_segments(state.node("tree"))), None
+    partial_paths, previous = run(_last_segments(state.node("folder_properties"))), None
     # Stop when a step completes no path: the remaining folders cannot reach the root.
     while (remaining := run(_incomplete_paths(partial_paths.node)).count) not in (0, previous):
         partial_paths, previous = run(_prepend_ancestor_paths(partial_paths.node)), remaining
-    return _final_paths(partial_paths.node, lists=state.node("lists"))
+    return _final_paths(partial_paths.node, lists=state.node("replica_lists"))
 
 
 @rule(like="rows", adds="path string, id string", inline=True)
@@ -34,12 +34,14 @@ def with_paths(rows: DataFrame, *, paths: DataFrame) -> DataFrame:
 
 
 @rule("keys", adds="segment string, path string, ancestor string")
-def _last_segments(tree: DataFrame) -> DataFrame:
+def _last_segments(folder_properties: DataFrame) -> DataFrame:
     """Start each folder's `path` with its own name. The path is relative to the ancestor `ancestor`, initially the parent."""
     name, parent = (F.max(F.when(F.col("property") == each, F.col("value"))) for each in (NAME, PARENT))
     segment = F.concat(F.lit("/"), F.coalesce(name, F.col("folder")))
     ancestor = F.coalesce(parent, F.lit(ROOT))
-    return tree.groupBy(*REPLICA_KEY).agg(segment.alias("segment"), segment.alias("path"), ancestor.alias("ancestor"))
+    return folder_properties.groupBy(*REPLICA_KEY).agg(
+        segment.alias("segment"), segment.alias("path"), ancestor.alias("ancestor")
+    )
 
 
 @rule("keys")

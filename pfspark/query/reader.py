@@ -94,7 +94,7 @@ class SnapshotReader(WithAliases):
     def _resolved(self) -> ReplicationState:
         state, resolved = self.replication, self.replication.copy()
         resolved.load_from("edits", lambda: state.evaluator.view(store_state.pending_edits(state)))
-        resolved.load_from("lists", lambda: state.evaluator.view(store_state.replica_lists(state)))
+        resolved.load_from("replica_lists", lambda: state.evaluator.view(store_state.replica_lists(state)))
         return resolved
 
     @cached_property
@@ -244,7 +244,7 @@ class SnapshotReader(WithAliases):
 
     def gaps(self, asked: json_records.RecordFilter = json_records.ALL) -> Iterator[JsonRecord]:
         """Yield each missing range, with its last request and the time of the next."""
-        if not self.replication.relation("array").is_empty:
+        if not self.replication.relation("backfill_array").is_empty:
             yield from json_records.of_query("gap", self.gap_query(self.selection(asked)))
 
     def gap_query(self, selection: records.Selection) -> records.Query:

@@ -153,8 +153,8 @@ def _label_order(label: Column) -> dict[str, Column]:
 
 
 @rule("ranges", adds="peer string", inline=True)
-def _reported_by_peer(rows: DataFrame, *, replicas: DataFrame, lives: DataFrame) -> DataFrame:
-    reported = state_rules.current_only(state_rules.peer_reports(rows, replicas=replicas), incarnations=lives)
+def _reported_by_peer(rows: DataFrame, *, replicas: DataFrame, peer_incarnations: DataFrame) -> DataFrame:
+    reported = state_rules.current_only(state_rules.peer_reports(rows, replicas=replicas), incarnations=peer_incarnations)
     return reported.where(F.col("entry") == Entry.REPORTED).select(*REPLICA_RANGE_KEY, cnset.store_of("about").alias("peer"))
 
 
@@ -162,7 +162,7 @@ def _replica_cnsets(state: ReplicationState, replicas: DataFrame) -> DataFrame:
     rows = state.node("state")
     return _canonical_sets(
         state_rules.own_rows(rows, replicas=replicas),
-        _reported_by_peer(rows, replicas=replicas, lives=state.node("lives")),
+        _reported_by_peer(rows, replicas=replicas, peer_incarnations=state.node("peer_incarnations")),
         store_state.gaps(state),
         holders=status.holders(store_state.replica_lists(state)),
     )
@@ -237,8 +237,8 @@ def replicas(selection: Selection) -> Query:
         holders = in_folders(status.holders(store_state.replica_lists(state)), selected)
         directory = {name: state.node(name) for name in ("remote", "stores")}
         present = _with_listed(present, holders, unread=all_hosts.node("remote"), **directory)
-    pairs = _replica_pairs(selected, others=present, contacts=state.node("contacts"))
-    reported = _reported_by_peer(state.node("state"), replicas=selected, lives=state.node("lives"))
+    pairs = _replica_pairs(selected, others=present, contacts=state.node("peer_contacts"))
+    reported = _reported_by_peer(state.node("state"), replicas=selected, peer_incarnations=state.node("peer_incarnations"))
     node = _replica_status(
         selected,
         content=content,
@@ -330,7 +330,7 @@ def _replica_status(
     return labelled(by_replica.agg(*sums, F.min("since").alias("since"), peers.alias("peers")), labels=labels)
 
 
-@rule("lists", inline=True)
+@rule("replica_lists", inline=True)
 def _live_lists(lists: DataFrame, *, stores: DataFrame) -> DataFrame:
     """Return the replica lists of the folders that clients can see, excluding deleted folders and retired stores."""
     return lists.where(F.col("folder") != HIERARCHY).join(stores.where("not retired"), list(STORE_KEY), "left_semi")
@@ -339,7 +339,7 @@ def _live_lists(lists: DataFrame, *, stores: DataFrame) -> DataFrame:
 def folders(selection: Selection) -> Query:
     """Query the live folders of each store, with their replica lists."""
     state = selection.state
-    node = _folder_lists(_live_lists(state.node("lists"), stores=state.node("stores")), labels=selection.labels)
+    node = _folder_lists(_live_lists(state.node("replica_lists"), stores=state.node("stores")), labels=selection.labels)
     return Query(
         state.evaluator, node, _unrenamed("org", "at", "store", "path", "id", "replicas", "properties") | {"id": "folder"}
     )
@@ -360,7 +360,7 @@ def referrals(selection: Selection) -> Query:
     Clients are spread over the first `cheapest` stores.
     """
     state = selection.state
-    lists = _live_lists(state.node("lists"), stores=state.node("stores"))
+    lists = _live_lists(state.node("replica_lists"), stores=state.node("stores"))
     node = _referrals(selection.labels, lists=lists, **{name: state.node(name) for name in ("replicas", "stores", "links")})
     return selection.query(node, "stores", "costs", "cheapest")
 

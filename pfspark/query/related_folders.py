@@ -26,8 +26,8 @@ from pfspark.query.store_view import HierarchyRows
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
-PATH_TABLES = ("tree", "folders")
-ALL_TABLES = (*PATH_TABLES, "lists", "replicas")
+PATH_TABLES = ("folder_properties", "hierarchy")
+ALL_TABLES = (*PATH_TABLES, "replica_lists", "replicas")
 SUGGESTIONS = 20
 
 _INDEX = "folder string, property string, value string"
@@ -97,7 +97,9 @@ class RelatedFolders:
 
     def _build_index(self) -> Relation:
         lookup, edits = self._lookup, self._edits.rows
-        index = lookup.where("tree", "folder", "property", "value", org=self._org, store=self._store, property=(NAME, PARENT))
+        index = lookup.where(
+            "folder_properties", "folder", "property", "value", org=self._org, store=self._store, property=(NAME, PARENT)
+        )
         if edits is None:
             return index.union(lookup.evaluator.plan(_index_entries(self._edits.node)))
         edits = edits.combine_chunks()  # see `requirements.MIN_ARROW_VERSION`
@@ -112,8 +114,9 @@ class RelatedFolders:
     def _rows(self, tables: Collection[str], edits: Relation, **matches: Match) -> dict[str, pa.Table]:
         read = partial(self._lookup.table, org=self._org, store=self._store)
         rows = {name: read(name, **matches) for name in tables} | {"edits": self._lookup.table(edits)}
-        if "lists" not in rows and (edited := rows["edits"]["folder"].drop_null().unique().to_pylist()):
-            rows["lists"] = read("lists", folder=edited)  # they decide whether an edit that removes a replica applies
+        if "replica_lists" not in rows and (edited := rows["edits"]["folder"].drop_null().unique().to_pylist()):
+            # They decide whether an edit that removes a replica applies.
+            rows["replica_lists"] = read("replica_lists", folder=edited)
         return rows
 
     def _find(self, name: str, column: str, **matches: Match) -> set[str]:

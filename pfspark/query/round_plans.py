@@ -31,7 +31,7 @@ STEPS = {
     "source ranking": ("source_ranking.rank",),
 }
 """The rules that make up the plan of each step. The last rule produces the step's result."""
-_INPUT_KEYS = {"offers": "gives"}
+_INPUT_KEYS = {"offers": "gives", "backfill_array": "array"}
 """The JSON keys of the inputs whose parameter has a different name."""
 
 

@@ -42,10 +42,10 @@ def _existing_replicas(replicas: DataFrame, *, stores: DataFrame) -> DataFrame:
 
 def replica_lists(state: ReplicationState) -> DataFrame:
     """Return the replica lists. The hierarchy's list is derived from the current stores, even before the next round."""
-    return _current_lists(state.node("lists"), state.node("stores"))
+    return _current_lists(state.node("replica_lists"), state.node("stores"))
 
 
-@rule("lists", inline=True)
+@rule("replica_lists", inline=True)
 def _current_lists(lists: DataFrame, stores: DataFrame) -> DataFrame:
     return lists.where(F.col("folder") != HIERARCHY).unionByName(startup.hierarchy_lists(stores))
 
@@ -65,19 +65,23 @@ def reported_ranges(state: ReplicationState) -> DataFrame:
     """Return the ranges that each replica's possible backfill sources report; see `rules.state.source_ranges`."""
     reported = state_rules.peer_reports(state.node("state"), replicas=state.node("replicas"))
     holders = status.holders(replica_lists(state))
-    return state_rules.source_ranges(reported, holders=holders, incarnations=state.node("lives"), stores=state.node("stores"))
+    return state_rules.source_ranges(
+        reported, holders=holders, incarnations=state.node("peer_incarnations"), stores=state.node("stores")
+    )
 
 
 def gaps(state: ReplicationState) -> DataFrame:
     """Return the gaps in each backfill array, with their detection time (`heard`) and whether no peer offers them (`lost`)."""
-    return _classify_gaps(state.node("array"), replicas=replicas(state), reported=reported_ranges(state))
+    return _classify_gaps(state.node("backfill_array"), replicas=replicas(state), reported=reported_ranges(state))
 
 
 @rule("ranges", adds="heard timestamp, lost boolean")
-def _classify_gaps(array: DataFrame, *, replicas: DataFrame, reported: DataFrame) -> DataFrame:
+def _classify_gaps(backfill_array: DataFrame, *, replicas: DataFrame, reported: DataFrame) -> DataFrame:
     segments = cnset.coverage(
         REPLICA_ORIGIN_KEY,
-        in_folders(array, replicas).select(*REPLICA_RANGE_KEY, F.lit(1).alias("is_gap"), F.unix_micros("heard").alias("heard")),
+        in_folders(backfill_array, replicas).select(
+            *REPLICA_RANGE_KEY, F.lit(1).alias("is_gap"), F.unix_micros("heard").alias("heard")
+        ),
         source_ranking.offered_ranges(reported).select(*REPLICA_RANGE_KEY, F.lit(1).alias("offers")),
     )
     marked = segments.where("is_gap > 0").withColumns({"heard": F.timestamp_micros("heard"), "lost": F.col("offers") == 0})
@@ -123,8 +127,8 @@ def last_writer_only(state: ReplicationState, defaults: Mapping[str, int]) -> Da
     `defaults` has each organization's conflict method for the folders that set none.
     """
     by_default = ({"org": org, "default": str(method)} for org, method in defaults.items() if str(method) == LAST_WRITER_WINS)
-    methods = hierarchy.properties(state.node("tree"), names=("conflict",))
-    return _last_writer_only(methods, Relation.of(by_default, "org string, default string").node, folders=state.node("folders"))
+    methods = hierarchy.properties(state.node("folder_properties"), names=("conflict",))
+    return _last_writer_only(methods, Relation.of(by_default, "org string, default string").node, folders=state.node("hierarchy"))
 
 
 @rule("keys")
@@ -141,7 +145,7 @@ def out_of_sync(state: ReplicationState) -> DataFrame:
 def totals(state: ReplicationState) -> DataFrame:
     """Return `COUNTS` for each organization, and `equal`: whether the active replicas of each folder have the same CNSet."""
     present, unequal = replicas(state), out_of_sync(state)
-    return _totals(present, gaps(state), state.node("edits"), state.node("mail"), unequal=unequal)
+    return _totals(present, gaps(state), state.node("edits"), state.node("in_flight"), unequal=unequal)
 
 
 def summary(state: ReplicationState) -> DataFrame:
@@ -154,7 +158,7 @@ def summary(state: ReplicationState) -> DataFrame:
     present, stores = replicas(state), transfer.local_only(state.node("stores"), remote=state.node("remote"))
     suspects = diverging(_content_of(state.node("state"), present), replicas=present, by=("origin", "cn_min", "cn_max"))
     winners = diverging(visible_items(state, suspects), replicas=present, by=("object", "version"))
-    return _with_convergence(totals(state), winners=winners, tree=state.node("tree"), stores=stores)
+    return _with_convergence(totals(state), winners=winners, folder_properties=state.node("folder_properties"), stores=stores)
 
 
 @rule("keys")
@@ -167,9 +171,9 @@ def diverging(rows: DataFrame, *, replicas: DataFrame, by: tuple[str, ...]) -> D
 
 
 @rule(f"org string, {', '.join(f'{name} bigint' for name in COUNTS)}, equal boolean")
-def _totals(replicas: DataFrame, gaps: DataFrame, edits: DataFrame, mail: DataFrame, *, unequal: DataFrame) -> DataFrame:
+def _totals(replicas: DataFrame, gaps: DataFrame, edits: DataFrame, in_flight: DataFrame, *, unequal: DataFrame) -> DataFrame:
     size = F.col("cn_max") - F.col("cn_min") + 1
-    counted = {"replicas": replicas, "waiting": edits, "in_flight": mail, "unequal": unequal}
+    counted = {"replicas": replicas, "waiting": edits, "in_flight": in_flight, "unequal": unequal}
     amounts = union_all(
         gaps.select("org", F.when(~F.col("lost"), size).alias("missing"), F.when(F.col("lost"), size).alias("lost")),
         *(rows.select("org", F.lit(1).alias(name)) for name, rows in counted.items()),
@@ -179,9 +183,9 @@ def _totals(replicas: DataFrame, gaps: DataFrame, edits: DataFrame, mail: DataFr
 
 
 @rule(like="totals", adds="converged boolean")
-def _with_convergence(totals: DataFrame, *, winners: DataFrame, tree: DataFrame, stores: DataFrame) -> DataFrame:
+def _with_convergence(totals: DataFrame, *, winners: DataFrame, folder_properties: DataFrame, stores: DataFrame) -> DataFrame:
     members = stores.where("not retired").select(*STORE_KEY)
-    store_counts = tree.join(members, list(STORE_KEY), "left_semi").groupBy(*FOLDER_KEY, "property", "value").count()
+    store_counts = folder_properties.join(members, list(STORE_KEY), "left_semi").groupBy(*FOLDER_KEY, "property", "value").count()
     differing = store_counts.join(members.groupBy("org").count(), ["org", "count"], "left_anti")
     diverged = union_all(differing.select("org"), winners.select("org")).distinct().withColumn("diverged", F.lit(True))
     converged = F.col("equal") & F.col("diverged").isNull()

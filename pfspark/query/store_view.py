@@ -38,7 +38,7 @@ from pfspark.rules.hierarchy import merged_views
 
 Row = Mapping[str, Any]
 HierarchyRows = Mapping[str, pa.Table]
-"""Rows of `tree`, `folders`, `lists`, `replicas` and `edits` for some folders of one store; see `RelatedFolders`."""
+"""Rows of `edits` and of `related_folders.ALL_TABLES` for some folders of one store; see `RelatedFolders`."""
 ALL_STORES = "all"
 """The store name of a view that merges all stores."""
 
@@ -72,7 +72,7 @@ class StoreView:
         self.store = store
         tables = defaultdict[str, list[dict[str, Any]]](list, {name: rows.to_pylist() for name, rows in hierarchy.items()})
         properties: dict[str, dict[str, str]] = {}
-        for row in tables["tree"]:
+        for row in tables["folder_properties"]:
             properties.setdefault(row["folder"], {})[row["property"]] = row["value"]
         self.folders = {
             row["folder"]: Folder(
@@ -81,13 +81,13 @@ class StoreView:
                 row["dead"],
                 properties=properties_of(properties[row["folder"]]),
             )
-            for row in tables["folders"]
+            for row in tables["hierarchy"]
         }
         self._children: dict[str, dict[str, dict[str, Folder]]] = {}
         """The subfolders of each folder, by name and ID."""
         for each, folder in self.folders.items():
             self._put(each, folder)
-        for row in tables["lists"]:
+        for row in tables["replica_lists"]:
             if row["listing"] == Listing.LISTED and row["folder"] in self.folders:
                 folder = self.folders[row["folder"]]
                 folder.listed.add(row["peer"])
@@ -248,22 +248,22 @@ def converged_view(lookup: Lookup, org: str, stores: Sequence[str]) -> StoreView
 
     Spark is needed only where the stores disagree.
     """
-    tree = lookup.where("tree", org=org, store=stores)
+    folder_properties = lookup.where("folder_properties", org=org, store=stores)
     values: dict[tuple[str, str], str] = {}
     disputed = set()
-    for row in lookup.records(tree, "folder", "property", "value", property=(NAME, PARENT)):
+    for row in lookup.records(folder_properties, "folder", "property", "value", property=(NAME, PARENT)):
         if values.setdefault((row["folder"], row["property"]), row["value"]) != row["value"]:
             disputed.add(row["folder"])
-    merged = lookup.evaluator.run(merged_views(lookup.where(tree, folder=disputed).node))
+    merged = lookup.evaluator.run(merged_views(lookup.where(folder_properties, folder=disputed).node))
     values |= {(row["folder"], row["property"]): row["value"] for row in lookup.records(merged, property=(NAME, PARENT))}
     dead = defaultdict[str, bool](bool)
-    for row in lookup.records("folders", "folder", "dead", org=org, store=stores):
+    for row in lookup.records("hierarchy", "folder", "dead", org=org, store=stores):
         dead[row["folder"]] |= bool(row["dead"])
     hierarchy = {
-        "tree": pa.table(
+        "folder_properties": pa.table(
             {"folder": [key[0] for key in values], "property": [key[1] for key in values], "value": [*values.values()]}
         ),
-        "folders": pa.table({"folder": [*dead], "dead": [*dead.values()]}),
+        "hierarchy": pa.table({"folder": [*dead], "dead": [*dead.values()]}),
         "edits": lookup.table(pending.hierarchy_edits(lookup, org), store=stores),
     }
     return StoreView(hierarchy, ALL_STORES)

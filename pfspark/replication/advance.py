@@ -7,6 +7,7 @@ from functools import cache
 
 from pyspark.sql import DataFrame
 
+from pfspark import aliases
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication import pipeline, tree_rebuild
 from pfspark.replication.recovery import follow_merge_policy
@@ -34,11 +35,14 @@ def advance(state: ReplicationState, clocks: Clocks) -> ArrowTables:
     results = preview(state, clocks, outputs | {f"next {name}": update for name, update in update_state().items()})
     updates = {name: results[f"next {name}"] for name in update_state()}
     state.replace("edits", updates.pop("edits"))
-    state.replace("taken", ())
+    state.replace("ingested_edit_ids", ())
     state.update(updates)
-    statuses, in_flight = state.relation("letters").union(results["messages"]), state.table("mail").materialized()
-    state.replace("letters", state.evaluator.run(transitions.statuses_in_flight(statuses.node, in_flight=in_flight.node)))
-    rows, evaluator = {name: results[name] for name in outputs} | state.take_unsaved(), state.evaluator
+    statuses = state.relation("in_flight_statuses").union(results["messages"])
+    still_needed = transitions.statuses_in_flight(statuses.node, in_flight=state.table("in_flight").materialized().node)
+    state.replace("in_flight_statuses", state.evaluator.run(still_needed))
+    # A state table's name selects its update. The output from which that was derived stays under the released key.
+    rows = {aliases.released_table(name): results[name] for name in outputs} | state.take_unsaved()
+    evaluator = state.evaluator
     return ArrowTables(rows, rows.__getitem__, lambda: evaluator.spark)
 
 
@@ -49,7 +53,7 @@ def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFra
     """
     follow_merge_policy(state, {org: columns["hierarchy_merge"] for org, columns in clocks.items()})
     evaluator, clock = state.evaluator, clock_rows(clocks)
-    state.table("mail").materialized()
+    state.table("in_flight").materialized()
     unscoped = _read_tables(state, SCHEMAS, state.relation) | {"clock": clock}
     if all(unscoped[name].is_cached and unscoped[name].estimated_rows <= UNSCOPED_ROWS for name in BY_FOLDER):
         return evaluator.run_all(nodes, unscoped)
@@ -60,10 +64,10 @@ def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFra
         state, BY_FOLDER, lambda name: state.table(name).in_folders(round_scope["work" if name == "changes" else "all"])
     )
     out_of_scope = scope.orgs_outside_scope(
-        pipeline.graph().tree,
+        pipeline.graph().folder_properties,
         scope=round_scope["work"].node,
         hierarchy_orgs=round_scope["hierarchy_orgs"].node,
-        folders=unscoped["folders"].node,
+        folders=unscoped["hierarchy"].node,
     )
     results = evaluator.run_all({**nodes, "unforeseen": out_of_scope}, unscoped | scoped)
     if results.pop("unforeseen").is_empty:
@@ -87,10 +91,10 @@ def find_scope() -> dict[str, DataFrame]:
     `work` has the folders with work, `all` adds each organization's hierarchy, and `hierarchy_orgs` has the organizations whose
     hierarchy may change.
     """
-    clock, changes, folders = source("clock"), source("changes"), source("folders")
-    mentions = scope.mentioned_folders(source("mail"), source("agenda"), source("edits"), clock=clock)
+    clock, changes, folders = source("clock"), source("changes"), source("hierarchy")
+    mentions = scope.mentioned_folders(source("in_flight"), source("agenda"), source("edits"), clock=clock)
     hierarchy_orgs = scope.orgs_with_hierarchy_work(mentions)
-    in_flight = scope.hierarchy_messages(source("mail"), orgs=hierarchy_orgs, clock=clock)
+    in_flight = scope.hierarchy_messages(source("in_flight"), orgs=hierarchy_orgs, clock=clock)
     announced = scope.mentioned_by_changes(
         in_ranges(tree_rebuild.of_hierarchy(changes), receiving.unpack_ranges(in_flight)), in_flight=in_flight, folders=folders
     )
@@ -108,23 +112,25 @@ def update_state() -> dict[str, DataFrame]:
     """
     results = pipeline.graph()
     postponed = intake.postponed(source("edits"), conditions=source("conditions"), clock=source("clock"))
-    remaining = transitions.deferred_edits(postponed, edits=source("edits"), receipts=results.receipts, ingested=source("taken"))
+    remaining = transitions.deferred_edits(
+        postponed, edits=source("edits"), receipts=results.receipts, ingested=source("ingested_edit_ids")
+    )
     rewritten = {
-        "lists": (in_folders(source("lists"), results.folders), results.lists),
-        "array": (in_folders(source("array"), results.dirty), results.array),
-        "lives": (source("lives"), results.lives),
-        "deferred": (source("deferred"), remaining),
+        "replica_lists": (in_folders(source("replica_lists"), results.hierarchy), results.replica_lists),
+        "backfill_array": (in_folders(source("backfill_array"), results.dirty), results.backfill_array),
+        "peer_incarnations": (source("peer_incarnations"), results.peer_incarnations),
+        "deferred_edits": (source("deferred_edits"), remaining),
     }
     # A message to another host is never in flight here: that host pulls it from `messages`.
     in_flight = transitions.in_flight_update(results.messages, results.receipts)
     return {
-        **{name: getattr(results, name) for name in ("changes", "tree", "folders", "replicas", "contacts")},
+        **{name: getattr(results, name) for name in ("changes", "folder_properties", "hierarchy", "replicas", "peer_contacts")},
         **{
             name: transitions.difference(before, after, key=REPLACEMENT_KEYS[name]) for name, (before, after) in rewritten.items()
         },
         "state": transitions.state_update(results.state, results.replicas, before=source("state")),
         "agenda": transitions.agenda_update(results.agenda),
-        "mail": transfer.local_only(in_flight, remote=source("remote"), column="recipient"),
+        "in_flight": transfer.local_only(in_flight, remote=source("remote"), column="recipient"),
         "edits": remaining,
     }
 

@@ -137,7 +137,7 @@ class Head:
 
         An edit that another host ingested has no receipt here. It is recognized once `state` has its change.
         """
-        evaluator, ids = state.evaluator, state.relation("edits").select(SCHEMAS["taken"])
+        evaluator, ids = state.evaluator, state.relation("edits").select(SCHEMAS["ingested_edit_ids"])
         if ids.is_empty:
             return ids
         receipts = evaluator.matching(scan(self.snapshot, "receipts").select(INGESTED), ids)

@@ -15,7 +15,7 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import LakeError
 from pfspark.model.constants import MAX_TIME, MIN_TIME
-from pfspark.model.schemas import STORED_AS
+from pfspark.model.schemas import STATE_TABLES
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication import state_rebuild
 from pfspark.replication.directory import DIRECTORY, directory, object_merge_organizations
@@ -38,7 +38,7 @@ from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)
 
-COMMITTED = (*STORED_AS, "changes", "state", "replicas", "agenda", "letters", "floors")
+COMMITTED = (*STATE_TABLES, "changes", "state", "replicas", "agenda", "in_flight_statuses", "floors")
 """The tables of the state that only rounds change."""
 
 COMPRESSION = 4
@@ -152,10 +152,10 @@ class Loader:
     def _read(self, name: str) -> Relation:
         if name in DIRECTORY:
             return Relation.of(directory(self._snapshot, [name])[name], SCHEMAS[name])
-        if name in STORED_AS:
+        if name in STATE_TABLES:
             if self._from_history:
                 return self._rebuilt(name)
-            return current_rows(self._evaluator, self._scan(STORED_AS[name]), REPLACEMENT_KEYS[name])
+            return current_rows(self._evaluator, self._scan(name), REPLACEMENT_KEYS[name])
         match name:
             case "edits":
                 return self._pending_edits()
@@ -165,7 +165,7 @@ class Loader:
             case "floors":
                 floors = cursors.by_organization(self._snapshot.row.cursors, cursors.LIFE_FLOOR)
                 return Relation.of(({"org": org, "life": life} for org, life in floors.items()), SCHEMAS[name])
-            case "letters":
+            case "in_flight_statuses":
                 return self._in_flight_statuses()
             case "replicas":  # a restore writes a new row for each replica of its store
                 return current_rows(self._evaluator, self._scan(name).with_constant("deleted", False), REPLACEMENT_KEYS[name])
@@ -184,7 +184,7 @@ class Loader:
         return state_rebuild.since_restored(self._scan(name).node, restored=last_restores(self._snapshot).node)
 
     def _rebuilt(self, name: str) -> Relation:
-        if name == "deferred":
+        if name == "deferred_edits":
             return self._rebuilt_deferred()
         if name not in state_rebuild.HIERARCHY_TABLES:
             return rebuild(self._snapshot, self._evaluator, [name])[name]
@@ -210,7 +210,7 @@ class Loader:
             # Without the feed, duplicates cannot be distinguished from their originals. They get no receipt and are not ingested.
             logger.info("Comparing all edits with their receipts, because the change feed is unavailable: %r", error)
             return self._without_receipts(snapshot)
-        return self._evaluator.cache_if_small(self.load("deferred")).union(submitted)
+        return self._evaluator.cache_if_small(self.load("deferred_edits")).union(submitted)
 
     def _without_receipts(self, snapshot: Snapshot) -> Relation:
         return self._evaluator.run(
@@ -218,9 +218,9 @@ class Loader:
         )
 
     def _in_flight_statuses(self) -> Relation:
-        in_flight = self._evaluator.run(self.load("mail").node)
+        in_flight = self._evaluator.run(self.load("in_flight").node)
         if in_flight.is_empty:
-            return Relation.empty(SCHEMAS["letters"])
+            return Relation.empty(SCHEMAS["in_flight_statuses"])
         messages = scan(self._snapshot, "messages")
         if not messages.is_cached:  # the predicate lets Delta skip the files of older rounds
             [first] = self._evaluator.collect(_first_sent(in_flight.node))["at"].to_pylist()

@@ -16,7 +16,7 @@ _PREFIXES = f"^({REINGESTED_PREFIX})+"
 
 
 @rule("ranges", adds="due timestamp, certain boolean", inline=True)
-def copies(state_table: DataFrame, mail: DataFrame, *, replicas: DataFrame) -> DataFrame:
+def copies(state_table: DataFrame, in_flight: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the surviving copies of changes: the ranges that a live replica has applied, or that are in flight to one.
 
     A change without a copy is lost. An expired change counts as applied. A delivery to a store without a replica is included but
@@ -26,7 +26,9 @@ def copies(state_table: DataFrame, mail: DataFrame, *, replicas: DataFrame) -> D
     """
     is_live = F.col("standing").isin(*LIVE)
     applied = state.ranges_of(state.own_rows(state_table, replicas=replicas.where(is_live)), entry=Entry.APPLIED)
-    deliveries = mail.where("lost is null").select(*FOLDER_KEY, F.col("recipient").alias("store"), "due", F.inline("carries"))
+    deliveries = in_flight.where("lost is null").select(
+        *FOLDER_KEY, F.col("recipient").alias("store"), "due", F.inline("carries")
+    )
     present = replicas.where(F.col("standing") != ReplicaStatus.ERASED).select(*REPLICA_KEY, is_live.alias("live"))
     deliverable = deliveries.join(present, list(REPLICA_KEY), "left").where("live is not false")
     in_flight = deliverable.select(*REPLICA_RANGE_KEY, "due", F.col("live").isNotNull().alias("certain"))

@@ -6,12 +6,12 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 from pfspark.model.constants import RoundKind
-from pfspark.model.schemas import STORED_AS
+from pfspark.model.schemas import STATE_TABLES
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
 from pfspark.replication.loading import scan
 from pfspark.storage import table_creation
-from pfspark.storage.ledger import FORMAT, STATE_TABLES, LedgerRow
+from pfspark.storage.ledger import FORMAT, LedgerRow
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.round_writer import append_round
 
@@ -29,7 +29,7 @@ def migrate(head: Head, writer: LedgerWriter) -> LedgerRow:
     table_creation.add_tables(tables, STATE_TABLES)
     with reporting_failures():
         _require_no_committed_rows(head)
-        rows = {table: state.table(name).materialized().with_constant("deleted", False) for name, table in STORED_AS.items()}
+        rows = {name: state.table(name).materialized().with_constant("deleted", False) for name in STATE_TABLES}
         appended = append_round(tables, state.evaluator, opened_row.round + 1, rows)
     migrated = replace(
         opened_row, round=opened_row.round + 1, kind=RoundKind.MAINTAINED, format=FORMAT, began=began, ended=datetime.now(UTC),

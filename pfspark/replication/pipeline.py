@@ -53,7 +53,12 @@ def build_round(inputs: RoundInputs, clock: DataFrame) -> RoundOutputs:
     dirty_state = compare_cnsets(inputs, inbox, lifecycle, edits, dirty)
     gaps = request_backfill(inputs, delivery, dirty_state, edits, clock)
     cycle = plan_send_cycle(
-        dirty_state, tree=dirty_state.tree, replicas=edits.replicas, agenda=tasks.agenda, stores=inputs.stores, clock=clock
+        dirty_state,
+        folder_properties=dirty_state.folder_properties,
+        replicas=edits.replicas,
+        agenda=tasks.agenda,
+        stores=inputs.stores,
+        clock=clock,
     )
     replies = answer_requests(inputs, dirty_state, inbox, edits, cycle, clock)
     status_requests = request_status(inputs, delivery, tasks, inbox, dirty_state, gaps, edits, dirty, clock)
@@ -71,13 +76,13 @@ def build_round(inputs: RoundInputs, clock: DataFrame) -> RoundOutputs:
         backfill=gaps.events,
         named=status_requests.responder_events,
         agenda=task_updates,
-        tree=edits.updated.tree,
-        folders=edits.updated.folders,
-        lists=edits.updated.lists,
-        array=gaps.array,
+        folder_properties=edits.updated.folder_properties,
+        hierarchy=edits.updated.hierarchy,
+        replica_lists=edits.updated.replica_lists,
+        backfill_array=gaps.backfill_array,
         dirty=dirty,
-        contacts=status_requests.contacts,
-        lives=inbox.incarnations,
+        peer_contacts=status_requests.contacts,
+        peer_incarnations=inbox.incarnations,
         violations=check_invariants(inputs, dirty_state, gaps, edits),
     )
 

@@ -32,7 +32,7 @@ def admit(state: ReplicationState, round_times: Mapping[str, datetime], reconfig
     review_replicas(state, changed)
     clocks, stores = times(changed).node, state.restricted(organizations(changed)).node("stores")
     keys = Relation.of(({"org": org, "folder": HIERARCHY} for org in changed), "org string, folder string")
-    hierarchies, lists = (state.table(name).in_folders(keys).node for name in ("replicas", "lists"))
+    hierarchies, lists = (state.table(name).in_folders(keys).node for name in ("replicas", "replica_lists"))
     remote, reactivated = state.node("remote"), store_keys(reconfigured).node
     local_stores = transfer.local_only(stores, remote=remote)
     updates = state.evaluator.run_all(
@@ -43,7 +43,9 @@ def admit(state: ReplicationState, round_times: Mapping[str, datetime], reconfig
             "agenda": startup.join_requests(
                 local_stores, hierarchies=hierarchies, remote=remote, reactivated=reactivated, clocks=clocks
             ),
-            "lists": transitions.difference(lists, startup.hierarchy_lists(stores), key=REPLACEMENT_KEYS["lists"]),
+            "replica_lists": transitions.difference(
+                lists, startup.hierarchy_lists(stores), key=REPLACEMENT_KEYS["replica_lists"]
+            ),
         }
     )
     state.update(updates)
@@ -60,7 +62,7 @@ def restart(state: ReplicationState, org: str, stores: Iterable[str], now: datet
     """Make restarted stores request status, for all folders or only for those with gaps (R133, R134)."""
     store_state = state.restricted(store_keys({org: stores}))
     replicas = (
-        startup.with_gaps(store_state.node("replicas"), array=store_state.node("array"))
+        startup.with_gaps(store_state.node("replicas"), backfill_array=store_state.node("backfill_array"))
         if only_gaps
         else store_state.node("replicas")
     )
@@ -74,12 +76,12 @@ def restore_store(state: ReplicationState, org: str, store: str, backup: Replica
     replicas = restore.replicas(saved.node("replicas"), current.node("replicas"), clocks=clocks)
     tasks = restore.agenda(saved.node("agenda"), current=current.node("agenda"), clocks=clocks)
     restored = {
-        **{name: saved.node(name) for name in ("array", "tree", "folders", "lives")},
+        **{name: saved.node(name) for name in ("backfill_array", "folder_properties", "hierarchy", "peer_incarnations")},
         "replicas": replicas,
         "state": restore.state(saved.node("state"), old_replicas=saved.node("replicas"), new_replicas=replicas),
         "agenda": union_all(tasks, startup.status_requests(replicas, clocks=clocks)),
-        "contacts": restore.contacts(current.node("contacts"), backup=saved.node("contacts")),
-        "lists": restore.lists(saved.node("lists"), current.node("lists")),
+        "peer_contacts": restore.contacts(current.node("peer_contacts"), backup=saved.node("peer_contacts")),
+        "replica_lists": restore.lists(saved.node("replica_lists"), current.node("replica_lists")),
     }
     _replace_rows(state, current, restored)
     state.merge_policies.pop(org, None)  # the backup may predate a change of the policy
@@ -91,7 +93,7 @@ def restored_rows(state: ReplicationState, org: str, stores: Iterable[str], now:
     history = {
         **{name: restore.with_restore_time(store_state.node(name), clocks=clocks) for name in ("state", "agenda")},
         "replicas": store_state.node("replicas"),
-        "backfill": restore.backfill_events(store_state.node("array"), store_state.node("contacts")),
+        "backfill": restore.backfill_events(store_state.node("backfill_array"), store_state.node("peer_contacts")),
     }
     return state.evaluator.run_all(history) | state.take_unsaved()
 
@@ -103,7 +105,7 @@ def follow_merge_policy(state: ReplicationState, policies: Mapping[str, str]) ->
         return
     object_merge = organizations(org for org in unchecked if policies[org] == "object").node
     outdated = state.evaluator.run(
-        tree_rebuild.outdated(state.restricted(organizations(unchecked)).node("tree"), by_object=object_merge)
+        tree_rebuild.outdated(state.restricted(organizations(unchecked)).node("folder_properties"), by_object=object_merge)
     )
     if not outdated.is_empty:
         org_state = state.restricted(outdated)
@@ -113,9 +115,8 @@ def follow_merge_policy(state: ReplicationState, policies: Mapping[str, str]) ->
             replicas=org_state.node("replicas"),
             by_object=object_merge,
         )
-        _replace_rows(
-            state, org_state, vars(trees) | {"lists": union_all(trees.lists, tree_rebuild.of_hierarchy(org_state.node("lists")))}
-        )
+        lists = union_all(trees.replica_lists, tree_rebuild.of_hierarchy(org_state.node("replica_lists")))
+        _replace_rows(state, org_state, vars(trees) | {"replica_lists": lists})
     state.merge_policies |= policies
 
 

@@ -45,9 +45,9 @@ def attempts(edits: DataFrame, *, receipts: DataFrame, lost: DataFrame) -> DataF
     )
 
 
-def lost(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, mail: DataFrame) -> DataFrame:
+def lost(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, in_flight: DataFrame) -> DataFrame:
     """Return the changes of which no copy remains (`losses.copies`). `state_table` is the replication state table."""
-    return cnset.without(changes, losses.copies(state_table, mail, replicas=replicas), ORIGIN_KEY)
+    return cnset.without(changes, losses.copies(state_table, in_flight, replicas=replicas), ORIGIN_KEY)
 
 
 @rule("edit_ids")

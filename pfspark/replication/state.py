@@ -13,15 +13,15 @@ import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import BooleanType, StructField, StructType
 
-from pfspark.aliases import WithAliases
+from pfspark.aliases import ByTableName, WithAliases, current_table, with_released_keys
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.round_data import RoundInputs
-from pfspark.model.schemas import STORED_AS
+from pfspark.model.schemas import STATE_TABLES
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication.state_table import StateTable, combine_updates
 from pfspark.rules import scheduling
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
-from pfspark.spark.conversion import Session, schema_of, struct
+from pfspark.spark.conversion import Session, input_schema, struct
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import ArrowTables, Relation
 
@@ -37,18 +37,23 @@ _UNUSED_COLUMNS = {
 
 ROUND_INPUTS = tuple(field.name for field in fields(RoundInputs))
 
-SCHEMAS = {
-    **{name: schema_of(name, _UNUSED_COLUMNS.get(name, ())) for name in ROUND_INPUTS if name != "taken"},
-    "taken": struct(INTERMEDIATE_SCHEMAS["edit_ids"].ddl),
-    "deferred": schema_of("edits", _UNUSED_COLUMNS["edits"]),
-}
+SCHEMAS = ByTableName(
+    {
+        **{name: input_schema(name, _UNUSED_COLUMNS.get(name, ())) for name in ROUND_INPUTS if name != "ingested_edit_ids"},
+        "ingested_edit_ids": struct(INTERMEDIATE_SCHEMAS["edit_ids"].ddl),
+        "deferred_edits": input_schema("edits", _UNUSED_COLUMNS["edits"]),
+    }
+)
 """The schema of each table of the state.
 
-`deferred` has the edits that the last round left pending; `edits` also has those submitted since. `taken` has the IDs of pending
-edits that were already ingested.
+`deferred_edits` has the edits that the last round left pending; `edits` also has those submitted since.
+`ingested_edit_ids` has the IDs of pending edits that were already ingested.
 """
 
-BY_FOLDER = ("tree", "folders", "lists", "replicas", "state", "array", "agenda", "lives", "changes")
+BY_FOLDER = (
+    "folder_properties", "hierarchy", "replica_lists", "replicas", "state", "backfill_array", "agenda", "peer_incarnations",
+    "changes",
+)  # fmt: skip
 """The tables of which a round reads only the folders in its scope."""
 
 Rows: TypeAlias = Relation | pa.Table | Iterable[Mapping[str, Any]]
@@ -75,8 +80,9 @@ class ReplicationState(WithAliases):
         self._unsaved: dict[str, Relation] = {}
         self.merge_policies: dict[str, str] = {}
         """The `hierarchy_merge` policy with which each organization's trees were built, where it is known."""
+        inputs = {current_table(name): table_rows for name, table_rows in (rows or {}).items()}
         for name in SCHEMAS:
-            self.replace(name, (rows or {}).get(name, ()))
+            self.replace(name, inputs.get(name, ()))
 
     @property
     def spark(self) -> SparkSession:
@@ -92,7 +98,7 @@ class ReplicationState(WithAliases):
     def tables(self) -> ArrowTables:
         """The present content as Arrow tables, for API users. Code in the package uses `relation` or `node` instead."""
         frozen = self.copy()
-        return ArrowTables(ROUND_INPUTS, frozen.relation, lambda: frozen.spark)
+        return ArrowTables(with_released_keys(dict.fromkeys(ROUND_INPUTS)), frozen.relation, lambda: frozen.spark)
 
     def copy(self) -> ReplicationState:
         """Return an independent state with the same content. No rows are copied."""
@@ -102,11 +108,11 @@ class ReplicationState(WithAliases):
 
     def table(self, name: str) -> StateTable:
         """Return a table with its caches."""
-        return self._tables[name]
+        return self._tables[current_table(name)]
 
     def relation(self, name: str) -> Relation:
         """Return the current rows of a table."""
-        return self._tables[name].whole()
+        return self.table(name).whole()
 
     def node(self, name: str) -> DataFrame:
         """Return a table as a graph input, to be passed to a rule and run by `evaluator`."""
@@ -129,15 +135,15 @@ class ReplicationState(WithAliases):
 
     def load_from(self, name: str, load: Callable[[], Relation]) -> None:
         """Replace a table with rows that are loaded on first use."""
-        self._tables[name] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), cache(load))
+        self._tables[current_table(name)] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), cache(load))
 
     def reload_from(self, name: str, load: Callable[[], Relation]) -> None:
         """Switch an uncached table to `load`, which must return the same rows, so that its scratch data can be released."""
-        self._tables[name] = self._tables[name].reloaded(load)
+        self._tables[current_table(name)] = self.table(name).reloaded(load)
 
     def replace(self, name: str, rows: Rows) -> None:
         """Replace the content of a table in memory only. Unlike an `update`, the change is not written to the lake."""
-        self._tables[name] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), self._relation(name, rows))
+        self._tables[current_table(name)] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), self._relation(name, rows))
 
     def append(self, name: str, rows: Rows) -> None:
         """Add rows to a table in memory only. Unlike an `update`, the change is not written to the lake."""
@@ -151,27 +157,27 @@ class ReplicationState(WithAliases):
 
     def update(self, updates: Mapping[str, Relation]) -> None:
         """Apply materialized updates (`rules.transitions`). Rows without a `deleted` column replace the rows of their keys."""
-        for name, rows in updates.items():
+        for name, rows in zip(map(current_table, updates), updates.values(), strict=True):
             if rows.is_empty:
                 continue
             marked = rows if "deleted" in rows.columns.names else rows.with_constant("deleted", False)
             update = marked.select(StructType([*SCHEMAS[name], StructField("deleted", BooleanType())]))
             self._tables[name] = self._tables[name].updated(update)
-            if name in STORED_AS:
+            if name in STATE_TABLES:
                 earlier = self._unsaved.get(name)
                 self._unsaved[name] = (
                     combine_updates(self.evaluator, earlier, update, REPLACEMENT_KEYS[name]) if earlier else update
                 )
 
     def take_unsaved(self) -> dict[str, Relation]:
-        """Return the updates since the last call, by the name of the Delta table to which they must be appended."""
+        """Return the updates since the last call, which must be appended to the Delta tables of the same names."""
         unsaved, self._unsaved = self._unsaved, {}
-        return {STORED_AS[name]: update for name, update in unsaved.items()}
+        return unsaved
 
     def next_work(self, suspended: Collection[str]) -> dict[str, Work]:
         """Return the pending messages and tasks of each organization that has any."""
         work = scheduling.next_work(
-            self.table("mail").materialized().node,
+            self.table("in_flight").materialized().node,
             self.node("agenda"),
             conditions=self.node("conditions"),
             suspended=organizations(suspended).node,

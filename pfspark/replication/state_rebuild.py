@@ -14,26 +14,26 @@ from pfspark.model.keys import MESSAGE_KEY, PEER_KEY, REPLICA_KEY, REPLICA_ORIGI
 from pfspark.replication import tree_rebuild
 from pfspark.replication.directory import newest
 from pfspark.rules import backfill, hierarchy, intake, state, transfer, transitions
-from pfspark.spark.conversion import schema_of
+from pfspark.spark.conversion import input_schema
 from pfspark.spark.dag import rule, source
 from pfspark.spark.relation import Relation
 
-HIERARCHY_TABLES = ("tree", "folders", "lists")
+HIERARCHY_TABLES = ("folder_properties", "hierarchy", "replica_lists")
 """The tables that are built together from the changes of the hierarchy."""
 
 PER_STORE_TABLES = ("state", "replicas", "backfill", "agenda")
 """The history tables with per-store state. A restore supersedes the store's earlier rows in them."""
 
 
-@rule("mail")
+@rule("in_flight")
 def in_flight(messages: DataFrame, *, receipts: DataFrame) -> DataFrame:
-    """Return the deliveries in flight (`mail`): one row per message and recipient that has no receipt yet."""
+    """Return the rows of `in_flight`: one per message and recipient that has no receipt yet."""
     return transitions.deliveries(messages).join(
         transitions.received_deliveries(receipts), [*MESSAGE_KEY, "recipient"], "left_anti"
     )
 
 
-@rule("array")
+@rule("backfill_array")
 def backfill_array(backfill_events: DataFrame, *, state_table: DataFrame, replicas: DataFrame, created: DataFrame) -> DataFrame:
     """Rebuild the backfill array: each replica's unfilled gaps, recorded since it was last created.
 
@@ -72,9 +72,9 @@ def creation_rounds(replica_history: DataFrame) -> DataFrame:
     return since_removal.groupBy(*REPLICA_KEY).agg(F.min("round").alias("since_round"))
 
 
-@rule("contacts")
+@rule("peer_contacts")
 def contacts(receipts: DataFrame, backfill_events: DataFrame) -> DataFrame:
-    """Rebuild `contacts`: when each store last received a message from each peer, and last sent it a request.
+    """Rebuild `peer_contacts`: when each store last received a message from each peer, and last sent it a request.
 
     Rounds maintain the same view incrementally in `rules.source_ranking`.
     """
@@ -150,10 +150,10 @@ def pending_tasks(agenda: DataFrame) -> DataFrame:
     return newest(agenda, TASK_KEY, "round").where("due is not null")
 
 
-@rule("lists")
-def lists_of(stores: DataFrame, *, tree: DataFrame, folders: DataFrame) -> DataFrame:
-    """Rebuild each store's replica lists (`lists`). A store without folders still has the hierarchy's replica list."""
-    return hierarchy.lists(tree, folders=folders).unionByName(hierarchy.hierarchy_list(stores))
+@rule("replica_lists")
+def lists_of(stores: DataFrame, *, folder_properties: DataFrame, folders: DataFrame) -> DataFrame:
+    """Rebuild each store's replica lists. A store without folders still has the hierarchy's replica list."""
+    return hierarchy.lists(folder_properties, folders=folders).unionByName(hierarchy.hierarchy_list(stores))
 
 
 def per_store_rows(read: Callable[[str], DataFrame], restored: DataFrame) -> dict[str, DataFrame]:
@@ -172,15 +172,15 @@ def graph() -> dict[str, DataFrame]:
     trees = tree_rebuild.rebuild(source("changes"), state_table=state_table, replicas=replicas, by_object=source("object_merge"))
     unreceived = in_flight(source("messages"), receipts=source("receipts"))
     return {
-        "mail": transfer.local_only(unreceived, remote=source("remote"), column="recipient"),
-        "contacts": contacts(source("receipts"), store_rows["backfill"]),
-        "lives": state.peer_incarnations(
-            accepted, statuses=source("messages"), incarnations=Relation.empty(schema_of("lives")).node
+        "in_flight": transfer.local_only(unreceived, remote=source("remote"), column="recipient"),
+        "peer_contacts": contacts(source("receipts"), store_rows["backfill"]),
+        "peer_incarnations": state.peer_incarnations(
+            accepted, statuses=source("messages"), incarnations=Relation.empty(input_schema("peer_incarnations")).node
         ),
-        "tree": trees.tree,
-        "array": backfill_array(
+        "folder_properties": trees.folder_properties,
+        "backfill_array": backfill_array(
             store_rows["backfill"], state_table=state_table, replicas=replicas, created=creation_rounds(store_rows["replicas"])
         ),
-        "folders": trees.folders,
-        "lists": lists_of(source("stores"), tree=trees.tree, folders=trees.folders),
+        "hierarchy": trees.hierarchy,
+        "replica_lists": lists_of(source("stores"), folder_properties=trees.folder_properties, folders=trees.hierarchy),
     }

@@ -10,7 +10,7 @@ from pfspark.model.keys import STORE_KEY
 from pfspark.model.round_data import Hierarchy
 from pfspark.rules import hierarchy, items, state
 from pfspark.rules.dataframe_ops import materialized
-from pfspark.spark.conversion import schema_of
+from pfspark.spark.conversion import input_schema
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
@@ -21,19 +21,21 @@ def rebuild(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, 
     `by_object` lists the organizations that merge whole objects.
     """
     held = state.contents_of(state_table, replicas=replicas)
-    empty = Relation.empty(schema_of("tree")).node
-    tree = hierarchy.merge(empty, materialized(items.held_versions(of_hierarchy(changes), applied=held)), by_object=by_object)
-    folders = hierarchy.folders(tree)
-    return Hierarchy(tree, folders, hierarchy.lists(tree, folders=folders))
+    empty = Relation.empty(input_schema("folder_properties")).node
+    folder_properties = hierarchy.merge(
+        empty, materialized(items.held_versions(of_hierarchy(changes), applied=held)), by_object=by_object
+    )
+    folders = hierarchy.folders(folder_properties)
+    return Hierarchy(folder_properties, folders, hierarchy.lists(folder_properties, folders=folders))
 
 
 @rule("orgs")
-def outdated(tree: DataFrame, *, by_object: DataFrame) -> DataFrame:
+def outdated(folder_properties: DataFrame, *, by_object: DataFrame) -> DataFrame:
     """Return the organizations in which a store's tree was not built with the current merge policy.
 
     A tree built by merging whole objects is recognized by its `WHOLE_OBJECT` property.
     """
-    per_store = tree.groupBy(*STORE_KEY).agg(F.max(F.col("property") == WHOLE_OBJECT).alias("built_by_object"))
+    per_store = folder_properties.groupBy(*STORE_KEY).agg(F.max(F.col("property") == WHOLE_OBJECT).alias("built_by_object"))
     compared = per_store.join(by_object.withColumn("merges_objects", F.lit(True)), "org", "left")
     return compared.where("built_by_object != coalesce(merges_objects, false)").select("org").distinct()
 

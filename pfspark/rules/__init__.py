@@ -47,9 +47,9 @@ The columns of each result are defined in `pfspark.model.intermediate_schemas`. 
 | `clock` | One row per organization in the round, with its time `now` and its policy as columns |
 | `conditions` | Whether a store is `down` or disconnected (`cut`) |
 | `stores` | The directory: each store with its site and settings |
-| `array` | The backfill array |
+| `folders`, `lists` | Rows of the tables `hierarchy` and `replica_lists` |
 | `heard`, `asked` | When a gap was detected, and when it was last requested |
-| `contacts` | When each store last received a message from each peer, and last sent it a request |
+| `contacts` | Rows of `peer_contacts`: when each store last received a message from each peer, and last sent it a request |
 | `life`, `standing` | The incarnation and the status of a replica |
 | `origin`, `label` | The replica incarnation that assigned a change number, such as `PFS1~2` |
 | `cn_min`, `cn_max` | An inclusive range of change numbers. Ranges are canonical if none overlap or are adjacent. |

@@ -18,7 +18,7 @@ TIMING_COLUMNS = ("heard", "attempt", "asked")
 
 
 @rule("coverage")
-def coverage(held: DataFrame, carried: DataFrame, reported: DataFrame, array: DataFrame) -> DataFrame:
+def coverage(held: DataFrame, carried: DataFrame, reported: DataFrame, backfill_array: DataFrame) -> DataFrame:
     """Split each replica's change numbers into disjoint ranges, and record which inputs cover each range.
 
     The inputs are the ranges that are `held` (counted in `applied`), `carried` by this round's messages (`arriving`), `reported`
@@ -26,7 +26,7 @@ def coverage(held: DataFrame, carried: DataFrame, reported: DataFrame, array: Da
     """
     applied = held.select(*REPLICA_RANGE_KEY, F.lit(1).alias("applied"))
     arriving = carried.select(*REPLICA_RANGE_KEY, F.lit(1).alias("arriving"))
-    return cnset.coverage(REPLICA_ORIGIN_KEY, applied, arriving, reported, array_layer(array))
+    return cnset.coverage(REPLICA_ORIGIN_KEY, applied, arriving, reported, array_layer(backfill_array))
 
 
 @rule("ranges", probed=True)
@@ -35,12 +35,12 @@ def new_ranges(coverage: DataFrame) -> DataFrame:
     return coverage.where("applied = 0 and arriving > 0").select(*REPLICA_RANGE_KEY)
 
 
-def array_layer(array: DataFrame) -> DataFrame:
+def array_layer(backfill_array: DataFrame) -> DataFrame:
     """Convert the backfill array to an input of `cnset.coverage`, with times as integer microseconds.
 
     The ranges of the array never overlap, so summing leaves the times unchanged.
     """
-    return array.select(
+    return backfill_array.select(
         *REPLICA_RANGE_KEY,
         F.lit(1).alias("in_array"),
         F.unix_micros("heard").alias("heard"),
@@ -180,10 +180,10 @@ def unless_suspended(requested: DataFrame, *, lists: DataFrame, clock: DataFrame
     return joined.where(~is_blocked).drop("is_delete_pending", "suspended")
 
 
-@rule("array", drives=("array", "requested"))
-def record_requests(array: DataFrame, *, requested: DataFrame) -> DataFrame:
+@rule("backfill_array", drives=("backfill_array", "requested"))
+def record_requests(backfill_array: DataFrame, *, requested: DataFrame) -> DataFrame:
     """Return the backfill array with the attempt count and request time of each `requested` range updated."""
-    affected = array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+    affected = backfill_array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
     request_layer = requested.select(*REPLICA_RANGE_KEY, F.lit(1).alias("is_requested"), F.unix_micros("now").alias("now"))
     updated = cnset.coverage(REPLICA_ORIGIN_KEY, array_layer(affected), request_layer).select(
         *REPLICA_RANGE_KEY,
@@ -191,7 +191,7 @@ def record_requests(array: DataFrame, *, requested: DataFrame) -> DataFrame:
         (F.col("attempt") + F.col("is_requested")).alias("attempt"),
         F.when(F.col("is_requested") > 0, F.col("now")).otherwise(F.col("asked")).alias("asked"),
     )
-    unaffected = array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
+    unaffected = backfill_array.join(requested.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")
     return unaffected.select(*REPLICA_RANGE_KEY, *TIMING_COLUMNS).unionByName(_with_timestamps(updated))
 
 

@@ -33,7 +33,13 @@ def resolve(edits: DataFrame, *, ids: DataFrame) -> DataFrame:
 
 @rule("validated_folders")
 def validate(
-    edits: DataFrame, *, folders: DataFrame, lists: DataFrame, tree: DataFrame, deleted: DataFrame, too_deep: DataFrame
+    edits: DataFrame,
+    *,
+    folders: DataFrame,
+    lists: DataFrame,
+    folder_properties: DataFrame,
+    deleted: DataFrame,
+    too_deep: DataFrame,
 ) -> DataFrame:
     """Add `reason`, which is null for a valid edit, and `is_listed`: whether the store is on the replica list afterwards.
 
@@ -50,7 +56,9 @@ def validate(
     Source: R11-R19; Q26, R148.
     """
     with_parent_errors = _validate_parents(edits, folders=folders, deleted=deleted, too_deep=too_deep)
-    with_state = _with_folder_state(with_parent_errors, folders=folders, lists=lists, tree=tree, deleted=deleted)
+    with_state = _with_folder_state(
+        with_parent_errors, folders=folders, lists=lists, folder_properties=folder_properties, deleted=deleted
+    )
     no_peers = F.array().cast("array<string>")
     by_folder = with_state.groupBy(*STORE_KEY, "target").agg(
         F.array_sort(F.collect_list(_edit_struct())).alias("edits"),
@@ -66,7 +74,7 @@ def validate(
 
 
 def _with_folder_state(
-    edits: DataFrame, *, folders: DataFrame, lists: DataFrame, tree: DataFrame, deleted: DataFrame
+    edits: DataFrame, *, folders: DataFrame, lists: DataFrame, folder_properties: DataFrame, deleted: DataFrame
 ) -> DataFrame:
     """Add to each edit the state of its target folder at the editing store.
 
@@ -77,7 +85,7 @@ def _with_folder_state(
     states = folders.select(*STORE_KEY, F.col("folder").alias("target"), "dead")
     deletions = deleted.withColumnRenamed("folder", "target")
     is_listed = F.col("property").startswith(REPLICA_PREFIX) & (F.col("value") == Listing.LISTED)
-    listed = _peer_arrays(tree.where(is_listed), edit_refs.peer_of(F.col("property")), "listed")
+    listed = _peer_arrays(folder_properties.where(is_listed), edit_refs.peer_of(F.col("property")), "listed")
     fallback = _peer_arrays(lists.where(F.col("listing") == Listing.LISTED), F.col("peer"), "fallback")
     joined = edits.join(states, folder_key, "left").join(deletions, folder_key, "left")
     return joined.join(listed, folder_key, "left").join(fallback, folder_key, "left")
@@ -222,13 +230,13 @@ def number(validated: DataFrame, *, last_numbers: DataFrame) -> DataFrame:
 
 
 @rule("completed_folders", inline=True)
-def with_properties(numbered: DataFrame, *, tree: DataFrame) -> DataFrame:
+def with_properties(numbered: DataFrame, *, folder_properties: DataFrame) -> DataFrame:
     """Add the change's time (`made_at`) and all properties of its folder, with stamps (`all_properties`; R27, F31).
 
     A new stamp is later than every stamp that the store holds for the folder, so no edit is lost if the clock moves back. An
     automatic edit is stamped just after the change that caused it (`caused_at`) and sets only the store's own replica list entry.
     """
-    stored = tree.withColumnRenamed("folder", "object").join(
+    stored = folder_properties.withColumnRenamed("folder", "object").join(
         numbered.select(*STORE_KEY, "object"), [*STORE_KEY, "object"], "left_semi"
     )
     newest = stored.groupBy(*STORE_KEY, "object").agg(F.max("stamp.at").alias("newest"))

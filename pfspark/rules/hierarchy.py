@@ -30,14 +30,14 @@ from pfspark.rules import ancestors, edit_refs
 from pfspark.spark.dag import rule
 
 
-@rule(like="tree", probed=True)
-def properties(tree: DataFrame, *, names: tuple[str, ...]) -> DataFrame:
-    """Return the rows of `tree` for the named properties."""
-    return tree.where(F.col("property").isin(*names))
+@rule(like="folder_properties", probed=True)
+def properties(folder_properties: DataFrame, *, names: tuple[str, ...]) -> DataFrame:
+    """Return the rows of `folder_properties` for the named properties."""
+    return folder_properties.where(F.col("property").isin(*names))
 
 
-@rule("tree", drives=("changes",))
-def merge(tree: DataFrame, changes: DataFrame, *, by_object: DataFrame) -> DataFrame:
+@rule("folder_properties", drives=("changes",))
+def merge(folder_properties: DataFrame, changes: DataFrame, *, by_object: DataFrame) -> DataFrame:
     """Merge hierarchy changes into the tree of their `store`, and return the rows of the affected folders.
 
     The highest stamp wins, so the result does not depend on the order or repetition of changes. In the organizations listed in
@@ -60,14 +60,18 @@ def merge(tree: DataFrame, changes: DataFrame, *, by_object: DataFrame) -> DataF
     objects = versions.join(by_object, "org", "left_semi").select(
         *REPLICA_KEY, "object_order", F.lit(WHOLE_OBJECT).alias("property"), marker, "stamp"
     )
-    return _merge_properties(tree, property_rows.unionByName(objects), by_object=by_object)
+    return _merge_properties(folder_properties, property_rows.unionByName(objects), by_object=by_object)
 
 
-@rule("tree")
-def merged_views(tree: DataFrame) -> DataFrame:
-    """Return the tree that the stores in `tree` will share once they have exchanged their changes. Its `store` is empty."""
-    by_object = tree.where(F.col("property") == WHOLE_OBJECT).select("org").distinct()
-    return _merge_properties(tree.limit(0), _stored_properties(tree, tree).withColumn("store", F.lit("")), by_object=by_object)
+@rule("folder_properties")
+def merged_views(folder_properties: DataFrame) -> DataFrame:
+    """Return the tree that the given stores will share once they have exchanged their changes. Its `store` is empty."""
+    by_object = folder_properties.where(F.col("property") == WHOLE_OBJECT).select("org").distinct()
+    return _merge_properties(
+        folder_properties.limit(0),
+        _stored_properties(folder_properties, folder_properties).withColumn("store", F.lit("")),
+        by_object=by_object,
+    )
 
 
 def _stamp_order(stamp: Column) -> Column:
@@ -76,8 +80,8 @@ def _stamp_order(stamp: Column) -> Column:
     return key.alias("order")
 
 
-def _merge_properties(tree: DataFrame, incoming: DataFrame, *, by_object: DataFrame) -> DataFrame:
-    """Merge the properties in `incoming` into `tree` and return the rows of the affected folders.
+def _merge_properties(folder_properties: DataFrame, incoming: DataFrame, *, by_object: DataFrame) -> DataFrame:
+    """Merge the properties in `incoming` into `folder_properties` and return the rows of the affected folders.
 
     When merging by property, the value with the highest stamp wins. In the organizations listed in `by_object`, the properties of
     the winning object apply: user changes take precedence over automatic ones, then the highest stamp wins. Deletions and a
@@ -85,7 +89,7 @@ def _merge_properties(tree: DataFrame, incoming: DataFrame, *, by_object: DataFr
     them, it is kept under its name prefixed with `*` (`WHOLE_OBJECT`), because it applies again if another object wins (F31).
     """
     candidates = (
-        _stored_properties(tree, incoming)
+        _stored_properties(folder_properties, incoming)
         .unionByName(incoming)
         .join(by_object.select("org", F.lit(True).alias("merges_by_object")), "org", "left")
     )
@@ -101,7 +105,7 @@ def _merge_properties(tree: DataFrame, incoming: DataFrame, *, by_object: DataFr
     )
 
 
-def _stored_properties(tree: DataFrame, incoming: DataFrame) -> DataFrame:
+def _stored_properties(folder_properties: DataFrame, incoming: DataFrame) -> DataFrame:
     """Return the stored properties of the folders in `incoming`, including overridden ones under their plain names.
 
     `object_order` is the sort key of the object that has won so far.
@@ -111,7 +115,7 @@ def _stored_properties(tree: DataFrame, incoming: DataFrame) -> DataFrame:
     winner = F.struct(F.col("value").isNull().alias("is_user_change"), _stamp_order(F.col("stamp")))
     plain_name = F.when(is_overruled, F.expr(f"substring(property, {len(WHOLE_OBJECT) + 1})")).otherwise(F.col("property"))
     return (
-        tree.join(incoming.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+        folder_properties.join(incoming.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
         .withColumn("object_order", F.max(F.when(is_object, winner)).over(Window.partitionBy(*REPLICA_KEY)))
         .withColumn("property", plain_name)
     )
@@ -133,19 +137,19 @@ def object_merge_orgs(clock: DataFrame) -> DataFrame:
     return clock.where("hierarchy_merge = 'object'").select("org")
 
 
-@rule("tree", drives=("changed",))
-def trees_of_stores(tree: DataFrame, changed: DataFrame) -> DataFrame:
+@rule("folder_properties", drives=("changed",))
+def trees_of_stores(folder_properties: DataFrame, changed: DataFrame) -> DataFrame:
     """Return the complete trees of the stores that have a row in `changed`."""
-    return tree.join(changed.select(*STORE_KEY), list(STORE_KEY), "left_semi")
+    return folder_properties.join(changed.select(*STORE_KEY), list(STORE_KEY), "left_semi")
 
 
-def folders(tree: DataFrame) -> DataFrame:
+def folders(folder_properties: DataFrame) -> DataFrame:
     """Return each store's folders with `parent` and `dead`: whether the folder or an ancestor is deleted (R140).
 
     A deletion propagates `ancestors.MAX_DEPTH` levels down. A folder further below the deleted one, which only merging can
     produce, survives. It does so on all stores and without affecting other folders.
     """
-    rows = folder_rows(tree)
+    rows = folder_rows(folder_properties)
     dead = directly_deleted(rows)
     ancestor_links = parent_links(rows, dead=dead)
     for _ in range(ancestors.doublings(ancestors.MAX_DEPTH)):
@@ -153,10 +157,10 @@ def folders(tree: DataFrame) -> DataFrame:
     return mark_dead(rows, dead=dead)
 
 
-@rule("folders")
-def folder_rows(tree: DataFrame) -> DataFrame:
+@rule("hierarchy")
+def folder_rows(folder_properties: DataFrame) -> DataFrame:
     """Pivot the tree to one row per store and folder, with `parent` and whether the folder itself is deleted."""
-    return tree.groupBy(*REPLICA_KEY).agg(
+    return folder_properties.groupBy(*REPLICA_KEY).agg(
         F.max(F.when(F.col("property") == PARENT, F.col("value"))).alias("parent"),
         F.coalesce(F.max(F.col("property") == DELETED), F.lit(False)).alias("dead"),
     )
@@ -193,7 +197,7 @@ def mark_dead(rows: DataFrame, *, dead: DataFrame) -> DataFrame:
     )
 
 
-@rule("folders")
+@rule("hierarchy")
 def changed_folders(folders: DataFrame, *, before: DataFrame, updated: DataFrame) -> DataFrame:
     """Return the folders that have an `updated` property or differ from `before`.
 
@@ -203,8 +207,8 @@ def changed_folders(folders: DataFrame, *, before: DataFrame, updated: DataFrame
     return folders.subtract(before).unionByName(touched).distinct()
 
 
-@rule("lists")
-def lists(tree: DataFrame, *, folders: DataFrame) -> DataFrame:
+@rule("replica_lists")
+def lists(folder_properties: DataFrame, *, folders: DataFrame) -> DataFrame:
     """Return the replica lists of live folders: one row per store, folder and peer, with the peer's `listing`.
 
     If merging would leave a list empty, the replica whose removal has the highest stamp stays listed, which preserves the last
@@ -212,8 +216,8 @@ def lists(tree: DataFrame, *, folders: DataFrame) -> DataFrame:
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> entries = {"replica:PFS1": "listed", "replica:PFS2": "removed"}
-    >>> tree = frame("tree", *({**key, "property": name, "value": value} for name, value in entries.items()))
-    >>> lists(tree, folders=frame("folders", {**key, "dead": False})).select("peer", "listing").orderBy("peer").show()
+    >>> rows = frame("folder_properties", *({**key, "property": name, "value": value} for name, value in entries.items()))
+    >>> lists(rows, folders=frame("hierarchy", {**key, "dead": False})).select("peer", "listing").orderBy("peer").show()
     +----+-------+
     |peer|listing|
     +----+-------+
@@ -223,7 +227,7 @@ def lists(tree: DataFrame, *, folders: DataFrame) -> DataFrame:
 
     Source: R14, R58; D2, D4, D10.
     """
-    entries = tree.where(F.col("property").startswith(REPLICA_PREFIX) & F.col("value").isin(*Listing)).select(
+    entries = folder_properties.where(F.col("property").startswith(REPLICA_PREFIX) & F.col("value").isin(*Listing)).select(
         *REPLICA_KEY,
         edit_refs.peer_of(F.col("property")).alias("peer"),
         F.when(F.col("value") == Listing.LEAVING, Listing.REMOVED).otherwise(F.col("value")).alias("listing"),

@@ -27,10 +27,10 @@ class AuditedState:
     changes: DataFrame
     replicas: DataFrame
     state: DataFrame
-    array: DataFrame
-    folders: DataFrame
-    lists: DataFrame
-    lives: DataFrame
+    backfill_array: DataFrame
+    hierarchy: DataFrame
+    replica_lists: DataFrame
+    peer_incarnations: DataFrame
     remote: DataFrame
     floors: DataFrame
 
@@ -70,7 +70,7 @@ def _applied(audited: AuditedState) -> DataFrame:
 
 def _dead_folders(audited: AuditedState) -> DataFrame:
     """Return the folders that at least one store sees as deleted."""
-    return audited.folders.where("dead").select(*FOLDER_KEY).distinct()
+    return audited.hierarchy.where("dead").select(*FOLDER_KEY).distinct()
 
 
 def numbered_locally(rows: DataFrame, *, remote: DataFrame, floors: DataFrame) -> DataFrame:
@@ -123,45 +123,46 @@ def unassigned_numbers(audited: AuditedState) -> DataFrame:
 
 def applied_gaps(audited: AuditedState) -> DataFrame:
     """Return the ranges that are both applied and in the backfill array (I8, R90)."""
-    return cnset.intersect(audited.array, _applied(audited), REPLICA_ORIGIN_KEY)
+    return cnset.intersect(audited.backfill_array, _applied(audited), REPLICA_ORIGIN_KEY)
 
 
 def unrecorded_gaps(audited: AuditedState) -> DataFrame:
     """Return the ranges that a peer can supply but an active replica neither holds nor tracks as a gap (I8, R88)."""
     active = audited.replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY)
-    sources = audited.lists.where((F.col("peer") != F.col("store")) & (F.col("listing") != Listing.GONE)).select(
+    sources = audited.replica_lists.where((F.col("peer") != F.col("store")) & (F.col("listing") != Listing.GONE)).select(
         *REPLICA_KEY, "peer"
     )
     peer_rows = audited.state.withColumn("peer", cnset.store_of("about")).join(sources, [*REPLICA_KEY, "peer"], "left_semi")
-    current = peer_rows.join(audited.lives, [*REPLICA_KEY, "peer"], "left").where(
+    current = peer_rows.join(audited.peer_incarnations, [*REPLICA_KEY, "peer"], "left").where(
         cnset.life_of("about") >= F.coalesce("life", F.lit(1))
     )
     reported, empty = (current.where(F.col("entry") == entry) for entry in (Entry.REPORTED, Entry.EMPTY))
     available = cnset.subtract(reported, empty, (*REPLICA_ORIGIN_KEY, "about")).join(active, list(REPLICA_KEY), "left_semi")
     return cnset.subtract(
         available,
-        _applied(audited).select(*REPLICA_RANGE_KEY).unionByName(audited.array.select(*REPLICA_RANGE_KEY)),
+        _applied(audited).select(*REPLICA_RANGE_KEY).unionByName(audited.backfill_array.select(*REPLICA_RANGE_KEY)),
         REPLICA_ORIGIN_KEY,
     )
 
 
 def orphaned_gaps(audited: AuditedState) -> DataFrame:
     """Return the backfill array entries of erased replicas, which would never be requested (I9, R92)."""
-    return audited.array.join(_current_labels(audited.replicas), list(REPLICA_KEY), "left_anti")
+    return audited.backfill_array.join(_current_labels(audited.replicas), list(REPLICA_KEY), "left_anti")
 
 
 def resurrected(audited: AuditedState) -> DataFrame:
     """Return the folders that a store sees as live although it has applied their deletion (I14, R140)."""
     deleted = audited.changes.where((F.col("folder") == HIERARCHY) & (F.col("action") == Action.DELETE_FOLDER))
     applied_deletions = cnset.within(deleted, _applied(audited).select(*REPLICA_RANGE_KEY), ORIGIN_KEY)
-    alive = audited.folders.where("not dead").select(*REPLICA_KEY)
+    alive = audited.hierarchy.where("not dead").select(*REPLICA_KEY)
     return applied_deletions.select(*STORE_KEY, F.col("object").alias("folder")).join(alive, list(REPLICA_KEY), "left_semi")
 
 
 def unknown_stores(audited: AuditedState) -> DataFrame:
     """Return the rows that refer to a store that is not in their organization (I15)."""
     keyed = [
-        frame.select(*STORE_KEY) for frame in (audited.state, audited.replicas, audited.array, audited.folders, audited.lists)
+        frame.select(*STORE_KEY)
+        for frame in (audited.state, audited.replicas, audited.backfill_array, audited.hierarchy, audited.replica_lists)
     ]
     return reduce(DataFrame.unionByName, keyed).join(audited.stores, list(STORE_KEY), "left_anti")
 
@@ -202,7 +203,7 @@ def diverged(audited: AuditedState, *, in_flight: DataFrame, agenda: DataFrame, 
     replicates.
     """
     tasks = agenda.where(~F.col("why").isin(TaskKind.EXPIRE, TaskKind.ERASE))
-    busy = [frame.select(*FOLDER_KEY) for frame in (in_flight, tasks, audited.array)]
+    busy = [frame.select(*FOLDER_KEY) for frame in (in_flight, tasks, audited.backfill_array)]
     active = audited.replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).join(repeating, "org", "left_semi")
     retired = audited.stores.where("retired").select(*STORE_KEY, F.lit(HIERARCHY).alias("folder"))
     candidates = active.join(retired, list(REPLICA_KEY), "left_anti")

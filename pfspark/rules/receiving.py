@@ -36,7 +36,7 @@ def validate(delivered: DataFrame, *, replicas: DataFrame, folders: DataFrame) -
     >>> to = {"org": "o", "recipient": "PFS1"}
     >>> messages = frame("delivered", *({**to, "folder": folder} for folder in ("PFS1:1", "PFS1:2", "PFS1:3")))
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
-    >>> folders = frame("folders", {**key, "dead": False}, {**key, "folder": "PFS1:2", "dead": False})
+    >>> folders = frame("hierarchy", {**key, "dead": False}, {**key, "folder": "PFS1:2", "dead": False})
     >>> active = frame("replicas", {**key, "standing": "active"})
     >>> validate(messages, replicas=active, folders=folders).select("folder", "reason").orderBy("folder").show()
     +------+---------------+

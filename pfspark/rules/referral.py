@@ -30,7 +30,7 @@ def refer(readers: DataFrame, *, lists: DataFrame, replicas: DataFrame, stores: 
     >>> costs = (("Redmond", 10), ("London", 5))
     >>> links = frame("links", *({"org": "o", "from_site": "Paris", "to_site": site, "cost": cost} for site, cost in costs))
     >>> entries = (("PFS1", "listed"), ("PFS2", "listed"), ("PFS4", "removed"))
-    >>> lists = frame("lists", *({**key, "peer": peer, "listing": listing} for peer, listing in entries))
+    >>> lists = frame("replica_lists", *({**key, "peer": peer, "listing": listing} for peer, listing in entries))
     >>> result = refer(frame("keys", key), lists=lists, replicas=frame("replicas"), stores=stores, links=links)
     >>> result.select("peer", "cost", "rank", "cheapest").orderBy("rank").show()
     +----+----+----+--------+

@@ -70,7 +70,7 @@ def departing_replicas(before: DataFrame, released: DataFrame, *, replicas: Data
 
 
 @rule("keys", drives=("changed",))
-def unlisted(replicas: DataFrame, *, changed: DataFrame, tree: DataFrame) -> DataFrame:
+def unlisted(replicas: DataFrame, *, changed: DataFrame, folder_properties: DataFrame) -> DataFrame:
     """Return the delete-pending replicas of `changed` folders whose replica list does not show them as removed.
 
     This happens when merging by object lets a change without their entry override the one that added or removed them. Peers would
@@ -79,7 +79,7 @@ def unlisted(replicas: DataFrame, *, changed: DataFrame, tree: DataFrame) -> Dat
     Source: D3, D6; F31 for merging by object.
     """
     is_removed = F.col("value").isin(Listing.REMOVED, Listing.LEAVING)
-    shown_as_removed = tree.where((F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")) & is_removed)
+    shown_as_removed = folder_properties.where((F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")) & is_removed)
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING).select(*REPLICA_KEY)
     return delete_pending.join(changed.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").join(
         shown_as_removed, list(REPLICA_KEY), "left_anti"
@@ -101,24 +101,26 @@ def removed_again(replicas: DataFrame, *, lists: DataFrame) -> DataFrame:
 
 
 @rule("automatic_edits", inline=True)
-def announce_delete_pending(unlisted: DataFrame, *, tree: DataFrame, clock: DataFrame) -> DataFrame:
+def announce_delete_pending(unlisted: DataFrame, *, folder_properties: DataFrame, clock: DataFrame) -> DataFrame:
     """Return an automatic edit for each `unlisted` replica that marks it as delete pending in its list (D3, F31).
 
     These edits precede all others in the round. Each is stamped just after the newest property that the store holds for the
     folder; there is no edit if it holds none.
     """
-    newest = tree.groupBy(*REPLICA_KEY).agg(F.max("stamp.at").alias("caused_at"))
+    newest = folder_properties.groupBy(*REPLICA_KEY).agg(F.max("stamp.at").alias("caused_at"))
     return _announcements(Listing.LEAVING, unlisted.join(newest, list(REPLICA_KEY)), clock, base_position=BEFORE_ALL)
 
 
 @rule("automatic_edits", drives=("transitions", "removed_again"), inline=True)
-def announce_gone(transitions: DataFrame, *, removed_again: DataFrame, tree: DataFrame, clock: DataFrame) -> DataFrame:
+def announce_gone(
+    transitions: DataFrame, *, removed_again: DataFrame, folder_properties: DataFrame, clock: DataFrame
+) -> DataFrame:
     """Return an automatic edit for each released or `removed_again` replica that marks it as gone in its list (D9).
 
     These edits follow all others in the round. Each is stamped just after the removal that it completes, so it cannot override a
     later edit that lists the replica again.
     """
-    own_entries = tree.where(F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")).select(
+    own_entries = folder_properties.where(F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")).select(
         *REPLICA_KEY, F.col("stamp.at").alias("caused_at")
     )
     gone = transitions.where(F.col("standing") == ReplicaStatus.DELETE_NOW).select(*REPLICA_KEY).unionByName(removed_again)

@@ -66,7 +66,7 @@ def agenda(backup: DataFrame, *, current: DataFrame, clocks: DataFrame) -> DataF
     return tasks.withColumn("due", F.when(is_moved, next_maintenance).otherwise(F.col("due"))).drop("now", "in_maintenance")
 
 
-@rule("contacts")
+@rule("peer_contacts")
 def contacts(current: DataFrame, *, backup: DataFrame) -> DataFrame:
     """Keep the time of each peer's last message, and restore the time of the last request to it.
 
@@ -78,7 +78,7 @@ def contacts(current: DataFrame, *, backup: DataFrame) -> DataFrame:
     return both.withColumn("silent", F.when(no_message_since, F.col("silent"))).drop("heard_at_backup")
 
 
-@rule("lists")
+@rule("replica_lists")
 def lists(backup: DataFrame, current: DataFrame) -> DataFrame:
     """Restore the replica lists of content folders. The hierarchy keeps its current list, which is that of all stores."""
     return backup.where(F.col("folder") != HIERARCHY).unionByName(current.where(F.col("folder") == HIERARCHY))
@@ -91,14 +91,14 @@ def with_restore_time(rows: DataFrame, *, clocks: DataFrame) -> DataFrame:
 
 
 @rule("backfill")
-def backfill_events(array: DataFrame, contacts: DataFrame) -> DataFrame:
+def backfill_events(backfill_array: DataFrame, contacts: DataFrame) -> DataFrame:
     """Return `backfill` events from which the restored backfill array and contacts can be rebuilt.
 
     A gap gets one event for its detection and one per request. The rebuild sums `at - since` over the requests, so these columns
     are chosen to add up to the time of the last request.
     """
     attempt = F.col("attempt")
-    gaps = array.withColumn("attempt", F.explode(F.sequence(F.lit(0).cast("bigint"), attempt))).select(
+    gaps = backfill_array.withColumn("attempt", F.explode(F.sequence(F.lit(0).cast("bigint"), attempt))).select(
         *REPLICA_RANGE_KEY,
         "attempt",
         F.when(attempt == 0, BackfillStep.HEARD).otherwise(BackfillStep.ASKED).alias("step"),

@@ -36,6 +36,6 @@ def misnumbered(issued: DataFrame, *, last_assigned: DataFrame) -> DataFrame:
 
 
 @rule("violations", inline=True)
-def applied_gaps(array: DataFrame, *, applied: DataFrame) -> DataFrame:
+def applied_gaps(backfill_array: DataFrame, *, applied: DataFrame) -> DataFrame:
     """Return the applied ranges that are in the backfill array (I8), with the columns of `misnumbered`."""
-    return cnset.intersect(array, applied, REPLICA_ORIGIN_KEY).select(*REPLICA_RANGE_KEY, F.lit("I8").alias("check"))
+    return cnset.intersect(backfill_array, applied, REPLICA_ORIGIN_KEY).select(*REPLICA_RANGE_KEY, F.lit("I8").alias("check"))

@@ -82,7 +82,7 @@ def resolve_references(references: DataFrame, *, changes: DataFrame) -> DataFram
     return changes.join(edits, list(EDIT_KEY)).select("org", F.inline(mentions)).distinct()
 
 
-@rule("mail", needs=("in_flight", "orgs"))
+@rule("in_flight", needs=("in_flight", "orgs"))
 def hierarchy_messages(in_flight: DataFrame, *, orgs: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the due messages that carry hierarchy changes."""
     return _due(in_flight, clock).where(F.col("type").isin(*HIERARCHY_TYPES)).join(orgs, "org", "left_semi").drop("now")

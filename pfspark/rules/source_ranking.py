@@ -213,7 +213,7 @@ def responders(
     stores: DataFrame,
     links: DataFrame,
     contacts: DataFrame,
-    tree: DataFrame,
+    folder_properties: DataFrame,
     clock: DataFrame,
 ) -> DataFrame:
     """Return the peers that must answer each new status request.
@@ -235,7 +235,7 @@ def responders(
     )
     with_criteria = _with_criteria(candidates, stores=stores, links=links, contacts=contacts, clock=clock)
     active = contacts.select(*PEER_KEY, F.col("sent").isNotNull().alias("is_active"))
-    listed_at = tree.where(F.col("property").startswith(REPLICA_PREFIX)).select(
+    listed_at = folder_properties.where(F.col("property").startswith(REPLICA_PREFIX)).select(
         *REPLICA_KEY, edit_refs.peer_of(F.col("property")).alias("peer"), F.col("stamp.at").alias("listed_at")
     )
     ranked = _with_ranks(with_criteria.join(active, list(PEER_KEY), "left").join(listed_at, [*REPLICA_KEY, "peer"], "left"))
@@ -277,9 +277,9 @@ def _with_ranks(candidates: DataFrame) -> DataFrame:
     )
 
 
-@rule("contacts", drives=("delivered",))
+@rule("peer_contacts", drives=("delivered",))
 def record_senders(contacts: DataFrame, *, delivered: DataFrame) -> DataFrame:
-    """Return the updated `contacts` rows of the peers from which a message arrives in this round.
+    """Return the updated `peer_contacts` rows of the peers from which a message arrives in this round.
 
     Any message makes its sender available again, even for the requests of the same round.
 
@@ -300,9 +300,9 @@ def record_senders(contacts: DataFrame, *, delivered: DataFrame) -> DataFrame:
     )
 
 
-@rule("contacts", drives=("requested", "responders"))
+@rule("peer_contacts", drives=("requested", "responders"))
 def record_requests(contacts: DataFrame, *, requested: DataFrame, responders: DataFrame) -> DataFrame:
-    """Return the updated `contacts` rows of the peers that are sent a request in this round.
+    """Return the updated `peer_contacts` rows of the peers that are sent a request in this round.
 
     A peer becomes unavailable when the retry is due, unless a message from it arrives first.
 

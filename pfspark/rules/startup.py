@@ -33,7 +33,7 @@ def join_requests(
     return _tasks(members.join(established, list(STORE_KEY), "left_anti"), TaskKind.ASK, since=F.lit(None))
 
 
-@rule("lists")
+@rule("replica_lists")
 def hierarchy_lists(stores: DataFrame) -> DataFrame:
     """Return each store's replica list for the hierarchy: all stores that are not retired."""
     return hierarchy.hierarchy_list(stores)
@@ -49,9 +49,9 @@ def review_tasks(replicas: DataFrame, *, clocks: DataFrame) -> DataFrame:
 
 
 @rule(like="replicas", inline=True)
-def with_gaps(replicas: DataFrame, *, array: DataFrame) -> DataFrame:
+def with_gaps(replicas: DataFrame, *, backfill_array: DataFrame) -> DataFrame:
     """Return the hierarchy replicas and the replicas that have an entry in the backfill array (R134)."""
-    gaps = array.select(*REPLICA_KEY, F.lit(True).alias("gap")).distinct()
+    gaps = backfill_array.select(*REPLICA_KEY, F.lit(True).alias("gap")).distinct()
     return replicas.join(gaps, list(REPLICA_KEY), "left").where(F.col("gap") | (F.col("folder") == HIERARCHY)).drop("gap")
 
 

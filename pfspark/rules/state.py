@@ -35,7 +35,7 @@ def received_reports(accepted: DataFrame, *, statuses: DataFrame, recorded: Data
     >>> messages = frame("delivered", *({"org": "o", "folder": "1-1", "message_id": "m", "sender": "PFS1", "recipient": to}
     ...                                 for to in ("PFS2", "PFS3")))
     >>> entry = {"about": "PFS1", "entry": "reported", "origin": "PFS1", "cn_min": 1, "cn_max": 6}
-    >>> statuses = frame("letters", {"org": "o", "message_id": "m", "status": [entry]})
+    >>> statuses = frame("in_flight_statuses", {"org": "o", "message_id": "m", "status": [entry]})
     >>> recorded = frame("peer_reports", *({**entry, "org": "o", "folder": "1-1", "store": store, "cn_max": last}
     ...                               for store, last in {"PFS2": 9, "PFS3": 4}.items()))
     >>> reports = received_reports(messages, statuses=statuses, recorded=recorded)
@@ -122,7 +122,7 @@ def inherited_rows(rows: DataFrame, *, restarted: DataFrame) -> DataFrame:
     return previous.select(*REPLICA_KEY, "entry", F.col("new_label").alias("about"), "origin", "cn_min", "cn_max", "relayed")
 
 
-@rule("lives", amends="incarnations")
+@rule("peer_incarnations", amends="incarnations")
 def peer_incarnations(accepted: DataFrame, *, statuses: DataFrame, incarnations: DataFrame) -> DataFrame:
     """Return the newest incarnation (`life`) that each store has seen of each peer's replica, if it is above 1.
 
@@ -178,7 +178,7 @@ def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataF
     >>> report = {**key, "entry": "reported", "origin": "PFS2", "cn_min": 1, "cn_max": 9}
     >>> reports = frame("peer_reports", *({**report, "about": peer} for peer in ("PFS2", "PFS3", "PFS4")))
     >>> holders = frame("holders", {**key, "peer": "PFS2", "listing": "listed"}, {**key, "peer": "PFS3", "listing": "removed"})
-    >>> result = source_ranges(reports, holders=holders, incarnations=frame("lives"), stores=stores)
+    >>> result = source_ranges(reports, holders=holders, incarnations=frame("peer_incarnations"), stores=stores)
     >>> result.select("peer", "is_same_site", "is_delete_pending", "cn_min", "cn_max").orderBy("peer").show()
     +----+------------+-----------------+------+------+
     |peer|is_same_site|is_delete_pending|cn_min|cn_max|

@@ -62,8 +62,8 @@ def agenda_update(tasks: DataFrame) -> DataFrame:
 
 
 def deliveries(messages: DataFrame) -> DataFrame:
-    """Return one in-flight delivery (a row of the `mail` view) for each recipient of each message."""
-    shared = [name for name in VIEWS["mail"].names if name in messages.columns]
+    """Return one in-flight delivery (a row of `in_flight`) for each recipient of each message."""
+    shared = [name for name in VIEWS["in_flight"].names if name in messages.columns]
     return messages.select(*shared, F.inline("recipients").alias("recipient", "due", "lost"))
 
 
@@ -72,13 +72,13 @@ def received_deliveries(receipts: DataFrame) -> DataFrame:
     return receipts.where("message_id is not null").select(*MESSAGE_KEY, F.col("store").alias("recipient"))
 
 
-@rule("mail", adds=DELETED)
+@rule("in_flight", adds=DELETED)
 def in_flight_update(messages: DataFrame, receipts: DataFrame) -> DataFrame:
     """Add the new messages to those in flight, and remove the deliveries that have a receipt."""
     return _update(deliveries(messages), received_deliveries(receipts))
 
 
-@rule("letters", needs=("in_flight",))
+@rule("in_flight_statuses", needs=("in_flight",))
 def statuses_in_flight(messages: DataFrame, *, in_flight: DataFrame) -> DataFrame:
     """Return the status part of each message that a recipient has yet to receive."""
     return messages.select(*MESSAGE_KEY, "status").join(in_flight.select(*MESSAGE_KEY), list(MESSAGE_KEY), "left_semi")

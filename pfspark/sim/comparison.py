@@ -13,9 +13,9 @@ from pfspark.spark.dag import rule
 
 
 @rule("org string, size bigint")
-def backlog(array: DataFrame) -> DataFrame:
+def backlog(backfill_array: DataFrame) -> DataFrame:
     """Count the change numbers in the backfill arrays."""
-    return cnset.size(array, ["org"])
+    return cnset.size(backfill_array, ["org"])
 
 
 @rule("org string, measure string, key string, count bigint, total bigint")

@@ -1,4 +1,4 @@
-"""Builds a scenario's initial state, edits, faults and clock as rows of `schemas.TABLES_AND_VIEWS`."""
+"""Builds a scenario's initial state, edits, faults and clock as the input rows of a round."""
 
 from __future__ import annotations
 
@@ -123,11 +123,11 @@ def _hierarchy_rows(scenario: Scenario, viewing_store: str, creations: list[Row]
         if scenario.policy.hierarchy_merge == "object":  # `hierarchy.merge` records which version of the object won
             stamp = {"at": change["made_at"], "origin": change["origin"], "cn": change["cn"]}
             stamped.append({"name": WHOLE_OBJECT, "value": None, "stamp": stamp})
-        yield "tree", [{**key, "property": p["name"], "value": p["value"], "stamp": p["stamp"]} for p in stamped]
-        yield "folders", [{**key, "parent": properties[PARENT], "dead": False}]
-        yield "lists", [{**key, "peer": peer, "listing": listing} for peer, listing in lists.items()]
+        yield "folder_properties", [{**key, "property": p["name"], "value": p["value"], "stamp": p["stamp"]} for p in stamped]
+        yield "hierarchy", [{**key, "parent": properties[PARENT], "dead": False}]
+        yield "replica_lists", [{**key, "peer": peer, "listing": listing} for peer, listing in lists.items()]
     hierarchy_entry = {"org": scenario.name, "store": viewing_store, "folder": HIERARCHY, "listing": str(Listing.LISTED)}
-    yield "lists", [{**hierarchy_entry, "peer": store.name} for store in scenario.stores]
+    yield "replica_lists", [{**hierarchy_entry, "peer": store.name} for store in scenario.stores]
 
 
 def _replica(scenario: Scenario, store: str, folder: str, incarnation: int) -> Row:

@@ -9,10 +9,11 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+from pfspark.aliases import ByTableName
 from pfspark.config.policy import differences, load_profile
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import RoundKind
-from pfspark.model.schemas import STORED_AS, TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.model.units import TICK
 from pfspark.replication import recovery
 from pfspark.replication.execution import stored_outputs
@@ -57,8 +58,8 @@ class LakeWriter:
         initial = {
             name: Relation.of(dated.get(name, ()), schema_of(name, ("round",))) for name in ("changes", "state", "replicas")
         }
-        for name, table in STORED_AS.items():
-            initial[table] = Relation.of(rows.get(name, ()), SCHEMAS[name]).with_constant("deleted", False)
+        for name in STATE_TABLES:
+            initial[name] = Relation.of(ByTableName(rows).get(name, ()), SCHEMAS[name]).with_constant("deleted", False)
         self._write(initial, {}, {})
 
     def round(

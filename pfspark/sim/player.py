@@ -23,7 +23,7 @@ from pfspark.query import json_records
 from pfspark.query.folder_names import FolderNames
 from pfspark.replication import recovery
 from pfspark.replication.advance import advance
-from pfspark.replication.state import ReplicationState, due_times
+from pfspark.replication.state import SCHEMAS, ReplicationState, due_times
 from pfspark.sim import initial_state, output
 from pfspark.sim.output import ends as ends
 from pfspark.sim.run_state import ScenarioRun
@@ -78,7 +78,7 @@ def play(
             rows[name] += table_rows
     state = ReplicationState(spark, rows, materializer)
     if record:
-        record.begin(rows)
+        record.begin(aliases.with_released_keys({name: rows[name] for name in SCHEMAS}))
     yield from play_on(state, {scenario.name: ScenarioRun(scenario) for scenario in scenarios}, record)
 
 
@@ -131,7 +131,7 @@ class _NameCache:
         return self._names
 
     def _reset(self) -> None:
-        self._sources = {name: self._state.table(name) for name in ("stores", "tree", "lists")}
+        self._sources = {name: self._state.table(name) for name in ("stores", "folder_properties", "replica_lists")}
         self._names = {org: FolderNames(self._state, org) for org in self._orgs}
 
 

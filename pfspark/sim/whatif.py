@@ -76,7 +76,7 @@ class History:
                 rows = parts.pop().union(rows)
             parts.append(rows if rows.is_cached else evaluator.run(materialized(rows.node)))
         self.rounds.update(round_times.keys())
-        for row in evaluator.collect(comparison.backlog(self.state.node("array"))).to_pylist():
+        for row in evaluator.collect(comparison.backlog(self.state.node("backfill_array"))).to_pylist():
             if row["org"] in round_times and row["size"] > self.peaks[row["org"]][0]:
                 self.peaks[row["org"]] = row["size"], round_times[row["org"]]
 

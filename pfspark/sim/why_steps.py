@@ -32,7 +32,7 @@ Replica = tuple[str, str, str]
 
 
 class WhyHistory(WithAliases):
-    """The history of the organizations whose scenario has a `answer_steps` step."""
+    """The history of the organizations whose scenario has a `why` step."""
 
     def __init__(self, world: ReplicationState, scenarios: Sequence[Scenario]) -> None:
         """Record the initial state, timestamped at the start of each scenario."""

@@ -15,7 +15,7 @@ from pyspark.sql.types import StructType
 from pfspark.errors import UsageError
 from pfspark.model.ddl import parse
 from pfspark.model.output_schemas import RECORD_SCHEMAS
-from pfspark.model.schemas import TABLES_AND_VIEWS
+from pfspark.model.schemas import STATE_TABLES, TABLES_AND_VIEWS
 
 Session = SparkSession | Callable[[], SparkSession]
 """A session, or a function that starts one on first use."""
@@ -37,6 +37,11 @@ def schema_of(name: str, exclude: Sequence[str] = ()) -> StructType:
     """Return the Spark schema of a table or view in `schemas.TABLES_AND_VIEWS`."""
     columns = [f"{column.name} {column.type}" for column in TABLES_AND_VIEWS[name].columns if column.name not in exclude]
     return struct(", ".join(columns))
+
+
+def input_schema(name: str, exclude: Sequence[str] = ()) -> StructType:
+    """Return the schema in which rules read a table or view. Unlike `schema_of`, a state table has no `deleted` and `round`."""
+    return schema_of(name, (*exclude, "deleted", "round") if name in STATE_TABLES else exclude)
 
 
 @cache

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from threading import Lock
 from typing import Any, cast
 
@@ -136,9 +136,9 @@ class Relation(WithAliases):
 class ArrowTables(Mapping[str, pa.Table]):
     """Relations by name, for API users who want Arrow tables. Reading an entry collects it whole, whatever its size."""
 
-    def __init__(self, names: Iterable[str], relation: Callable[[str], Relation], spark: Callable[[], SparkSession]) -> None:
+    def __init__(self, names: Collection[str], relation: Callable[[str], Relation], spark: Callable[[], SparkSession]) -> None:
         """Nothing is loaded until an entry is read. `relation` returns an entry without collecting it."""
-        self._names, self.relation, self._spark = tuple(names), relation, spark
+        self._names, self.relation, self._spark = names, relation, spark
 
     def __getitem__(self, name: str) -> pa.Table:
         if name not in self._names:

@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 
 from pfspark.aliases import WithAliases
 from pfspark.model.constants import RoundKind
-from pfspark.model.schemas import STORED_AS, TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.rules.history_invariants import APPEND_ONLY_TABLES
 from pfspark.spark import limits
 from pfspark.spark.conversion import arrow_schema_of
@@ -27,7 +27,7 @@ FORMAT = 4
 """Current storage format. A lake with a higher one was written by a newer pfspark.
 
 Format 1 has no digests of history rows, format 2 no receipt counts (`schemas.ADDED_COLUMNS`), and format 3 no state tables
-(`schemas.STORED_AS`).
+(`schemas.STATE_TABLES`).
 """
 LEDGER = "rounds"
 MAX_CACHED_ROUNDS = limits.MAX_ROWS
@@ -35,8 +35,6 @@ MAX_CACHED_ROUNDS = limits.MAX_ROWS
 
 ROUND_TABLES = tuple(name for name, table in TABLES.items() if "round" in table.names and name != LEDGER)
 """The tables that rounds write. Users write all others, at any time."""
-STATE_TABLES = tuple(STORED_AS.values())
-"""The state tables, which can be rebuilt from the history tables."""
 HISTORY_TABLES = tuple(name for name in ROUND_TABLES if name not in STATE_TABLES)
 """The tables in which rounds record what happened. The state tables are derived from them."""
 USER_TABLES = tuple(name for name in TABLES if name not in (*ROUND_TABLES, LEDGER))

@@ -18,11 +18,11 @@ from pyspark.sql import DataFrame
 
 from pfspark.errors import LakeError, NoLakeError, NoPlaceError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session
 from pfspark.storage import locations, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
-from pfspark.storage.ledger import FORMAT, LEDGER, STATE_TABLES, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
+from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.session_checks import storage_risk
 from pfspark.storage.snapshot import Snapshot, cap_uncommitted, resolve_as_of_with_spark

@@ -188,7 +188,7 @@ def compare_at_scale(
 
 def add_idle_folders(state: ReplicationState, copies: int) -> int:
     """Add idle copies of every folder, with its replicas, lists and CNSets. Return the total number of replicas."""
-    for name in ("tree", "folders", "lists", "replicas", "state"):
+    for name in ("folder_properties", "hierarchy", "replica_lists", "replicas", "state"):
         existing = state.tables[name]
         one = existing.filter(pc.not_equal(existing["folder"], HIERARCHY))
         many = pa.concat_tables([one] * copies or [one.slice(0, 0)]).combine_chunks()
@@ -210,7 +210,7 @@ def test_hierarchy_change(spark: SparkSession) -> None:
     for copies in (0, 100, 1_000, 10_000):
         driver = RoundDriver(spark, scenario(10)).warm()
         size = add_idle_folders(driver.state, copies)
-        [folder, *_] = pc.unique(driver.state.tables["folders"]["folder"]).to_pylist()
+        [folder, *_] = pc.unique(driver.state.tables["hierarchy"]["folder"]).to_pylist()
         durations = []
         for nth, properties in enumerate([{"description": "warm"}, {"description": "of old"}, {"name": "New"}]):
             edit = {
@@ -239,9 +239,9 @@ def test_subtree_deletion(spark: SparkSession) -> None:
     for count in (100, 1_000, 10_000):
         driver = RoundDriver(spark, scenario(count))
         tables = driver.state.tables
-        ids = sorted(pc.unique(tables["folders"]["folder"]).to_pylist(), key=lambda each: int(each.split(":")[1]))
+        ids = sorted(pc.unique(tables["hierarchy"]["folder"]).to_pylist(), key=lambda each: int(each.split(":")[1]))
         parents = {each: ids[(nth - 1) // 10] if nth else "" for nth, each in enumerate(ids)}
-        for name, column in (("folders", "parent"), ("tree", "value")):
+        for name, column in (("hierarchy", "parent"), ("folder_properties", "value")):
             rows = tables[name].to_pylist()
             placed = [
                 {**row, column: parents[row["folder"]]} if row.get("property", "parent") == "parent" else row for row in rows
@@ -314,7 +314,7 @@ def test_many_stores(spark: SparkSession) -> None:
             seconds, outputs = driver.round()
             total += seconds
             deliveries += sum(map(len, outputs["messages"]["recipients"].to_pylist()))
-        assert deliveries >= stores * (stores - 1) and not driver.state.tables["mail"].num_rows
+        assert deliveries >= stores * (stores - 1) and not driver.state.tables["in_flight"].num_rows
         baseline = baseline or total
         report(
             f"status exchange among {stores} stores, {deliveries:,} deliveries",

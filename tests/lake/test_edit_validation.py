@@ -40,12 +40,12 @@ MBOX = b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n"
 def store_view(*folders: dict[str, Any], edits: tuple[dict[str, Any], ...] = ()) -> Lookup:
     """Build the state of store P1 from folders (`id`, `name`, `parent`, `listed`) and its pending edits."""
     key = {"org": "main", "store": "P1"}
-    rows: dict[str, list[dict[str, Any]]] = {"tree": [], "folders": [], "lists": [], "replicas": []}
+    rows: dict[str, list[dict[str, Any]]] = {"folder_properties": [], "hierarchy": [], "replica_lists": [], "replicas": []}
     for one in folders:
         at = {**key, "folder": one["id"]}
-        rows["tree"] += [{**at, "property": name, "value": one[name]} for name in ("name", "parent")]
-        rows["folders"].append({**at, "parent": one["parent"], "dead": one.get("dead", False)})
-        rows["lists"] += [{**at, "peer": peer, "listing": "listed"} for peer in one.get("listed", ["P1"])]
+        rows["folder_properties"] += [{**at, "property": name, "value": one[name]} for name in ("name", "parent")]
+        rows["hierarchy"].append({**at, "parent": one["parent"], "dead": one.get("dead", False)})
+        rows["replica_lists"] += [{**at, "peer": peer, "listing": "listed"} for peer in one.get("listed", ["P1"])]
         if "P1" in one.get("listed", ["P1"]):
             rows["replicas"].append({**at, "life": 1, "standing": "active"})
     pending = [{**key, "at": datetime(2026, 1, 5, tzinfo=UTC), "place": index, **edit} for index, edit in enumerate(edits)]
@@ -530,5 +530,5 @@ def test_last_edit_wins_when_clock_is_set_back(
         lake.round(now + timedelta(hours=2))
         [item] = lake.items("PFS1", "/Sales").where("name = 'first'").collect()
         assert item["size"] == 4 and not item["conflict"]
-        tree = lake._context.current().table("tree", store="PFS1", property="description")
+        tree = lake._context.current().table("folder_properties", store="PFS1", property="description")
         assert tree["value"].to_pylist() == ["three"]

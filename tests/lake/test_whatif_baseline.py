@@ -62,5 +62,7 @@ def test_large_hierarchy_is_reduced_to_the_folders_that_steps_need(spark: SparkS
         for row in lists
         for name, value in zip(("parent", "name"), folders[row["folder"]], strict=True)
     ]
-    found = whatif_baseline._folders(ReplicationState(spark, {"tree": tree, "lists": lists}), ["/Renamed/North"])
+    found = whatif_baseline._folders(
+        ReplicationState(spark, {"folder_properties": tree, "replica_lists": lists}), ["/Renamed/North"]
+    )
     assert found == {"/First": ("id", "A:1"), "/Sales": ("id", "A:2"), "/Sales/North": ("id", "A:3")}

@@ -16,7 +16,7 @@ from pfspark.lake import Lake
 from pfspark.maintenance import compaction, retention
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.replication.runner import Runner
-from pfspark.spark.conversion import rows_of, schema_of
+from pfspark.spark.conversion import input_schema, rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage import delta_rs, table_io
@@ -205,11 +205,11 @@ def test_folder_retention_overrides_policy(spark: SparkSession) -> None:
         for org, folder in expected for age in range(100)
     ]  # fmt: skip
     nodes = {
-        name: Relation.of(rows, schema_of(name)).node
-        for name, rows in (("tree", tree), ("replicas", replicas), ("changes", changes))
+        name: Relation.of(rows, input_schema(name)).node
+        for name, rows in (("folder_properties", tree), ("replicas", replicas), ("changes", changes))
     }
     policies = Relation.of(defaults, retention.POLICIES).node
-    folders = retention.folder_retention(nodes["tree"], replicas=nodes["replicas"], policies=policies)
+    folders = retention.folder_retention(nodes["folder_properties"], replicas=nodes["replicas"], policies=policies)
     kept = Evaluator(spark).collect(retention.retained(nodes["changes"], policies=policies, folders=folders))["hash"].to_pylist()
     assert {*kept} == {f"{org} {folder} {age}" for (org, folder), days in expected.items() for age in range(days + 1)}
 

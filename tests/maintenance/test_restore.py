@@ -173,7 +173,9 @@ def test_repeated_restore_ignores_receipts_undone_by_first(lake: Lake) -> None:
         assert applied(lake, "PFS1") == expected
         cached, rebuilt = lake._context.state().tables, stored_state(lake, from_history=True)
         assert_same_state(cached, rebuilt)
-        assert sorted(map(repr, cached["lives"].to_pylist())) == sorted(map(repr, rebuilt["lives"].to_pylist()))
+        assert sorted(map(repr, cached["peer_incarnations"].to_pylist())) == sorted(
+            map(repr, rebuilt["peer_incarnations"].to_pylist())
+        )
         assert [record["sample"] for record in lake.audit() if record.get("rows")] == []
     lake.run(f"{DAY}12:00:00Z")
     assert_state_is_consistent(lake)

@@ -13,7 +13,6 @@ from pfspark.lake import Lake
 from pfspark.maintenance.compaction import rewrite
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.maintenance.state_comparison import Disagreement, compare, disagreements
-from pfspark.model.schemas import STORED_AS
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.relation import Relation
@@ -23,9 +22,9 @@ from tests.support.lakes import DAY, failed_checks
 
 GAP = {"org": "main", "store": "A", "folder": "A:1", "origin": "B", "attempt": 0}
 ROWS: dict[str, list[dict[str, Any]]] = {
-    "array": [GAP | {"cn_min": 1, "cn_max": 9}, GAP | {"cn_min": 20, "cn_max": 29}],
-    "lives": [{"org": "main", "store": "A", "folder": "A:1", "peer": peer, "life": 2} for peer in "BC"],
-    "contacts": [{"org": "main", "store": "A", "peer": peer} for peer in "BC"],
+    "backfill_array": [GAP | {"cn_min": 1, "cn_max": 9}, GAP | {"cn_min": 20, "cn_max": 29}],
+    "peer_incarnations": [{"org": "main", "store": "A", "folder": "A:1", "peer": peer, "life": 2} for peer in "BC"],
+    "peer_contacts": [{"org": "main", "store": "A", "peer": peer} for peer in "BC"],
 }
 
 
@@ -36,19 +35,23 @@ def compared(spark: SparkSession, *sides: dict[str, list[dict[str, Any]]]) -> li
 
 def test_order_splits_and_duplicates_are_ignored(spark: SparkSession) -> None:
     split = [GAP | {"cn_min": low, "cn_max": high} for low, high in ((20, 22), (1, 4), (5, 9), (23, 29), (21, 24))]
-    other = {"array": split, "lives": ROWS["lives"] * 2, "contacts": ROWS["contacts"][::-1]}
+    other = {
+        "backfill_array": split,
+        "peer_incarnations": ROWS["peer_incarnations"] * 2,
+        "peer_contacts": ROWS["peer_contacts"][::-1],
+    }
     assert compared(spark, other, {}) == compared(spark, {}, other) == []
 
 
 @pytest.mark.parametrize("name", ROWS)
 def test_extra_and_missing_rows_are_reported(name: str, spark: SparkSession) -> None:
-    fewer, table = {name: ROWS[name][:-1]}, STORED_AS[name]
-    assert compared(spark, {}, fewer) == [(table, 1, {"table": table, "row": ROWS[name][-1], "kept": True})]
-    assert compared(spark, fewer, {}) == [(table, 1, {"table": table, "row": ROWS[name][-1], "kept": False})]
+    fewer = {name: ROWS[name][:-1]}
+    assert compared(spark, {}, fewer) == [(name, 1, {"table": name, "row": ROWS[name][-1], "kept": True})]
+    assert compared(spark, fewer, {}) == [(name, 1, {"table": name, "row": ROWS[name][-1], "kept": False})]
 
 
 def test_shorter_range_is_reported_on_both_sides(spark: SparkSession) -> None:
-    [found] = compared(spark, {"array": [ROWS["array"][0], GAP | {"cn_min": 20, "cn_max": 28}]}, {})
+    [found] = compared(spark, {"backfill_array": [ROWS["backfill_array"][0], GAP | {"cn_min": 20, "cn_max": 28}]}, {})
     assert (found.rows, found.sample["row"]["cn_max"], found.sample["kept"]) == (2, 28, True)
 
 

@@ -19,8 +19,8 @@ def test_merge_bookkeeping_is_not_a_difference(spark: SparkSession) -> None:
     """The tree stores the bookkeeping of whole-object merges as properties, but no user set them."""
     properties = {WHOLE_OBJECT: STORE_GENERATED, f"{WHOLE_OBJECT}description": "before", "description": "after"}
     replica = {"org": "o", "store": "A", "folder": "A:1"}
-    tree = rows_of("tree", [{**replica, "property": name, "value": value} for name, value in properties.items()])
-    before, after = ReplicationState(spark), ReplicationState(spark, {"tree": tree})
+    tree = rows_of("folder_properties", [{**replica, "property": name, "value": value} for name, value in properties.items()])
+    before, after = ReplicationState(spark), ReplicationState(spark, {"folder_properties": tree})
     for changed, value in ((diff.changed(before, after), (None, "after")), (diff.changed(after, before), ("after", None))):
         assert [
             (row["what"], row["name"], row["before"], row["after"]) for row in after.evaluator.records(changed, ["name"])
@@ -36,7 +36,7 @@ def test_folders_with_same_path_are_distinguished_by_id(spark: SparkSession) -> 
             for store, folder, name in folders
             for key, value in (("name", name), ("parent", ""))
         ]
-        return ReplicationState(spark, {"tree": tree})
+        return ReplicationState(spark, {"folder_properties": tree})
 
     def labels(keys, states):
         rows = Relation.of(({"org": org, "store": store, "folder": folder} for org, store, folder in keys), diff.DIFFERENCES)

@@ -18,8 +18,8 @@ def state_tables(**more: list[dict[str, Any]]) -> dict[str, Any]:
     """Build a state with stores A, B and the retired C. A's replica list of A:1 includes B."""
     rows: dict[str, list[dict[str, Any]]] = {
         "stores": [{"store": "A"}, {"store": "B"}, {"store": "C", "retired": True}],
-        "folders": [{"store": store, "folder": "A:1", "parent": "", "dead": False} for store in "ABC"],
-        "lists": [{"store": "A", "folder": "A:1", "peer": "B", "listing": "listed"}],
+        "hierarchy": [{"store": store, "folder": "A:1", "parent": "", "dead": False} for store in "ABC"],
+        "replica_lists": [{"store": "A", "folder": "A:1", "peer": "B", "listing": "listed"}],
         "replicas": [{"store": "A", "folder": "A:1", "standing": "active"}],
         "edits": [],
     } | more

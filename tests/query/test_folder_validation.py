@@ -37,7 +37,7 @@ SMALL_CASES, DEEP_CASES, EDITS_PER_CASE = 100, 16, 8
 START = datetime(2026, 1, 5, tzinfo=UTC)
 STORE, PEERS, NAMES = "P1", ("P1", "P2", "P3"), "abcd"
 UNKNOWN = "P3:9"
-TABLES = ("tree", "folders", "lists")
+TABLES = ("folder_properties", "hierarchy", "replica_lists")
 OUTPUTS = (*TABLES, "receipts", "changes")
 
 
@@ -116,7 +116,7 @@ class Case:
         """Return the view of the hierarchy that the rules computed."""
         tables = {}
         for name, updates in self.updates.items():
-            key = itemgetter("folder", "property") if name == "tree" else itemgetter("folder")
+            key = itemgetter("folder", "property") if name == "folder_properties" else itemgetter("folder")
             replaced = set(map(key, updates))
             tables[name] = [*(row for row in self.before[name] if key(row) not in replaced), *updates]
         return view_of(tables)
@@ -129,18 +129,20 @@ def view_of(tables: dict[str, list[Row]]) -> StoreView:
 @pytest.fixture(scope="module")
 def cases(spark: SparkSession) -> dict[str, Case]:
     rng = random.Random(SEED)
-    rows: dict[str, list[Row]] = {name: [] for name in ("stores", "replicas", "tree", "edits")}
+    rows: dict[str, list[Row]] = {name: [] for name in ("stores", "replicas", "folder_properties", "edits")}
     orgs = [f"case{number}" for number in range(SMALL_CASES + DEEP_CASES)]
     for number, org in enumerate(orgs):
         parents = small_tree(rng) if number < SMALL_CASES else deep_tree(rng)
         editable, key = [*parents][-6:], {"org": org, "store": STORE}  # in a deep tree, three folders of each chain
         rows["stores"].append({**key, "site": "Redmond", "retired": False})
         rows["replicas"].append({**key, "folder": HIERARCHY, "life": 1, "standing": "active", "at": START})
-        rows["tree"] += ({**key, **row} for row in tree_rows(rng, parents, editable if number < SMALL_CASES else []))
+        rows["folder_properties"] += ({**key, **row} for row in tree_rows(rng, parents, editable if number < SMALL_CASES else []))
         rows["edits"] += ({**key, **row} for row in random_edits(rng, editable, 0 if number < SMALL_CASES else 12))
     state = ReplicationState(spark, rows)
-    state.replace("folders", state.evaluator.run(hierarchy.folders(state.node("tree"))))
-    state.replace("lists", state.evaluator.run(hierarchy.lists(state.node("tree"), folders=state.node("folders"))))
+    state.replace("hierarchy", state.evaluator.run(hierarchy.folders(state.node("folder_properties"))))
+    state.replace(
+        "replica_lists", state.evaluator.run(hierarchy.lists(state.node("folder_properties"), folders=state.node("hierarchy")))
+    )
     before = {name: state.tables[name].to_pylist() for name in TABLES}
     clock = clock_columns({"start": START, "suspended": False}, load_profile("modern", conf_folder()), START + timedelta(hours=1))
     results = preview(state, dict.fromkeys(orgs, clock), {name: getattr(pipeline.graph(), name) for name in OUTPUTS})
@@ -225,9 +227,11 @@ def top_level(entries: dict[str, str], *names: str) -> dict[str, list[Row]]:
     """Return the tables of top-level folders with these replica list entries, of which P1's is in effect."""
     properties = {name: {NAME: name, PARENT: ROOT, **entries} for name in names}
     return {
-        "tree": [{"folder": name, "property": key, "value": value} for name in names for key, value in properties[name].items()],
-        "folders": [{"folder": name, "dead": False} for name in names],
-        "lists": [{"folder": name, "peer": "P1", "listing": "listed"} for name in names],
+        "folder_properties": [
+            {"folder": name, "property": key, "value": value} for name in names for key, value in properties[name].items()
+        ],
+        "hierarchy": [{"folder": name, "dead": False} for name in names],
+        "replica_lists": [{"folder": name, "peer": "P1", "listing": "listed"} for name in names],
     }
 
 

@@ -8,7 +8,8 @@ from typing import Any
 from pyspark.sql import SparkSession
 
 from pfspark.query.gaps import gaps
-from pfspark.spark.conversion import local_frame, rows_of, schema_of
+from pfspark.spark.conversion import input_schema
+from pfspark.spark.relation import Relation
 
 MONDAY = datetime(2026, 1, 5, tzinfo=UTC)
 KEY = {"org": "A", "store": "PFS3", "folder": "PFS1:1", "origin": "PFS1"}
@@ -30,10 +31,11 @@ def step(low: int, high: int, of: str | None, hours: int, attempt: int = 1, **ot
 
 def gap_rows(spark: SparkSession, array: list[Any], steps: list[Any], timed: list[Any]) -> list[tuple[Any, ...]]:
     frames = {
-        name: local_frame(spark, rows_of(name, rows), schema_of(name)) for name, rows in (("array", array), ("backfill", steps))
+        name: Relation.of(rows, input_schema(name)).frame(spark)
+        for name, rows in (("backfill_array", array), ("backfill", steps))
     }
-    due = local_frame(spark, rows_of("array", timed), schema_of("array")).withColumnRenamed("heard", "due")
-    rows = gaps(frames["array"], backfill_events=frames["backfill"], with_due=due).toArrow().to_pylist()
+    due = Relation.of(timed, input_schema("backfill_array")).frame(spark).withColumnRenamed("heard", "due")
+    rows = gaps(frames["backfill_array"], backfill_events=frames["backfill"], with_due=due).toArrow().to_pylist()
     rows.sort(key=lambda row: (row["store"], row["origin"], row["cn_min"]))
     values = [(row["cn_min"], row["cn_max"], row["attempt"], row["of"], row["due"]) for row in rows]
     return [(*each[:-1], each[-1] and (each[-1] - MONDAY) // timedelta(hours=1)) for each in values]

@@ -97,5 +97,5 @@ def test_last_writer_wins_hides_conflicts(spark: SparkSession, default: int, own
     folder = {"org": "o", "store": "PFS2", "folder": "F"}
     tree = [{**folder, "property": "conflict", "value": own}] if own else []
     changes = [change("o", origin, 1, "PFS1:1", "modify", None) for origin in ("PFS1", "PFS2")]
-    [item] = items_of(spark, changes, default, folders=[folder], tree=tree)
+    [item] = items_of(spark, changes, default, hierarchy=[folder], folder_properties=tree)
     assert (item["conflict"], item["losers"]) == (conflict, ["PFS1:1"])

@@ -41,14 +41,18 @@ def whole_view(lookup: Lookup) -> StoreView:
 def random_state(rng: random.Random) -> dict[str, pa.Table]:
     """Generate nested folders with few distinct names, some in cycles or under unknown parents, and pending edits."""
     ids = [f"P1:{number}" for number in range(1, rng.randint(1, 8))]
-    rows: dict[str, list[dict[str, Any]]] = {name: [] for name in ("tree", "folders", "lists", "replicas", "edits")}
+    rows: dict[str, list[dict[str, Any]]] = {
+        name: [] for name in ("folder_properties", "hierarchy", "replica_lists", "replicas", "edits")
+    }
     for folder in ids:
         at = {**STORE, "folder": folder}
         properties = {"name": rng.choice(NAMES), "parent": rng.choice(["", "", *ids, "P9:9"]), "note": "n"}
         left_out = rng.choice(["name", "parent", *["nothing"] * 8])
-        rows["tree"] += [{**at, "property": name, "value": value} for name, value in properties.items() if name != left_out]
-        rows["folders"].append({**at, "parent": properties["parent"], "dead": rng.random() < 0.1})
-        rows["lists"] += [{**at, "peer": peer, "listing": rng.choice(["listed", "removed"])} for peer in ("P1", "P2")]
+        rows["folder_properties"] += [
+            {**at, "property": name, "value": value} for name, value in properties.items() if name != left_out
+        ]
+        rows["hierarchy"].append({**at, "parent": properties["parent"], "dead": rng.random() < 0.1})
+        rows["replica_lists"] += [{**at, "peer": peer, "listing": rng.choice(["listed", "removed"])} for peer in ("P1", "P2")]
         rows["replicas"].append({**at, "life": 1, "standing": rng.choice(["active", "erased"])})
     for number in range(rng.randint(0, 4)):
         rows["edits"].append({**random_edit(rng, [*ids, *(f"@e{each}" for each in range(4))]), "edit_id": f"e{number}"})
@@ -88,7 +92,7 @@ def test_selection_agrees_with_whole_hierarchy(seed: int) -> None:
     refused, found = 0, 0
     for _ in range(100):
         lookup = without_spark(random_state(rng))
-        edit = random_edit(rng, [*lookup.table("folders")["folder"].unique().to_pylist(), "@e0", "@e1"])
+        edit = random_edit(rng, [*lookup.table("hierarchy")["folder"].unique().to_pylist(), "@e0", "@e1"])
         before = refusal(lambda: whole_view(lookup).validate(edit, "/F"))  # noqa: B023
         assert refusal(lambda: validate_edit(lookup, edit, "/F", lambda: "")) == before  # noqa: B023
         paths = folder_refs.all_paths(lookup, "main", "P1")
@@ -124,9 +128,9 @@ def test_selection_is_small_in_large_hierarchy() -> None:
     ]  # fmt: skip
     tables = {
         name: rows_of(name, [{**STORE, "folder": f"P1:{number}", "dead": False} for number in many])
-        for name in ("folders", "lists", "replicas")
+        for name in ("hierarchy", "replica_lists", "replicas")
     }
-    tables |= {"tree": rows_of("tree", tree), "edits": rows_of("edits", ())}
+    tables |= {"folder_properties": rows_of("folder_properties", tree), "edits": rows_of("edits", ())}
     lookup = without_spark(tables)
     related = RelatedFolders(lookup, "main", "P1")
     assert folder_refs.resolve_folder(lookup, "main", "P1", "/of 1/of 12/of 123/of 1234") == "P1:1234"
@@ -137,7 +141,7 @@ def test_selection_is_small_in_large_hierarchy() -> None:
         ({"action": "set_folder", "folder": "P1:123", "properties": [("parent", "P1:5")]}, 14),  # with its descendants
     ]  # fmt: skip
     selections = [related.of_path("/of 1/of 12/of 123/of 1234"), *(related.of_edit(edit) for edit, _ in edits)]
-    assert [each["folders"].num_rows for each in selections] == [4, *(count for _, count in edits)]
+    assert [each["hierarchy"].num_rows for each in selections] == [4, *(count for _, count in edits)]
 
 
 def test_uncached_lookups_agree_with_cached_ones(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,20 +149,20 @@ def test_uncached_lookups_agree_with_cached_ones(spark: SparkSession, monkeypatc
     keys = [{**STORE, "folder": folder} for folder in folders]
     child = {**CREATE_EDIT, "at": datetime(2026, 1, 5, tzinfo=UTC), "properties": [("name", "c"), ("parent", "@earlier")]}
     rows = {
-        "tree": [
+        "folder_properties": [
             {**key, "property": name, "value": value}
             for key in keys
             for name, value in zip(("name", "parent"), folders[key["folder"]], strict=True)
         ],
-        "folders": [{**key, "dead": False} for key in keys],
-        "lists": [{**key, "peer": "P1", "listing": "listed"} for key in keys],
+        "hierarchy": [{**key, "dead": False} for key in keys],
+        "replica_lists": [{**key, "peer": "P1", "listing": "listed"} for key in keys],
         "edits": [child],
         "changes": [{"org": "main", "edit_id": "earlier", "object": "P1:1", "at": child["at"]}],
     }
     for cached in (100, 0):
         monkeypatch.setenv(limits.CACHE_VARIABLE, str(cached))
         state = ReplicationState(spark, rows)
-        assert (state.relation("tree").rows is not None) == bool(cached)
+        assert (state.relation("folder_properties").rows is not None) == bool(cached)
         assert folder_refs.resolve_folder(state, "main", "P1", "/a/c") == "@first"
         assert FolderNames(state, "main").json_fields("P1", "P1:2") == {"folder": "/a/b", "id": "P1:2"}
 

@@ -18,9 +18,9 @@ def test_lost_changes_are_not_overdue(spark: SparkSession) -> None:
     tables: dict[str, list[dict[str, Any]]] = {
         "stores": [{"org": "main", "store": store, "site": "X"} for store in ("PFS1", "PFS2")],
         "replicas": [{**replica, "store": store, "life": 1, "standing": "active"} for store in ("PFS1", "PFS2")],
-        "lists": [{**replica, "peer": peer, "listing": "listed"} for peer in ("PFS1", "PFS2")],
-        "tree": [{**replica, "property": name, "value": value} for name, value in ((NAME, "Sales"), (PARENT, ROOT))],
-        "array": [
+        "replica_lists": [{**replica, "peer": peer, "listing": "listed"} for peer in ("PFS1", "PFS2")],
+        "folder_properties": [{**replica, "property": name, "value": value} for name, value in ((NAME, "Sales"), (PARENT, ROOT))],
+        "backfill_array": [
             {**replica, "origin": "PFS1", "cn_min": cn, "cn_max": cn, "attempt": 1, "heard": datetime(2026, 1, day, tzinfo=UTC)}
             for cn, day in ((3, 1), (5, 20))
         ],

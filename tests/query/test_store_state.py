@@ -38,7 +38,7 @@ def test_folder_that_cannot_reach_root_is_shown_at_top_level(
         {"org": ORG, "store": "PFS1", "folder": folder, "property": name, "value": value}
         for folder, parent in parents.items() for name, value in (("name", folder), ("parent", parent))
     ]  # fmt: skip
-    state = ReplicationState(spark, {"tree": tree})
+    state = ReplicationState(spark, {"folder_properties": tree})
     assert [row["path"] for row in state.evaluator.records(folder_paths(state), ["folder"])] == paths
     assert [FolderNames(state, ORG).path("PFS1", folder) for folder in parents] == paths
 
@@ -55,7 +55,7 @@ def test_retired_store_has_no_hierarchy_replica(spark: SparkSession, retired: bo
         for store, folder in (("PFS1", "1-1"), ("PFS2", "1-1"), ("PFS2", "A"))
     ]
     stores = [{"org": ORG, "store": "PFS1", "retired": False}, {"org": ORG, "store": "PFS2", "retired": retired}]
-    tables = {"tree": tree, "replicas": replicas, "stores": stores}
+    tables = {"folder_properties": tree, "replicas": replicas, "stores": stores}
     state = ReplicationState(spark, tables)
     assert summaries(state)[ORG]["converged"] == retired
     present = {(row["store"], row["folder"]) for row in state.evaluator.collect(store_state.replicas(state)).to_pylist()}

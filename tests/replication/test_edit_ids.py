@@ -12,7 +12,8 @@ from pyspark.sql import SparkSession
 from pfspark.errors import UsageError
 from pfspark.model import edit_ids
 from pfspark.replication import resubmission
-from pfspark.spark.conversion import local_frame, rows_of, schema_of
+from pfspark.spark.conversion import input_schema
+from pfspark.spark.relation import Relation
 
 IDS = ("mail:@f:ab:1", "mail:@f:ab:2", "mine", "mine~x", "~2")
 PREFIXES = ("", "again:", "again:again:")
@@ -40,9 +41,7 @@ def test_submissions_are_grouped_by_original_id(spark: SparkSession, seeds: list
     refused = [
         {"org": str(nth), "edit_id": edit, "outcome": "refused"} for nth, (_, rejected) in enumerate(cases) for edit in rejected
     ]
-    frames = (
-        local_frame(spark, rows_of(name, rows), schema_of(name)) for name, rows in (("edits", edits), ("receipts", refused))
-    )
+    frames = (Relation.of(rows, input_schema(name)).frame(spark) for name, rows in (("edits", edits), ("receipts", refused)))
     edit_rows, receipts = frames
     lost = edit_rows.select("org", "edit_id").limit(0)
     submitted = resubmission.attempts(edit_rows, receipts=receipts, lost=lost)
@@ -90,8 +89,10 @@ def test_changes_without_a_live_copy_are_lost(spark: SparkSession) -> None:
     ]
     numbers = [key | {"origin": "P1", "cn": cn, "edit_id": f"e{cn}"} for cn in range(1, 10)]
     frames = {
-        name: local_frame(spark, rows_of(name, rows), schema_of(name))
-        for name, rows in (("changes", numbers), ("state", states), ("replicas", replicas), ("mail", in_flight))
+        name: Relation.of(rows, input_schema(name)).frame(spark)
+        for name, rows in (("changes", numbers), ("state", states), ("replicas", replicas), ("in_flight", in_flight))
     }
-    lost = resubmission.lost(frames["changes"], state_table=frames["state"], replicas=frames["replicas"], mail=frames["mail"])
+    lost = resubmission.lost(
+        frames["changes"], state_table=frames["state"], replicas=frames["replicas"], in_flight=frames["in_flight"]
+    )
     assert sorted(row["cn"] for row in lost.collect()) == [4, 5, 7, 8]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from pfspark.model.schemas import TABLES_AND_VIEWS
+from pfspark.model.state_schemas import VIEWS
 from pfspark.replication import state_rebuild
 from pfspark.rules import transitions
 from pfspark.spark.conversion import local_frame, rows_of, schema_of
@@ -39,7 +39,7 @@ def test_in_flight_has_one_row_per_recipient_and_one_status_per_message(spark: S
     tables = {"messages": messages, "receipts": receipts}
     frames = {name: local_frame(spark, rows_of(name, rows), schema_of(name)) for name, rows in tables.items()}
     in_flight = state_rebuild.in_flight(frames["messages"], receipts=frames["receipts"])
-    assert sorted(in_flight.columns) == sorted(column.name for column in TABLES_AND_VIEWS["mail"].columns)
+    assert sorted(in_flight.columns) == sorted(column.name for column in VIEWS["in_flight"].columns)
     rows = {(row["message_id"], row["recipient"], row["due"]) for row in in_flight.toArrow().to_pylist()}
     assert rows == {("both", "B", AT), ("both", "C", AT), ("one", "C", AT)}
     statuses = transitions.statuses_in_flight(frames["messages"], in_flight=in_flight).toArrow().to_pylist()

@@ -66,11 +66,12 @@ def test_reloading_before_each_round_gives_the_same_tables(
 def test_uncached_tables_are_delta_scans_with_the_same_rows(
     busy_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cached = dict(stored_state(Lake.open(busy_lake_path, spark)))
+    stored = stored_state(Lake.open(busy_lake_path, spark))
+    cached = {name: stored[name] for name in ("replica_lists", "in_flight", "state")}
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
     state = Lake.open(busy_lake_path, spark)._context.state()
-    for name, table in (("lists", "replica_lists"), ("mail", "in_flight"), ("state", "state")):
-        assert any(f"/lake/{table}/" in file for file in state.frame(name).inputFiles()), name
+    for name in cached:
+        assert any(f"/lake/{name}/" in file for file in state.frame(name).inputFiles()), name
         assert_same_state(cached, {name: state.tables[name]})
 
 

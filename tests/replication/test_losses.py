@@ -15,7 +15,7 @@ from pfspark.replication import losses
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import ReplicationState, times
 from pfspark.rules import restore
-from pfspark.spark.conversion import schema_of
+from pfspark.spark.conversion import input_schema
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 
@@ -24,7 +24,7 @@ Rows = list[dict[str, Any]]
 
 
 def table(name: str, rows: Rows) -> Relation:
-    return Relation.of([{"org": "o", **row} for row in rows], schema_of(name))
+    return Relation.of([{"org": "o", **row} for row in rows], input_schema(name))
 
 
 def make_state(spark: SparkSession, **rows: Rows) -> ReplicationState:
@@ -66,7 +66,7 @@ def test_changes_held_only_by_removed_replicas_are_lost(spark: SparkSession, sta
 def test_delivery_to_an_erased_replica_does_not_prevent_loss(spark: SparkSession, status: str, lost: list[str]) -> None:
     carried = [{"origin": "P1", "cn_min": 5, "cn_max": 5}]
     in_flight = [{"recipient": "P2", "store": "P1", "folder": "P1:1", "message_id": "m", "carries": carried}]
-    current = make_state(spark, replicas=[replica("P1"), replica("P2", status)], state=[applied("P1", 5)], mail=in_flight)
+    current = make_state(spark, replicas=[replica("P1"), replica("P2", status)], state=[applied("P1", 5)], in_flight=in_flight)
     backup = make_state(spark, replicas=[replica("P1")], state=[applied("P1", 2)])
     assert [record["numbers"] for record in RestorePlan(current, backup, "o", "P1").losses()] == lost
 
@@ -122,7 +122,7 @@ def test_resubmission_is_refused_without_a_replica_at_the_restore_point(spark: S
     current = {
         "replicas": [replica("P1"), replica("P1", folder=HIERARCHY)],
         "state": [applied("P1", 3), {**applied("P1", 7), "folder": HIERARCHY}],
-        "tree": [{"store": "P1", "folder": "P1:1", "property": "name", "value": "Box"}],
+        "folder_properties": [{"store": "P1", "folder": "P1:1", "property": "name", "value": "Box"}],
     }
 
     def resubmit(status: str, *changes: dict[str, Any]) -> None:
@@ -143,7 +143,7 @@ def test_restore_drops_new_contacts_that_never_replied(spark: SparkSession) -> N
     """As in the history tables, a contact whose times are all null has no row."""
 
     def restored(current: Rows, backup: Rows) -> Any:
-        rows = restore.contacts(table("contacts", current).node, backup=table("contacts", backup).node)
+        rows = restore.contacts(table("peer_contacts", current).node, backup=table("peer_contacts", backup).node)
         return Evaluator(spark).collect(rows).to_pylist()
 
     peer = {"org": "o", "store": "P1", "peer": "P2", "sent": None}
@@ -159,7 +159,7 @@ def test_resubmission_is_refused_for_objects_unknown_at_the_restore_point(spark:
     key = {"org": "o", "store": "P1", "folder": "P2:1"}
     held = {**key, "about": "P1", "entry": "applied", "origin": "P2", "cn_min": 1, "cn_max": 3}
     replicas = [replica("P1", folder="P2:1")]
-    backup = make_state(spark, replicas=replicas, tree=[{**key, "property": "name", "value": "F"}], state=[held])
+    backup = make_state(spark, replicas=replicas, folder_properties=[{**key, "property": "name", "value": "F"}], state=[held])
     change = {"folder": "P2:1", "origin": "P2", "object": "P2:3", "action": "post"}
     changes = [{**change, "cn": 3}, {**change, "cn": 4, "object": "P2:4"}, {**change, "cn": 5, "edit_id": "e"}]
     plan = RestorePlan(make_state(spark, replicas=replicas, state=[{**held, "cn_max": 5}], changes=changes), backup, "o", "P1")

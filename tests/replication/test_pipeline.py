@@ -22,13 +22,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
+from pfspark.aliases import released_table
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import Entry
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.round_data import RoundOutputs
 from pfspark.replication.advance import advance
 from pfspark.replication.pipeline import graph
-from pfspark.replication.state import SCHEMAS, ReplicationState
+from pfspark.replication.state import ROUND_INPUTS, SCHEMAS, ReplicationState
 from pfspark.sim import player
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario, parse
@@ -130,7 +131,7 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
     next_round = ScenarioRun.next_round
 
     def due(state: ReplicationState, org: str, clocks: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
-        in_flight = of_org(state.tables["mail"], org).to_pylist()
+        in_flight = of_org(state.tables["in_flight"], org).to_pylist()
         return [row for row in in_flight if row["due"] <= clocks[org]["now"]]
 
     def play(state: ReplicationState, clocks: Mapping[str, Mapping[str, Any]]) -> ArrowTables:
@@ -139,19 +140,19 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
             replicas = of_org(state.tables["replicas"], ALL_DIRTY).to_pylist()
             state.append("agenda", [noop_task(row, clocks[ALL_DIRTY]["now"]) for row in replicas])
         if DUPLICATED in clocks:
-            state.append("mail", due(state, DUPLICATED, clocks))
+            state.append("in_flight", due(state, DUPLICATED, clocks))
         if REDELIVERED in clocks:
             in_flight = due(state, REDELIVERED, clocks)
             unreachable = {row["store"] for row in of_org(state.tables["conditions"], REDELIVERED).to_pylist()}
-            state.append("mail", later)
+            state.append("in_flight", later)
             later[:] = [row for row in in_flight if row["recipient"] not in unreachable]  # lost deliveries are not repeated
         busy = PLAIN in clocks and clocks[PLAIN]["now"] == BUSY
         if busy:
-            RUN.inputs = {name: of_org(table) for name, table in state.tables.items()}
+            RUN.inputs = {name: of_org(state.tables[name]) for name in ROUND_INPUTS}
             RUN.clocks = [{"org": PLAIN, **clocks[PLAIN]}]
         outputs = advance(state, clocks)
         if busy:
-            RUN.outputs = {each.name: of_org(outputs[each.name]) for each in fields(RoundOutputs)}
+            RUN.outputs = {name: of_org(table) for name, table in rule_outputs(outputs).items()}
         keep = [kind != "look" for kind in state.tables["agenda"]["why"].to_pylist()]
         state.replace("agenda", state.tables["agenda"].filter(pa.array(keep, pa.bool_())))
         return outputs
@@ -170,6 +171,11 @@ def run(scenario_records: dict[str, list[JsonRecord]]) -> Run:
     """The results of the shared run."""
     RUN.records = scenario_records
     return RUN
+
+
+def rule_outputs(results: ArrowTables) -> dict[str, pa.Table]:
+    """Return the fields of `RoundOutputs`. In the result of `advance`, the name of a state table selects its update instead."""
+    return {each.name: results[released_table(each.name)] for each in fields(RoundOutputs)}
 
 
 def noop_task(replica: Mapping[str, Any], now: datetime) -> dict[str, Any]:
@@ -192,7 +198,7 @@ def test_scenario_covers_all_message_types_and_outputs(run: Run) -> None:
     assert {"refused", "state", "item", "folder"} <= {record["kind"] for record in records}
     assert records[-1]["converged"]
     assert min(run.outputs[name].num_rows for name in ("changes", "messages", "receipts", "state", "backfill")) > 0
-    assert len(set(run.inputs["mail"]["recipient"].to_pylist())) == len(STORES)
+    assert len(set(run.inputs["in_flight"]["recipient"].to_pylist())) == len(STORES)
 
 
 def test_skipping_idle_rounds_equals_running_them(run: Run) -> None:
@@ -223,14 +229,16 @@ def final_records(records: Sequence[JsonRecord]) -> list[JsonRecord]:
 
 # --- replays of the busy round ---
 
-NOT_COMPARED = ("dirty", "lives")  # the processed keys, and a view that is passed on in full
-DIRECTORY = ("stores", "links", "taken")
+NOT_COMPARED = ("dirty", "peer_incarnations")  # the processed keys, and a view that is passed on in full
+DIRECTORY = ("stores", "links", "ingested_edit_ids")
 
 
-def replay(spark: SparkSession, inputs: Mapping[str, pa.Table], clocks: Sequence[Mapping[str, Any]]) -> ArrowTables:
+def replay(spark: SparkSession, inputs: Mapping[str, pa.Table], clocks: Sequence[Mapping[str, Any]]) -> dict[str, pa.Table]:
     """Run one round on the given inputs, and return its outputs."""
     state = ReplicationState(spark, inputs)
-    return advance(state, {row["org"]: {name: value for name, value in row.items() if name != "org"} for row in clocks})
+    return rule_outputs(
+        advance(state, {row["org"]: {name: value for name, value in row.items() if name != "org"} for row in clocks})
+    )
 
 
 class Exhaustive(Execution):
@@ -396,11 +404,11 @@ def isolated_inputs(inputs: Mapping[str, pa.Table], store: str) -> dict[str, pa.
     held = numbers_at(inputs, store)
     for name, table in inputs.items():
         rows = table.to_pylist()
-        if name == "mail":
+        if name == "in_flight":
             rows = [row for row in rows if row["recipient"] == store]
         elif name == "changes":
             rows = [row for row in rows if (row["folder"], row["origin"], row["cn"]) in held]
-        elif name not in (*DIRECTORY, "letters"):
+        elif name not in (*DIRECTORY, "in_flight_statuses"):
             rows = [row for row in rows if row["store"] == store]
         isolated[name] = pa.Table.from_pylist([{**row, "org": f"{store} alone"} for row in rows], schema=table.schema)
     return isolated
@@ -412,7 +420,7 @@ def numbers_at(inputs: Mapping[str, pa.Table], store: str) -> set[tuple[str, str
         (row["folder"], row) for row in inputs["state"].to_pylist() if row["store"] == store and row["entry"] == Entry.APPLIED
     ]
     incoming = [
-        (row["folder"], span) for row in inputs["mail"].to_pylist() if row["recipient"] == store for span in row["carries"]
+        (row["folder"], span) for row in inputs["in_flight"].to_pylist() if row["recipient"] == store for span in row["carries"]
     ]
     return {
         (folder, span["origin"], cn) for folder, span in [*held, *incoming] for cn in range(span["cn_min"], span["cn_max"] + 1)

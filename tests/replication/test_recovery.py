@@ -30,7 +30,7 @@ def test_new_and_returning_stores_request_status_unless_they_found_the_organizat
 def test_restarted_store_requests_status(spark, only_gaps, expected):
     variants = [{}, {"folder": "A:1"}, {"folder": "A:2"}, {"folder": "A:3", "standing": "erased"}, {"store": "B"}]
     gaps = [{"org": "o", "store": "A", "folder": "A:2", "cn_min": n, "cn_max": n} for n in (1, 3)]
-    state = ReplicationState(spark, {"replicas": [HIERARCHY_OF_A | each for each in variants], "array": gaps})
+    state = ReplicationState(spark, {"replicas": [HIERARCHY_OF_A | each for each in variants], "backfill_array": gaps})
     recovery.restart(state, "o", ["A"], NOW, only_gaps=only_gaps)
     assert values(spark, state.node("agenda"), "folder", "why", "due") == [(folder, "ask", NOW) for folder in expected]
 
@@ -80,10 +80,12 @@ def test_restore_resets_request_times_and_keeps_receive_times(spark):
     def contact(peer, heard, asked):
         return {"org": "o", "store": "A", "peer": peer, "heard": heard, "asked": asked, "silent": asked}
 
-    backup = ReplicationState(spark, {"contacts": [contact(peer, EARLIER, EARLIER) for peer in "BC"]})
-    state = ReplicationState(spark, {"contacts": [contact("B", NOW, NOW), contact("C", EARLIER, NOW), contact("D", None, NOW)]})
+    backup = ReplicationState(spark, {"peer_contacts": [contact(peer, EARLIER, EARLIER) for peer in "BC"]})
+    state = ReplicationState(
+        spark, {"peer_contacts": [contact("B", NOW, NOW), contact("C", EARLIER, NOW), contact("D", None, NOW)]}
+    )
     recovery.restore_store(state, "o", "A", backup, NOW)
-    contacts = values(spark, state.node("contacts"), "peer", "heard", "asked", "silent")
+    contacts = values(spark, state.node("peer_contacts"), "peer", "heard", "asked", "silent")
     assert contacts == [("B", NOW, EARLIER, None), ("C", EARLIER, EARLIER, EARLIER)]
     rows = recovery.restored_rows(state, "o", ["A"], NOW)
     assert values(spark, rows["peer_contacts"], "peer", "deleted") == [("B", False), ("C", False), ("D", True)]

@@ -75,10 +75,10 @@ def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path,
         assert result.round, clock
         for name, count in result.counts.items():
             row_totals[name] += count
-        row_totals["array"] += result.world["array"].num_rows
+        row_totals["backfill_array"] += result.world["backfill_array"].num_rows
         if clock in CHECKED_ROUNDS or request.config.getoption("--lakes"):
             assert_state_is_consistent(lake)
-    assert set(row_totals) == {*HISTORY_TABLES, "array"}
+    assert set(row_totals) == {*HISTORY_TABLES, "backfill_array"}
     assert all(row_totals.values())
     steps = {row["step"] for row in lake.table("backfill").select("step").collect()}
     assert steps >= {"heard", "asked", "named"}
@@ -364,7 +364,7 @@ def test_configuration_changes_take_effect_in_a_quiet_organization(spark: SparkS
 def folder_properties(lake: Lake, org: str) -> dict[str, dict[str, str]]:
     """Return the name and age limit of the only folder at each store, from the cached state."""
     properties: dict[str, dict[str, str]] = defaultdict(dict)
-    for row in lake._context.state().tables["tree"].to_pylist():
+    for row in lake._context.state().tables["folder_properties"].to_pylist():
         if row["org"] == org and row["property"] in ("age_limit", "name"):
             properties[row["store"]][row["property"]] = row["value"]
     return dict(properties)

@@ -58,18 +58,18 @@ CASES: dict[str, tuple[dict[str, list[dict[str, Any]]], str]] = {
     "task": ({"agenda": [{**ENTRY, "due": NOW}]}, "A:1"),
     "later task": ({"agenda": [{**ENTRY, "due": LATER}]}, ""),
     "not running": ({"agenda": [{**ENTRY, "due": NOW}]}, ""),
-    "message": ({"mail": [DELIVERY]}, "A:2"),
-    "later message": ({"mail": [{**DELIVERY, "due": LATER}]}, ""),
-    "known folder": ({"mail": [hierarchy_delivery(2)]}, "1-1 A:1 A:2"),
-    "folder unknown to the recipient": ({"mail": [{**hierarchy_delivery(2), "recipient": "B"}]}, "1-1 A:1 A:2 A:3"),
-    "folder without a parent": ({"mail": [hierarchy_delivery(6)]}, "1-1 A:1 A:2 A:3"),
-    "deleted folder": ({"mail": [hierarchy_delivery(7)]}, "1-1 A:1 A:2 A:3"),
-    "new folder": ({"mail": [hierarchy_delivery(5)]}, "1-1 A:1 A:2"),
-    "moved folder": ({"mail": [hierarchy_delivery(3)]}, "1-1 A:1 A:2 A:3 A:4"),
-    "unknown change": ({"mail": [hierarchy_delivery(9)]}, "1-1"),
-    "no change": ({"mail": [{**HIERARCHY_DELIVERY, "carries": []}]}, "1-1"),
-    "content and hierarchy": ({"mail": [DELIVERY, {**hierarchy_delivery(4), "message_id": "n"}]}, "1-1 A:1 A:2 A:4"),
-    "acknowledgement": ({"mail": [{**DELIVERY, "type": "0x10", "flags": ["delete_pending"]}]}, "1-1 A:1 A:2"),
+    "message": ({"in_flight": [DELIVERY]}, "A:2"),
+    "later message": ({"in_flight": [{**DELIVERY, "due": LATER}]}, ""),
+    "known folder": ({"in_flight": [hierarchy_delivery(2)]}, "1-1 A:1 A:2"),
+    "folder unknown to the recipient": ({"in_flight": [{**hierarchy_delivery(2), "recipient": "B"}]}, "1-1 A:1 A:2 A:3"),
+    "folder without a parent": ({"in_flight": [hierarchy_delivery(6)]}, "1-1 A:1 A:2 A:3"),
+    "deleted folder": ({"in_flight": [hierarchy_delivery(7)]}, "1-1 A:1 A:2 A:3"),
+    "new folder": ({"in_flight": [hierarchy_delivery(5)]}, "1-1 A:1 A:2"),
+    "moved folder": ({"in_flight": [hierarchy_delivery(3)]}, "1-1 A:1 A:2 A:3 A:4"),
+    "unknown change": ({"in_flight": [hierarchy_delivery(9)]}, "1-1"),
+    "no change": ({"in_flight": [{**HIERARCHY_DELIVERY, "carries": []}]}, "1-1"),
+    "content and hierarchy": ({"in_flight": [DELIVERY, {**hierarchy_delivery(4), "message_id": "n"}]}, "1-1 A:1 A:2 A:4"),
+    "acknowledgement": ({"in_flight": [{**DELIVERY, "type": "0x10", "flags": ["delete_pending"]}]}, "1-1 A:1 A:2"),
     "edit": ({"edits": [EDIT]}, "A:3"),
     "edit without a time": ({"edits": [{**EDIT, "at": None}]}, "A:3"),
     "later edit": ({"edits": [{**EDIT, "at": LATER}]}, ""),
@@ -89,7 +89,7 @@ def scopes(spark: SparkSession) -> dict[str, Relation]:
     folders = [{"store": "A", "folder": folder, "parent": parent, "dead": False} for folder, parent in FOLDERS.items()]
     state = ReplicationState(spark)
     for org, (pending, _) in CASES.items():
-        for name, rows in {"folders": folders, "changes": [*CHANGES, POSTED], **pending}.items():
+        for name, rows in {"hierarchy": folders, "changes": [*CHANGES, POSTED], **pending}.items():
             state.append(name, [row | {"org": org} for row in rows])
     clock = clock_rows({org: {"now": NOW} for org in CASES if org != "not running"})
     return state.evaluator.run_all(find_scope(), {name: state.relation(name) for name in SCHEMAS} | {"clock": clock})
@@ -128,7 +128,7 @@ def test_relatives_equal_a_graph_search(spark):
 def test_edges_are_the_parents_that_any_store_sees(spark):
     seen = ["oAba", "oBba", "oBbc", "pAba", (*"oAa", ""), (*"oAd", None)]
     rows = [dict(zip(("org", "store", "folder", "parent"), row, strict=True)) for row in seen]
-    edges = scope.parent_edges(Relation.of(rows, SCHEMAS["folders"]).node, orgs=organizations(["o"]).node)
+    edges = scope.parent_edges(Relation.of(rows, SCHEMAS["hierarchy"]).node, orgs=organizations(["o"]).node)
     assert values(spark, edges, "org", "folder", "parent") == [("o", "b", "a"), ("o", "b", "c")]
 
 

@@ -53,4 +53,4 @@ def test_only_the_needed_tables_are_loaded(reference_lake: Lake, spark: SparkSes
         reader = lake.answers(9)
         assert not loaded
         assert {record["store"] for record in reader.state(RecordFilter(folder="/Sales"))} == {"PFS1", "PFS2"}
-    assert "state" in loaded and loaded.isdisjoint({"changes", "mail", "agenda"})
+    assert "state" in loaded and loaded.isdisjoint({"changes", "in_flight", "agenda"})

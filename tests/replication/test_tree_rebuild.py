@@ -65,11 +65,14 @@ def test_initial_tree_equals_the_rebuilt_tree(spark: SparkSession, merge: str) -
     assert state.take_unsaved() == {}
 
     def snapshot() -> dict[str, list[Any]]:
-        return {name: sorted(map(repr, state.tables[name].to_pylist())) for name in ("tree", "folders", "lists")}
+        return {
+            name: sorted(map(repr, state.tables[name].to_pylist()))
+            for name in ("folder_properties", "hierarchy", "replica_lists")
+        }
 
     initial = snapshot()
     follow_merge_policy(state, {scenario.name: "property" if merge == "object" else "object"})
     assert snapshot() != initial
     follow_merge_policy(state, {scenario.name: merge})
     assert snapshot() == initial
-    assert sum(WHOLE_OBJECT in row for row in initial["tree"]) == 4 * (merge == "object")
+    assert sum(WHOLE_OBJECT in row for row in initial["folder_properties"]) == 4 * (merge == "object")

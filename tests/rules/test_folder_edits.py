@@ -11,7 +11,7 @@ import pytest
 from pfspark.model.constants import MAX_FOLDER_DEPTH, Action, Listing, Reason
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.rules import folder_edits, placement
-from pfspark.spark.conversion import arrow, local_frame, rows_of, schema_of, struct
+from pfspark.spark.conversion import arrow, input_schema, local_frame, struct
 from pfspark.spark.dag import source
 from pfspark.spark.relation import Relation
 from tests.support.frames import collected, frame_of
@@ -76,10 +76,10 @@ def view_rows(name: str, orgs: Sequence[str]) -> list[dict[str, Any]]:
     rows: list[dict[str, Any]] = []
     for org in orgs:
         key = {"org": org, "store": "P1"}
-        if name == "folders":
+        if name == "hierarchy":
             trees = TREE | (CHAIN if org.startswith("deep") else {})
             rows += [{**key, "folder": each, "parent": above, "dead": each == "DEAD"} for each, above in trees.items()]
-        elif name == "lists":
+        elif name == "replica_lists":
             effective = LISTS | {"M": ("P1",)}
             rows += [{**key, "folder": each, "peer": peer, "listing": "listed"} for each in LISTS for peer in effective[each]]
             rows += [{**key, "folder": "L", "peer": "P1", "listing": "removed"}]
@@ -96,20 +96,22 @@ def view_rows(name: str, orgs: Sequence[str]) -> list[dict[str, Any]]:
 
 def run_validation(spark: SparkSession, cases: Mapping[str, Sequence[Edit]]) -> dict[str, list[dict[str, Any]]]:
     """Run the validation graph as a round does, and return the validated edits of each case in order."""
-    rows = {name: rows_of(name, view_rows(name, [*cases])) for name in ("folders", "lists", "tree")}
-    inputs = {name: _relation(table, schema_of(name)) for name, table in rows.items()}
+    rows = {
+        name: arrow(input_schema(name), view_rows(name, [*cases])) for name in ("hierarchy", "replica_lists", "folder_properties")
+    }
+    inputs = {name: _relation(table, input_schema(name)) for name, table in rows.items()}
     submitted, schema = edits(spark, cases), struct(INTERMEDIATE_SCHEMAS["edits"].ddl)
     inputs["edits"] = _relation(submitted.toArrow(), schema)
     inputs["names"] = _relation(
         arrow(struct(INTERMEDIATE_SCHEMAS["object_ids"].ddl), []), struct(INTERMEDIATE_SCHEMAS["object_ids"].ddl)
     )
     targets = folder_edits.resolve(source("edits"), ids=source("names"))
-    folders = source("folders")
+    folders = source("hierarchy")
     deleting, deep = placement.deletions(targets), placement.deep_stores(placement.placements(targets), folders=folders)
     branches = placement.branches(targets, deletions=deleting, folders=folders, deep_stores=deep)
     applied = placement.apply_edits(targets, deletions=deleting, folders=folders, deep_stores=deep, branches=branches)
     validated = folder_edits.validate(
-        targets, folders=folders, lists=source("lists"), tree=source("tree"),
+        targets, folders=folders, lists=source("replica_lists"), folder_properties=source("folder_properties"),
         deleted=placement.deleted_folders(applied, branches=branches), too_deep=placement.too_deep(applied),
     )  # fmt: skip
     found = collected(spark, {"validated": validated}, inputs)["validated"].to_pylist()
@@ -312,12 +314,12 @@ def tree(spark: SparkSession, at: datetime, **folders: Mapping[str, str]) -> Dat
     stamp = {"at": at, "origin": "P9", "cn": 1}
     rows = [{"org": "o", "store": "P1", "folder": folder, "property": name, "value": value, "stamp": stamp}
             for folder, properties in folders.items() for name, value in properties.items()]  # fmt: skip
-    return local_frame(spark, rows_of("tree", rows), schema_of("tree"))
+    return Relation.of(rows, input_schema("folder_properties")).frame(spark)
 
 
 def with_properties(spark: SparkSession, held: DataFrame, *overrides: Edit) -> dict[str, dict[str, Any]]:
     """Return the edits with all their properties, by edit ID."""
-    found = folder_edits.with_properties(numbered(spark, *overrides), tree=held).collect()
+    found = folder_edits.with_properties(numbered(spark, *overrides), folder_properties=held).collect()
     return {row["edit_id"]: row.asDict(recursive=True) for row in found}
 
 
@@ -373,7 +375,7 @@ def test_accepted_edits_become_hierarchy_changes(spark: SparkSession) -> None:
     refused = {"reason": "last_replica", "edit_id": "refused"}
     automatic = {"caused_at": NOW, "edit_id": "itself", "is_listed": False, "properties": {"replica:P1": "gone"}}
     overrides = [{"properties": {"description": "é"}}, refused, automatic]
-    recorded = folder_edits.with_properties(numbered(spark, *overrides), tree=tree(spark, NOW))
+    recorded = folder_edits.with_properties(numbered(spark, *overrides), folder_properties=tree(spark, NOW))
     verdicts = folder_edits.outcomes(recorded, validated(spark, *overrides).where("reason is not null"))
     rows = verdicts.select(*verdicts.columns).toArrow()
     outcomes = local_frame(spark, rows, verdicts.schema)

@@ -12,7 +12,7 @@ from pyspark.sql.types import StringType, StructField, StructType
 
 from pfspark.model.constants import STORE_GENERATED, WHOLE_OBJECT
 from pfspark.rules import hierarchy
-from pfspark.spark.conversion import schema_of
+from pfspark.spark.conversion import input_schema, schema_of
 from pfspark.spark.dag import source
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
@@ -51,7 +51,7 @@ def trees(spark: SparkSession) -> Mapping[str, list[Row]]:
     """Return the final trees in an organization that merges by object and in one that merges by property."""
     schema = StructType([*schema_of("changes"), StructField("store", StringType())])
     by_object = frame_of(spark, [("object",)], "org string")
-    tree = frame_of(spark, [], schema_of("tree"))
+    tree = frame_of(spark, [], input_schema("folder_properties"))
     for step in range(len(CHANGES)):
         rows = [change(order[step], store, merge) for merge in ("object", "property") for store, order in ORDERS.items()]
         changes = frame_of(spark, [tuple(row.get(name) for name in schema.names) for row in rows], schema)
@@ -78,7 +78,7 @@ def test_automatic_change_wins_only_without_a_user_change(spark: SparkSession) -
     """After an earlier user change arrives, only the announcement remains of the automatic change."""
     schema = StructType([*schema_of("changes"), StructField("store", StringType())])
     by_object = frame_of(spark, [("o",)], "org string")
-    tree, snapshots = frame_of(spark, [], schema_of("tree")), []
+    tree, snapshots = frame_of(spark, [], input_schema("folder_properties")), []
     for number in (2, 1):
         changes = frame_of(spark, [tuple(change(number, "PFS3").get(name) for name in schema.names)], schema)
         merged = hierarchy.merge(tree, changes, by_object=by_object)
@@ -98,7 +98,7 @@ def test_folder_named_gone_is_not_an_announcement(spark: SparkSession) -> None:
     named = [{"name": "name", "value": "gone", "stamp": stamp(1)}]
     rows = [{**change(1, "PFS3"), "properties": named}, change(5, "PFS3")]
     changes = frame_of(spark, [tuple(row.get(name) for name in schema.names) for row in rows], schema)
-    tree = frame_of(spark, [], schema_of("tree"))
+    tree = frame_of(spark, [], input_schema("folder_properties"))
     merged = hierarchy.merge(tree, changes, by_object=frame_of(spark, [("o",)], "org string")).collect()
     assert {row["property"]: row["value"] for row in merged} == {"name": "Sales", ENTRY: "listed", WHOLE_OBJECT: None}
 
@@ -107,9 +107,9 @@ def test_folder_named_gone_is_not_an_announcement(spark: SparkSession) -> None:
 def test_deletion_propagates_through_twice_the_depth_limit(spark: SparkSession) -> None:
     chain = [(str(level), "parent", str(level - 1) if level > 1 else "") for level in range(1, 65)]
     rows = [*chain, ("1", "deleted", "true"), ("beside", "parent", "")]
-    tree = frame_of(spark, [("o", "P1", *row, (stamp(1)["at"], "P1", 1)) for row in rows], schema_of("tree"))
-    inputs = {"tree": Relation(lambda _: tree, tree.toArrow(), schema=tree.schema)}
-    found = collected(spark, {"folders": hierarchy.folders(source("tree"))}, inputs)["folders"].to_pylist()
+    tree = frame_of(spark, [("o", "P1", *row, (stamp(1)["at"], "P1", 1)) for row in rows], input_schema("folder_properties"))
+    inputs = {"folder_properties": Relation(lambda _: tree, tree.toArrow(), schema=tree.schema)}
+    found = collected(spark, {"hierarchy": hierarchy.folders(source("folder_properties"))}, inputs)["hierarchy"].to_pylist()
     assert {row["folder"] for row in found if row["dead"]} == {str(level) for level in range(1, 65)}
     assert [row["folder"] for row in found if not row["dead"]] == ["beside"]
 
@@ -117,7 +117,7 @@ def test_deletion_propagates_through_twice_the_depth_limit(spark: SparkSession) 
 @pytest.mark.rule("R140")
 def test_changed_returns_updated_new_and_newly_dead_folders(spark: SparkSession) -> None:
     """Unchanged folders are left out, including one without a parent and one in another store's view."""
-    schema = schema_of("folders")
+    schema = input_schema("hierarchy")
     unchanged = [("o", "P1", "stays", "", False), ("o", "P1", "nowhere", None, False), ("o", "P2", "told", "", False)]
     touched = ("o", "P1", "told", "", False)
     before = frame_of(spark, [*unchanged, touched, ("o", "P1", "dies", "told", False)], schema)
@@ -146,7 +146,7 @@ def test_later_label_wins_a_timestamp_tie(spark: SparkSession, whole: list[str])
             rows.append({**change(1, str(store)), **overrides})
     changes = frame_of(spark, [tuple(row.get(name) for name in schema.names) for row in rows], schema)
     by_object = frame_of(spark, [(org,) for org in whole], "org string")
-    merged = hierarchy.merge(frame_of(spark, [], schema_of("tree")), changes, by_object=by_object).collect()
+    merged = hierarchy.merge(frame_of(spark, [], input_schema("folder_properties")), changes, by_object=by_object).collect()
     names = {row["store"]: row["value"] for row in merged if row["property"] == "name"}
     assert names == {str(store): later for store, later in enumerate(ascending[1:])}
 
@@ -166,5 +166,7 @@ def test_merged_views_follow_the_merge_policy(spark, whole, name):
         row("B", "parent", "P", 2),
     ]
     rows += [row("A", "*", None, 1), row("B", "*", None, 2)] if whole else []
-    merged = Evaluator(spark).collect(hierarchy.merged_views(Relation.of(rows, schema_of("tree")).node)).to_pylist()
+    merged = (
+        Evaluator(spark).collect(hierarchy.merged_views(Relation.of(rows, input_schema("folder_properties")).node)).to_pylist()
+    )
     assert {each["property"]: each["value"] for each in merged if each["value"]} == {"name": name, "parent": "P"}

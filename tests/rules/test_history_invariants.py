@@ -7,13 +7,14 @@ from typing import Any
 from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.rules import history_invariants
-from pfspark.spark.conversion import local_frame, rows_of, schema_of
+from pfspark.spark.conversion import input_schema, local_frame, rows_of, schema_of
+from pfspark.spark.relation import Relation
 
 ORG = "main"
 
 
 def table(spark: SparkSession, name: str, *rows: dict[str, Any]) -> DataFrame:
-    return local_frame(spark, rows_of(name, ({"org": ORG, **row} for row in rows)), schema_of(name))
+    return Relation.of(({"org": ORG, **row} for row in rows), input_schema(name)).frame(spark)
 
 
 def message(name: str, type: str, folder: str, *recipients: str, numbers: tuple[int, int] = (1, 3)) -> dict[str, Any]:
@@ -34,7 +35,7 @@ def test_accepted_ranges_must_be_applied(spark: SparkSession) -> None:
     held = [("B", 1, 2), ("B", 4, 6), ("C", 1, 9)]
     state = ({"store": store, "folder": "A:1", "origin": "A", "cn_min": low, "cn_max": high} for store, low, high in held)
     lost = history_invariants.accepted_not_applied(
-        table(spark, "mail", *deliveries), held=table(spark, "state", *state)
+        table(spark, "in_flight", *deliveries), held=table(spark, "state", *state)
     ).collect()
     assert [tuple(row) for row in lost] == [(ORG, "B", "A:1", "A", 3, 3)]
 

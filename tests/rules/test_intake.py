@@ -10,7 +10,7 @@ import pytest
 from pfspark.model.constants import PARENT
 from pfspark.model.table import STAMP
 from pfspark.rules import aging, hierarchy, intake, sending, source_ranking
-from pfspark.spark.conversion import arrow, local_frame, schema_of
+from pfspark.spark.conversion import arrow, input_schema, local_frame, schema_of
 from tests.support.frames import frame_of
 
 if TYPE_CHECKING:
@@ -229,7 +229,7 @@ def test_malformed_age_limit_falls_back_to_the_policy(spark: SparkSession) -> No
 
 def test_unknown_replica_list_value_is_ignored(spark: SparkSession) -> None:
     properties = tree(spark, F={"replica:P1": "listed", "replica:P2": "perhaps"})
-    folders = frame_of(spark, [("o", "P1", "F", "", False)], schema_of("folders"))
+    folders = frame_of(spark, [("o", "P1", "F", "", False)], input_schema("hierarchy"))
     assert [(row["peer"], row["listing"]) for row in hierarchy.lists(properties, folders=folders).collect()] == [("P1", "listed")]
 
 

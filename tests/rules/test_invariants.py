@@ -11,7 +11,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.rules import invariants
-from pfspark.spark.conversion import local_frame, rows_of, schema_of
+from pfspark.spark.conversion import input_schema
+from pfspark.spark.relation import Relation
 from tests.support.frames import frame_of
 
 Tables = dict[str, list[dict[str, Any]]]
@@ -24,14 +25,14 @@ def valid_state(org: str) -> Tables:
     folder_key = {"org": org, "folder": "A:1"}
     tables: Tables = {each.name: [] for each in fields(invariants.AuditedState)}
     tables["stores"] = [{"org": org, "store": store} for store in "AB"]
-    tables["folders"] = [{**folder_key, "store": store, "parent": "", "dead": False} for store in "AB"]
+    tables["hierarchy"] = [{**folder_key, "store": store, "parent": "", "dead": False} for store in "AB"]
     tables["changes"] = [change(org, "1-1", "A", 1, action="create_folder", object="A:1")]
     tables["changes"] += [change(org, "A:1", origin, cn) for origin, last in (("A", 3), ("B", 2)) for cn in range(1, last + 1)]
     for store, peer in both:
         for folder in ("1-1", "A:1"):
             key = {"org": org, "store": store, "folder": folder}
             tables["replicas"].append({**key, "life": 1, "standing": "active"})
-            tables["lists"] += [{**key, "peer": each, "listing": "listed"} for each in "AB"]
+            tables["replica_lists"] += [{**key, "peer": each, "listing": "listed"} for each in "AB"]
             numbers = [("A", 3), ("B", 2)] if folder == "A:1" else [("A", 1)]
             for entry, about in (("applied", store), ("reported", peer)):
                 ranges = [{"origin": origin, "cn_min": 1, "cn_max": last} for origin, last in numbers]
@@ -53,7 +54,7 @@ def drop_last_number(tables: Tables, *entries: tuple[str, str]) -> None:
 
 def add_gap(tables: Tables, store: str, cn: int) -> None:
     org = tables["stores"][0]["org"]
-    tables["array"].append({"org": org, "store": store, "folder": "A:1", "origin": "A", "cn_min": cn, "cn_max": cn})
+    tables["backfill_array"].append({"org": org, "store": store, "folder": "A:1", "origin": "A", "cn_min": cn, "cn_max": cn})
 
 
 def lose_change(tables: Tables) -> None:
@@ -121,7 +122,7 @@ def skip_initial_number(tables: Tables) -> None:
 def outdate_incarnation(tables: Tables) -> None:
     """Let B know of A's second incarnation, so that reports about the first one create no gap."""
     omit_gap(tables)
-    tables["lives"].append({"org": tables["stores"][0]["org"], "store": "B", "folder": "A:1", "peer": "A", "life": 2})
+    tables["peer_incarnations"].append({"org": tables["stores"][0]["org"], "store": "B", "folder": "A:1", "peer": "A", "life": 2})
 
 
 def at_host(fault: Fault, *, remote: str | None = None, floor: int | None = None) -> Fault:
@@ -176,7 +177,7 @@ def violated(spark: SparkSession) -> dict[str, list[str]]:
         fault(tables)
         for name, table_rows in tables.items():
             rows[name] += table_rows
-    frames = {name: local_frame(spark, rows_of(name, table_rows), schema_of(name)) for name, table_rows in rows.items()}
+    frames = {name: Relation.of(table_rows, input_schema(name)).frame(spark) for name, table_rows in rows.items()}
     found: dict[str, list[str]] = {}
     for row in invariants.violation_counts(audited=tuple(frames[name] for name in invariants.AUDITED_TABLES)).collect():
         assert row["sample"] and row["rows"] >= 1
@@ -217,7 +218,7 @@ class IdleCase:
         for row in tables["replicas"]:
             if self.leaving and (row["store"], row["folder"]) == ("A", "A:1"):
                 row["standing"] = "delete now"
-        for row in tables["folders"]:
+        for row in tables["hierarchy"]:
             row["dead"] = self.deleted and row["store"] == "B"
         if self.retired is not None:
             tables["stores"][1]["retired"] = self.retired
@@ -226,8 +227,8 @@ class IdleCase:
             tables["remote"] = [{"org": org, "store": "B", "host": "other"}]
             tables |= {name: [row for row in tables[name] if row["store"] == "A"] for name in ("state", "replicas")}
         due = {"org": org, "store": "B", "folder": "A:1", "peer": "", "why": self.to_do}
-        in_flight, has_task = self.to_do == "mail", self.to_do in ("repeat", "expire")
-        return {**tables, "agenda": [due] * has_task, "mail": [due] * in_flight}
+        in_flight, has_task = self.to_do == "in_flight", self.to_do in ("repeat", "expire")
+        return {**tables, "agenda": [due] * has_task, "in_flight": [due] * in_flight}
 
 
 IDLE_CASES = {
@@ -235,7 +236,7 @@ IDLE_CASES = {
     "gap without pending work": IdleCase(unequal=1),
     "status is not repeated": IdleCase(repeating=False),
     "repeat is scheduled": IdleCase(to_do="repeat"),
-    "message in flight": IdleCase(to_do="mail"),
+    "message in flight": IdleCase(to_do="in_flight"),
     "only expiry is scheduled": IdleCase(to_do="expire", unequal=1),
     "hierarchy is missing": IdleCase(lacking=False, retired=False, unequal=1),
     "retired store lacks the hierarchy": IdleCase(lacking=False, retired=True),
@@ -255,10 +256,10 @@ def idle_counts(spark: SparkSession) -> dict[str, tuple[int, int]]:
     for name, case in IDLE_CASES.items():
         for table, table_rows in case.rows(name).items():
             rows[table] += table_rows
-    frames = {name: local_frame(spark, rows_of(name, table_rows), schema_of(name)) for name, table_rows in rows.items()}
+    frames = {name: Relation.of(table_rows, input_schema(name)).frame(spark) for name, table_rows in rows.items()}
     audited = invariants.AuditedState.of(frames.__getitem__)
     repeating = frame_of(spark, [(name,) for name, rest in IDLE_CASES.items() if rest.repeating], "org string")
-    diverged = invariants.diverged(audited, in_flight=frames["mail"], agenda=frames["agenda"], repeating=repeating)
+    diverged = invariants.diverged(audited, in_flight=frames["in_flight"], agenda=frames["agenda"], repeating=repeating)
     found = [Counter(row["org"] for row in rows.collect()) for rows in (diverged, invariants.last_copies(audited))]
     return {name: (found[0][name], found[1][name]) for name in IDLE_CASES}
 

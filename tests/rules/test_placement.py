@@ -10,7 +10,7 @@ import pytest
 from pfspark.model.constants import Action
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.rules import placement
-from pfspark.spark.conversion import arrow, local_frame, rows_of, schema_of, struct
+from pfspark.spark.conversion import arrow, input_schema, local_frame, struct
 from pfspark.spark.dag import source
 from pfspark.spark.relation import Relation
 from tests.rules.test_folder_edits import Edit, create, delete, resolved, update, view_rows
@@ -24,7 +24,7 @@ Row = dict[str, Any]
 
 def run_placement(resolved_edits: DataFrame, folders: DataFrame, deep_stores: DataFrame | None = None) -> dict[str, list[Row]]:
     """Run the placement graph on resolved edits as a round does. `deep_stores` overrides the computed estimate."""
-    edits, trees = source("edits"), source("folders")
+    edits, trees = source("edits"), source("hierarchy")
     deleting = placement.deletions(edits)
     deep = placement.deep_stores(placement.placements(edits), folders=trees) if deep_stores is None else source("reaching")
     branches = placement.branches(edits, deletions=deleting, folders=trees, deep_stores=deep)
@@ -34,7 +34,7 @@ def run_placement(resolved_edits: DataFrame, folders: DataFrame, deep_stores: Da
         "deep": placement.too_deep(applied),
         "reaching": deep,
     }
-    frames = {"edits": resolved_edits, "folders": folders} | ({} if deep_stores is None else {"reaching": deep_stores})
+    frames = {"edits": resolved_edits, "hierarchy": folders} | ({} if deep_stores is None else {"reaching": deep_stores})
     spark = resolved_edits.sparkSession
     inputs = {
         name: Relation(lambda _, frame=frame: frame, frame.toArrow(), schema=frame.schema) for name, frame in frames.items()
@@ -68,7 +68,7 @@ CASCADES: dict[
 @pytest.mark.rule("R12", "R140")
 def test_deletion_cascades_to_the_subtree_at_its_position(spark: SparkSession) -> None:
     edits = resolved(spark, {org: case for org, (case, _) in CASCADES.items()})
-    folders = local_frame(spark, rows_of("folders", view_rows("folders", [*CASCADES])), schema_of("folders"))
+    folders = Relation.of(view_rows("hierarchy", [*CASCADES]), input_schema("hierarchy")).frame(spark)
     found: dict[str, set[tuple[str, int]]] = {org: set() for org in CASCADES}
     for row in run_placement(edits, folders)["deleted"]:
         assert (row["folder"], row["deleted_position"]) not in found[row["org"]], "duplicate row"
@@ -110,7 +110,7 @@ def make_edits(spark: SparkSession, cases: Mapping[str, Moves]) -> DataFrame:
 
 
 def deep_trees(spark: SparkSession, orgs: Iterable[str]) -> DataFrame:
-    return frame_of(spark, [(org, "P1", *each, False) for org in orgs for each in DEEP], schema_of("folders"))
+    return frame_of(spark, [(org, "P1", *each, False) for org in orgs for each in DEEP], input_schema("hierarchy"))
 
 
 def levels(first: int, last: int, since: int) -> set[tuple[str, int]]:

@@ -9,7 +9,7 @@ import pytest
 
 from pfspark.model.constants import HIERARCHY
 from pfspark.rules.referral import MAX_COST, refer
-from pfspark.spark.conversion import arrow, local_frame, schema_of, struct
+from pfspark.spark.conversion import arrow, input_schema, local_frame, struct
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -71,7 +71,7 @@ def referrals(spark: SparkSession) -> dict[tuple[str, str], list[tuple[str, int,
     """Return the ordered referrals (peer, cost, cheapest) by case and store."""
 
     def frame(rows: list[dict[str, Any]], name: str) -> DataFrame:
-        schema = struct(name) if " " in name else schema_of(name)
+        schema = struct(name) if " " in name else input_schema(name)
         return local_frame(spark, arrow(schema, rows), schema)
 
     cases = CASES.items()
@@ -94,7 +94,7 @@ def referrals(spark: SparkSession) -> dict[tuple[str, str], list[tuple[str, int,
                 for store in case.lists
                 for peer in case.sites
             ],
-            "lists",
+            "replica_lists",
         ),
         replicas=frame(
             [

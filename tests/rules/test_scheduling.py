@@ -15,13 +15,13 @@ CASES = {
     "task": ("agenda", {"why": "send"}, DUE),
     "expiry": ("agenda", {"why": "expire"}, Work(NOW, busy=False)),
     "down task": ("agenda", {"why": "send"}, WAITS),
-    "down message": ("mail", {"type": "0x4"}, DUE),
+    "down message": ("in_flight", {"type": "0x4"}, DUE),
     "suspended send": ("agenda", {"why": "send"}, WAITS),
     "suspended backfill": ("agenda", {"why": "backfill"}, WAITS),
     "suspended hierarchy": ("agenda", {"why": "send", "folder": "1-1"}, DUE),
-    "suspended content": ("mail", {"type": "0x4"}, DUE),
-    "suspended request": ("mail", {"type": "0x8"}, WAITS),
-    "suspended cut request": ("mail", {"type": "0x8"}, DUE),
+    "suspended content": ("in_flight", {"type": "0x4"}, DUE),
+    "suspended request": ("in_flight", {"type": "0x8"}, WAITS),
+    "suspended cut request": ("in_flight", {"type": "0x8"}, DUE),
 }
 """The words `down`, `cut` and `suspended` in an organization's name set its conditions."""
 

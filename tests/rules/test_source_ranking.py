@@ -292,7 +292,7 @@ def select_responders(spark: SparkSession, orgs: NamedCases, rule: str) -> set[t
     inputs = frames(spark, orgs)
     requests = frame_of(spark, [(org, "ME", "/F", rule) for org in orgs], f"{KEY}, responder_rule string")
     missing = frame_of(spark, [(org, "ME", "/F", "X", 1, 4) for org in orgs], MISSING)
-    context = {name: inputs[name] for name in ("holders", "offers", "stores", "links", "contacts", "tree", "clock")}
+    context = {name: inputs[name] for name in ("holders", "offers", "stores", "links", "contacts", "folder_properties", "clock")}
     found = source_ranking.responders(requests, missing=missing, **context).collect()
     return {(row["org"], row["peer"], row["counts_as_request"]) for row in found}
 
@@ -317,7 +317,7 @@ def frames(spark: SparkSession, orgs: NamedCases) -> dict[str, DataFrame]:
                 for low, high in spans
             ]
             rows["holders"].append((org, "ME", "/F", name))
-            rows["tree"].append((org, "ME", "/F", f"replica:{name}", (NOW - 24 * peer.age * HOUR,)))
+            rows["folder_properties"].append((org, "ME", "/F", f"replica:{name}", (NOW - 24 * peer.age * HOUR,)))
     return {name: frame_of(spark, rows[name], ddl) for name, ddl in DDL.items()}
 
 
@@ -328,5 +328,5 @@ DDL = {
     "contacts": "org string, store string, peer string, asked timestamp, silent timestamp, sent timestamp",
     "offers": f"{KEY}, origin string, peer string, cn_min bigint, cn_max bigint",
     "holders": f"{KEY}, peer string",
-    "tree": f"{KEY}, property string, stamp struct<at:timestamp>",
+    "folder_properties": f"{KEY}, property string, stamp struct<at:timestamp>",
 }

@@ -63,6 +63,6 @@ def test_edits_are_deferred_unless_they_are_due_or_duplicates(spark):
         intake.postponed(edits, conditions=conditions, clock=table("clock", {"now": NOW})),
         edits=edits,
         receipts=table("receipts", {"edit_id": "ingested now"}),
-        ingested=table("taken", {"edit_id": "ingested before"}),
+        ingested=table("ingested_edit_ids", {"edit_id": "ingested before"}),
     )
     assert values(spark, deferred, "edit_id") == [("later",), ("not running",), ("store down",)]

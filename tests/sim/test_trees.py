@@ -99,9 +99,9 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
     def recording(evaluator, outputs, inputs=None):
         results = run_all(evaluator, outputs, inputs)
         if outputs is advance.find_scope():
-            STORED_COUNTS.append(evaluator.run(inputs["folders"].node).count)
+            STORED_COUNTS.append(evaluator.run(inputs["hierarchy"].node).count)
         elif "unforeseen" in results:
-            READ_COUNTS.append(inputs["folders"].count)
+            READ_COUNTS.append(inputs["hierarchy"].count)
             RETRIED_ORGS.update(evaluator.collect(results["unforeseen"])["org"].to_pylist())
         return results
 

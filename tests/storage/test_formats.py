@@ -17,11 +17,11 @@ from pfspark.lake import Lake
 from pfspark.maintenance.integrity import mismatches
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.maintenance.state_comparison import disagreements
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.storage import delta_rs, table_creation
-from pfspark.storage.ledger import FORMAT, STATE_TABLES
+from pfspark.storage.ledger import FORMAT
 from pfspark.storage.legacy_digests import digests_by_round
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import MAIL, golden_lake

@@ -18,8 +18,9 @@ from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 from pfspark.model.constants import Reason
+from pfspark.model.schemas import STATE_TABLES
 from pfspark.storage import delta_rs
-from pfspark.storage.ledger import HISTORY_TABLES, STATE_TABLES
+from pfspark.storage.ledger import HISTORY_TABLES
 from tests.support import mail_generator
 from tests.support.lakes import DAY, LakeCopier, SimulatedCrash, crash_at, failed_checks, history_rows
 

@@ -16,7 +16,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
 from pfspark.errors import DamageError, LakeError, OtherWriterError
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.round_times import last_round_times
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
@@ -24,7 +24,7 @@ from pfspark.storage import delta_rs, quoting, snapshot, table_creation
 from pfspark.storage import ledger as ledger_module
 from pfspark.storage import tables as delta
 from pfspark.storage.failures import RewrittenError, is_blocked_by_catalog
-from pfspark.storage.ledger import HISTORY_TABLES, STATE_TABLES, AsOf, LedgerRow, resolve_as_of
+from pfspark.storage.ledger import HISTORY_TABLES, AsOf, LedgerRow, resolve_as_of
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.snapshot import resolve_as_of_with_spark
 from pfspark.storage.tables import Tables

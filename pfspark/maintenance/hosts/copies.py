@@ -82,4 +82,4 @@ def lost_edits(head: Head, org: str, ingested: Relation, changes: Relation, read
 
 
 def _copies(state: ReplicationState, *incoming: DataFrame) -> DataFrame:
-    return losses.copies(state.node("state"), union_all(state.node("mail"), *incoming), replicas=store_state.replicas(state))
+    return losses.copies(state.node("state"), union_all(state.node("in_flight"), *incoming), replicas=store_state.replicas(state))

@@ -18,11 +18,11 @@ from pfspark.storage import cursors
 
 
 def unpulled(head: Head, org: str, host: str, acknowledged: int) -> DataFrame:
-    """Return the deliveries (`mail`) to a peer's stores that follow the last round that it has `acknowledged`."""
+    """Return the deliveries (rows of `in_flight`) to a peer's stores that follow the last round that it has `acknowledged`."""
     record = cursors.peer_record(head.snapshot.row.cursors, org, host)
     after = max(acknowledged, record.resume_after)
     if record.sent <= after:
-        return Relation.empty(SCHEMAS["mail"]).node
+        return Relation.empty(SCHEMAS["in_flight"]).node
     stores = store_keys({org: head.hosts[org].stores_of(host)}).with_constant("after", after)
     return _deliveries_after(scan(head.snapshot, "messages").node, stores=stores.node)
 
@@ -30,15 +30,15 @@ def unpulled(head: Head, org: str, host: str, acknowledged: int) -> DataFrame:
 def unpulled_bodies(head: Head) -> DataFrame:
     """Return the hashes of the bodies that the peers in service have yet to pull, as far as this lake's ledger knows."""
     recorded = head.snapshot.row.cursors
-    mail = (
+    deliveries = (
         unpulled(head, org, host, cursors.peer_record(recorded, org, host).acknowledged)
         for org, hosts in head.hosts.items()
         for host in hosts.peers
     )
-    return _carried_hashes(union_all(Relation.empty(SCHEMAS["mail"]).node, *mail), changes=head.state.node("changes"))
+    return _carried_hashes(union_all(Relation.empty(SCHEMAS["in_flight"]).node, *deliveries), changes=head.state.node("changes"))
 
 
-@rule("mail")
+@rule("in_flight")
 def _deliveries_after(messages: DataFrame, *, stores: DataFrame) -> DataFrame:
     peer = stores.groupBy("org", "after").agg(F.collect_set("store").alias("_stores"))
     unread = messages.join(F.broadcast(peer), "org").where("round > after")
@@ -47,5 +47,5 @@ def _deliveries_after(messages: DataFrame, *, stores: DataFrame) -> DataFrame:
 
 
 @rule("hash string")
-def _carried_hashes(mail: DataFrame, *, changes: DataFrame) -> DataFrame:
-    return in_ranges(changes, mail.where("lost is null").select(*FOLDER_KEY, F.inline("carries"))).select("hash")
+def _carried_hashes(in_flight: DataFrame, *, changes: DataFrame) -> DataFrame:
+    return in_ranges(changes, in_flight.where("lost is null").select(*FOLDER_KEY, F.inline("carries"))).select("hash")

@@ -41,18 +41,27 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
     The graph runs the phases of a round without incoming messages, from the applied CNSets to source selection. `source` returns
     an input by name; `why_queries.explain` lists the inputs.
     """
-    clock, grid, replicas, lists = source("clock"), source("grid"), source("replicas"), source("lists")
-    stores, links, agenda, contacts = source("stores"), source("links"), source("agenda"), source("contacts")
-    conditions, in_flight, no_ranges = source("conditions"), source("mail"), source("no_ranges")
+    clock, grid, replicas, lists = source("clock"), source("grid"), source("replicas"), source("replica_lists")
+    stores, links, agenda, contacts = source("stores"), source("links"), source("agenda"), source("peer_contacts")
+    conditions, in_flight, no_ranges = source("conditions"), source("in_flight"), source("no_ranges")
     state_log, requests, refusals = source("state_log"), source("requests"), source("refusals")
     own_rows = materialized(state.own_rows(source("state"), replicas=replicas))
     reported = materialized(state.peer_reports(source("state"), replicas=replicas))
     applied, empty = (materialized(state.ranges_of(own_rows, entry=entry)) for entry in (Entry.APPLIED, Entry.EMPTY))
     requested = materialized(
-        union_all(source("item_ranges"), missing_ranges(source("queried_replicas"), applied=applied, array=source("array")))
+        union_all(
+            source("item_ranges"),
+            missing_ranges(source("queried_replicas"), applied=applied, backfill_array=source("backfill_array")),
+        )
     )
     source_ranges, coverage = compare_with_sources(
-        applied, reported, arriving=no_ranges, array=source("array"), lists=lists, incarnations=source("lives"), stores=stores
+        applied,
+        reported,
+        arriving=no_ranges,
+        backfill_array=source("backfill_array"),
+        lists=lists,
+        incarnations=source("peer_incarnations"),
+        stores=stores,
     )
     gaps, timed_gaps = detect_gaps(coverage, replicas=replicas, clock=clock)
     # A round chooses sources only for the gaps that are due. Here every gap gets one, to predict its next request.
@@ -68,7 +77,9 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
     )
     sent = state.ranges_of(own_rows, entry=Entry.SENT)
     cnsets = OwnCnsets(held=applied, applied=applied, empty=empty, sent=sent, returned=no_ranges)
-    cycle = plan_send_cycle(cnsets, tree=source("tree"), replicas=replicas, agenda=agenda, stores=stores, clock=clock)
+    cycle = plan_send_cycle(
+        cnsets, folder_properties=source("folder_properties"), replicas=replicas, agenda=agenda, stores=stores, clock=clock
+    )
     scheduled = scheduled_deliveries(
         agenda, lists=lists, replicas=replicas, stores=stores, links=links, conditions=conditions, grid=grid
     )
@@ -85,7 +96,7 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
         evidence.next_sources(chosen),
         evidence.reported_holders(reported, contacts=contacts),
         evidence.refused_ranges(refusals),
-        evidence.in_flight_status(in_flight, messages=source("letters")),
+        evidence.in_flight_status(in_flight, messages=source("in_flight_statuses")),
         evidence.scheduled_status(cycle.advertised_before, deliveries=predicted),
     ))  # fmt: skip
     causes = first_cause(
@@ -100,14 +111,14 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
 
 
 @rule("ranges")
-def missing_ranges(replicas: DataFrame, *, applied: DataFrame, array: DataFrame) -> DataFrame:
+def missing_ranges(replicas: DataFrame, *, applied: DataFrame, backfill_array: DataFrame) -> DataFrame:
     """Return the ranges that each replica in `replicas` lacks, out of all that any store holds or has recorded as a gap."""
-    known_ranges = applied.select(*REPLICA_RANGE_KEY).unionByName(array.select(*REPLICA_RANGE_KEY))
+    known_ranges = applied.select(*REPLICA_RANGE_KEY).unionByName(backfill_array.select(*REPLICA_RANGE_KEY))
     everything = cnset.canonical(known_ranges, ORIGIN_KEY).join(replicas.select(*REPLICA_KEY), list(FOLDER_KEY))
     return cnset.subtract(everything, applied, REPLICA_ORIGIN_KEY)
 
 
-@rule("contacts", drives=("contacts",))
+@rule("peer_contacts", drives=("contacts",))
 def contacts_at_next_request(contacts: DataFrame, *, timed_gaps: DataFrame, clock: DataFrame) -> DataFrame:
     """Mark a peer as unavailable now if its response deadline passes before the store's next request (R105).
 

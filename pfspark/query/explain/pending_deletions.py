@@ -32,11 +32,11 @@ def deletion_notices(replicas: DataFrame, replication: ReplicationState, grid: D
         pending_notices(resolve_folder_refs(select_deletions(node("edits")), changes=node("changes"))),
     )
     notices = dataframe_ops.union_all(
-        in_flight_notices(deletions, messages=node("mail")),
+        in_flight_notices(deletions, messages=node("in_flight")),
         notices_at_all_stores(local, replicas=replicas, conditions=node("conditions"), grid=grid),
     )
     lineage = initial_lineage(replicas, notices=notices)
-    edges = scope.parent_edges(node("folders"), orgs=lineage)
+    edges = scope.parent_edges(node("hierarchy"), orgs=lineage)
     for _ in range(ancestors.doublings(ancestors.MAX_DEPTH) + 1):
         lineage, edges = with_ancestors(lineage, edges=edges), scope.double_edges(edges)
     return earliest_notices(replicas, lineage=lineage, notices=notices)

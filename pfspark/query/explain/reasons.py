@@ -159,11 +159,13 @@ def range_text() -> Column:
     adds="path string, id string, deleted boolean, retired boolean, since_round bigint, at_round bigint, now timestamp",
 )
 def annotated(
-    findings: DataFrame, *, paths: DataFrame, tree: DataFrame, stores: DataFrame, rounds: DataFrame, times: DataFrame
+    findings: DataFrame, *, paths: DataFrame, folder_properties: DataFrame, stores: DataFrame, rounds: DataFrame, times: DataFrame
 ) -> DataFrame:
     """Add the columns that the wording depends on. `deleted` is null if the store does not know the folder."""
     key = list(REPLICA_KEY)
-    known_folders = tree.join(findings, key, "left_semi").groupBy(*key).agg(F.max(F.col("property") == DELETED).alias("deleted"))
+    known_folders = (
+        folder_properties.join(findings, key, "left_semi").groupBy(*key).agg(F.max(F.col("property") == DELETED).alias("deleted"))
+    )
     rows = findings.join(paths.select(*key, "path", "id"), key, "left").join(known_folders, key, "left")
     for time in ("since", "at"):
         round_numbers = rounds.select("org", F.col("now").alias(time), F.col("round").alias(f"{time}_round"))

@@ -62,19 +62,19 @@ def explain(context: Context, questions: Relation, *, statuses: Relation, paths:
     folders = evaluator.run(scope.distinct_folders(remote_questions.node))
     state = context.state.restricted(folders)
     history = {name: evaluator.matching(context.history(name), folders).node for name in ("state", "messages", "receipts")}
-    applied, replicas, array = store_state.held(state), state.node("replicas"), state.node("array")
+    applied, replicas, backfill_array = store_state.held(state), state.node("replicas"), state.node("backfill_array")
     recorded = state_rules.peer_reports(state.node("state"), replicas=replicas)
-    reports = _by_described_store(state_rules.current_only(recorded, incarnations=state.node("lives")))
+    reports = _by_described_store(state_rules.current_only(recorded, incarnations=state.node("peer_incarnations")))
     report_log = _by_described_store(history["state"])
     holdings = union_all(applied, state_rules.ranges_of(reports, entry=Entry.REPORTED))
     requested = union_all(
         subjects.item_ranges(subjects.with_item(remote_questions.node), changes=state.node("changes")),
-        causes.missing_ranges(subjects.without_item(remote_questions.node), applied=holdings, array=array),
+        causes.missing_ranges(subjects.without_item(remote_questions.node), applied=holdings, backfill_array=backfill_array),
     )
     no_ranges = Relation.of((), INTERMEDIATE_SCHEMAS["ranges"].ddl).node
     classified = classify(
         requested,
-        known=union_all(holdings, array, _as_ranges(state.node("changes"))),
+        known=union_all(holdings, backfill_array, _as_ranges(state.node("changes"))),
         reports=reports,
         unsent=sending.pending(applied, sent=store_state.held(state, Entry.SENT), returned=no_ranges, replicas=replicas),
         deliveries=_deliveries(history["messages"]),

@@ -29,7 +29,7 @@ def candidates(requested: DataFrame, state: ReplicationState, *, contacts: DataF
     that round's requests were sent.
     """
     offers = source_ranking.offered_ranges(in_folders(store_state.reported_ranges(state), requested))
-    tables = {name: state.node(name) for name in ("array", "stores", "links")}
+    tables = {name: state.node(name) for name in ("backfill_array", "stores", "links")}
     return ranked_candidates(requested, offers=offers, contacts=contacts, clock=clock, **tables)
 
 
@@ -42,7 +42,7 @@ def ranked_candidates(
     requested: DataFrame,
     *,
     offers: DataFrame,
-    array: DataFrame,
+    backfill_array: DataFrame,
     stores: DataFrame,
     links: DataFrame,
     contacts: DataFrame,
@@ -50,7 +50,7 @@ def ranked_candidates(
 ) -> DataFrame:
     """Rank the sources of the replicas in `requested`, and add the requested ranges that each source has."""
     ranked = source_ranking.score(
-        in_folders(array, requested), offers=offers, stores=stores, links=links, contacts=contacts, clock=clock
+        in_folders(backfill_array, requested), offers=offers, stores=stores, links=links, contacts=contacts, clock=clock
     )
     offered = cnset.canonical(cnset.meet(offers, requested, REPLICA_ORIGIN_KEY), (*REPLICA_ORIGIN_KEY, "peer"))
     cn_range = F.struct("origin", "cn_min", "cn_max")

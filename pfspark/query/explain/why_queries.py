@@ -28,8 +28,8 @@ from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
 STATE_INPUTS = (
-    "stores", "links", "replicas", "state", "array", "agenda", "contacts", "lives", "mail", "letters", "changes",
-    "conditions", "tree",
+    "stores", "links", "replicas", "state", "backfill_array", "agenda", "peer_contacts", "peer_incarnations", "in_flight",
+    "in_flight_statuses", "changes", "conditions", "folder_properties",
 )  # fmt: skip
 GRID = "org string, now timestamp, anchor timestamp, every_s bigint"
 """The time of each organization's last round, and the times at which it runs rounds."""
@@ -87,7 +87,7 @@ def compute_findings(context: Context, questions: Relation, *, all_refusals: boo
         reasons.annotated(
             findings,
             paths=paths_at_all_stores(state),
-            tree=state.node("tree"),
+            folder_properties=state.node("folder_properties"),
             stores=state.node("stores"),
             rounds=context.rounds,
             times=times(context.at).node,
@@ -109,7 +109,7 @@ def explain(context: Context, questions: Relation, ranges: Relation, folders: Re
     graph = causes.graph(
         {
             **{name: restricted.node(name) for name in STATE_INPUTS},
-            "lists": materialized(store_state.replica_lists(restricted)),
+            "replica_lists": materialized(store_state.replica_lists(restricted)),
             "item_ranges": ranges.node,
             "queried_replicas": subjects.without_item(questions.node),
             "no_ranges": Relation.of((), INTERMEDIATE_SCHEMAS["ranges"].ddl).node,

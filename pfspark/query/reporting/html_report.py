@@ -45,7 +45,7 @@ MAX_PLOTTED_DELIVERIES = 3_000
 """The maximum number of deliveries in the timeline. The latest are chosen."""
 MAX_CAUSES = 20
 TYPES = list(MessageType)
-PEER_TABLES = (*hosts.HOLDINGS, "array", "lists", "lives", "tree")
+PEER_TABLES = (*hosts.HOLDINGS, "backfill_array", "replica_lists", "peer_incarnations", "folder_properties")
 """The tables that a host reads from its peers for the status table."""
 
 

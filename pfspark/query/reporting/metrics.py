@@ -53,7 +53,7 @@ def gauge_values(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str
     yield "rounds", {}, row.round
     yield "round_seconds", {}, (row.ended - row.began).total_seconds()
     cutoffs = times({org: time_before(at, STALE_AFTER) for org, at in reader.at.items()})
-    contacts = overview.stale_contacts(state.node("contacts"), stores=state.node("stores"), cutoffs=cutoffs.node)
+    contacts = overview.stale_contacts(state.node("peer_contacts"), stores=state.node("stores"), cutoffs=cutoffs.node)
     stale = {each["org"]: each["count"] for each in state.evaluator.collect(contacts).to_pylist()}
     totals = {each["org"]: each for each in state.evaluator.collect(store_state.totals(state)).to_pylist()}
     for org, at in reader.at.items():

@@ -176,8 +176,8 @@ def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: M
 def _deliver(state: ReplicationState, pulled: Pulled) -> None:
     no_receipts = Relation.empty(schema_of("receipts")).node
     in_flight = state.evaluator.run(transitions.in_flight_update(pulled.messages.node, no_receipts))
-    state.update({"changes": pulled.changes, "mail": in_flight})
-    state.append("letters", pulled.messages)
+    state.update({"changes": pulled.changes, "in_flight": in_flight})
+    state.append("in_flight_statuses", pulled.messages)
 
 
 def _confirmed_ranges(state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[str, datetime]) -> Relation:

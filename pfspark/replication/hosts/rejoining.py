@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 INCARNATION_EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 """While a peer is unreachable, the incarnations that it knows are unknown. The seconds since this time exceed them all."""
-LABEL_COLUMNS = {"changes": ("origin",), "state": ("about", "origin"), "lives": ("peer",), "replicas": ("store",)}
+LABEL_COLUMNS = {"changes": ("origin",), "state": ("about", "origin"), "peer_incarnations": ("peer",), "replicas": ("store",)}
 """The columns of the replication state that name incarnations."""
 
 
@@ -153,11 +153,12 @@ def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now
         _resubmit(head, org, findings, now)
         rewritten = {"changes": (findings.withdrawn.estimated_rows, _remove_changes(head, findings.withdrawn))}
         backup = _state_without(head, org, findings.withdrawn, restored)
-        cancelled = evaluator.run(rollback.cancel_deliveries(org_state.node("mail"), clocks=clocks))
+        cancelled = evaluator.run(rollback.cancel_deliveries(org_state.node("in_flight"), clocks=clocks))
         no_messages = Relation.empty(schema_of("messages")).node
-        state.update({"mail": evaluator.run(transitions.in_flight_update(no_messages, cancelled.node))})
+        state.update({"in_flight": evaluator.run(transitions.in_flight_update(no_messages, cancelled.node))})
         state.replace(
-            "letters", evaluator.run(transitions.statuses_in_flight(state.node("letters"), in_flight=state.node("mail")))
+            "in_flight_statuses",
+            evaluator.run(transitions.statuses_in_flight(state.node("in_flight_statuses"), in_flight=state.node("in_flight"))),
         )
         receipts, new_cursors = receipts.union(cancelled), new_cursors | {cursors.key(cursors.WITHDRAWN, org): last_row.round + 1}
     floors = Relation.of([{"org": org, "life": findings.incarnation_floor}], SCHEMAS["floors"]).node
@@ -225,15 +226,17 @@ def _state_without(head: Head, org: str, withdrawn: Relation, restored: tuple[Re
     trees = tree_rebuild.rebuild(
         state.node("changes"), state_table=state_table, replicas=state.node("replicas"), by_object=by_object
     )
-    replica_transitions = hierarchy.replica_transitions(state.node("replicas"), lists=trees.lists, folders=trees.folders)
-    replicas = rollback.surviving_replicas(state.node("replicas"), folders=trees.folders, transitions=replica_transitions)
+    replica_transitions = hierarchy.replica_transitions(
+        state.node("replicas"), lists=trees.replica_lists, folders=trees.hierarchy
+    )
+    replicas = rollback.surviving_replicas(state.node("replicas"), folders=trees.hierarchy, transitions=replica_transitions)
     remaining = {
         name: in_folders(rows, replicas)
-        for name, rows in (("state", state_table), *((each, state.node(each)) for each in ("array", "agenda")))
+        for name, rows in (("state", state_table), *((each, state.node(each)) for each in ("backfill_array", "agenda")))
     }
     rows = evaluator.run_all({**vars(trees), **remaining, "replicas": replicas})
     backup = state.copy()
-    for name, relation in (rows | rebuild(_after_restores(head.snapshot, restored), evaluator, ["lives"])).items():
+    for name, relation in (rows | rebuild(_after_restores(head.snapshot, restored), evaluator, ["peer_incarnations"])).items():
         backup.replace(name, relation)
     return backup
 

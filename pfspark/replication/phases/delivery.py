@@ -38,18 +38,20 @@ class Delivery:
     delivered: DataFrame
     """One row per due message and recipient, including lost deliveries."""
     contact_updates: DataFrame
-    """The updated `contacts` rows, which record that a message from the sender arrived."""
+    """The updated `peer_contacts` rows, which record that a message from the sender arrived."""
     contacts: DataFrame
-    """The whole `contacts` view (each store's last exchange with each peer) after the delivery."""
+    """The whole `peer_contacts` table (each store's last exchange with each peer) after the delivery."""
 
 
 @phase
 def deliver_messages(inputs: RoundInputs, clock: DataFrame) -> Delivery:
     """Deliver the due messages or record them as lost, and mark the senders of delivered ones as available."""
-    delivered = transport.deliver(inputs.mail, conditions=inputs.conditions, replicas=inputs.replicas, clock=clock)
-    contact_updates = source_ranking.record_senders(inputs.contacts, delivered=delivered)
+    delivered = transport.deliver(inputs.in_flight, conditions=inputs.conditions, replicas=inputs.replicas, clock=clock)
+    contact_updates = source_ranking.record_senders(inputs.peer_contacts, delivered=delivered)
     return Delivery(
-        delivered=delivered, contact_updates=contact_updates, contacts=replace_rows("contacts", inputs.contacts, contact_updates)
+        delivered=delivered,
+        contact_updates=contact_updates,
+        contacts=replace_rows("peer_contacts", inputs.peer_contacts, contact_updates),
     )
 
 
@@ -81,7 +83,9 @@ def receive_hierarchy(inputs: RoundInputs, delivery: Delivery, clock: DataFrame)
     versions = materialized(items.held_versions(in_ranges(inputs.changes, new_ranges), applied=new_ranges))
     trees, changed = merge_hierarchy(inputs.trees, versions, clock)
     transitions = with_round_time(
-        hierarchy.replica_transitions(inputs.replicas, lists=changed.lists, folders=changed.folders, floors=inputs.floors),
+        hierarchy.replica_transitions(
+            inputs.replicas, lists=changed.replica_lists, folders=changed.hierarchy, floors=inputs.floors
+        ),
         clock=clock,
     )
     replicas = replace_rows("replicas", inputs.replicas, transitions)
@@ -110,9 +114,9 @@ class Inbox:
 @phase
 def validate_messages(inputs: RoundInputs, delivery: Delivery, merged: MergedHierarchy) -> Inbox:
     """Accept or refuse each delivered message, based on the recipient's updated hierarchy."""
-    validated = receiving.validate(delivery.delivered, replicas=merged.replicas, folders=merged.trees.folders)
+    validated = receiving.validate(delivery.delivered, replicas=merged.replicas, folders=merged.trees.hierarchy)
     accepted = receiving.accepted(validated)
-    incarnations = state.peer_incarnations(accepted, statuses=inputs.letters, incarnations=inputs.lives)
+    incarnations = state.peer_incarnations(accepted, statuses=inputs.in_flight_statuses, incarnations=inputs.peer_incarnations)
     carried = receiving.unpack_ranges(receiving.of_types(accepted, types=CHANGE_MESSAGE_TYPES))
     held = union_all(merged.applied, state.carried_ranges(carried))
     current = state.from_current_replicas(accepted, incarnations=incarnations)

@@ -32,7 +32,7 @@ def expire_items(
 ) -> Expiry:
     """Expire the items that are older than their age limit when nightly maintenance runs."""
     replicas = in_folders(edits.replicas, dirty)
-    limits = hierarchy.properties(dirty_state.tree, names=(aging.AGE_LIMIT,))
+    limits = hierarchy.properties(dirty_state.folder_properties, names=(aging.AGE_LIMIT,))
     limited = aging.age_limits(replicas, limits=limits, policies=aging.policies(clock))
     scheduled, due_now = (agenda.of_kind(rows, kind=TaskKind.EXPIRE) for rows in (tasks.agenda, tasks.due))
     newly_limited = aging.newly_limited(

@@ -23,7 +23,7 @@ class Gaps:
     """The gaps that a peer can supply, each with the time at which its request is due."""
     requests: DataFrame
     """The ranges that are requested in this round, each with its source."""
-    array: DataFrame
+    backfill_array: DataFrame
     """The backfill array after these requests."""
     events: DataFrame
     """New rows of `backfill`: the detected gaps and the requests."""
@@ -41,7 +41,10 @@ def request_backfill(inputs: RoundInputs, delivery: Delivery, dirty_state: Dirty
     requests = backfill.with_retry_time(backfill.unless_suspended(chosen, lists=dirty_state.lists, clock=clock), clock=clock)
     events = backfill.events(detected, requested=requests, clock=clock)
     return Gaps(
-        timed_gaps=timed_gaps, requests=requests, array=backfill.record_requests(detected, requested=requests), events=events
+        timed_gaps=timed_gaps,
+        requests=requests,
+        backfill_array=backfill.record_requests(detected, requested=requests),
+        events=events,
     )
 
 

@@ -43,8 +43,8 @@ def ingest_folder_edits(inputs: RoundInputs, merged: MergedHierarchy, lifecycle:
     object_ids = intake.referenced_ids(inputs.changes, edits=intake.with_references(inputs.edits))
     received = intake.receive(
         inputs.edits,
-        duplicates=intake.duplicate_ids(inputs.edits), ingested=inputs.taken, stores=inputs.stores, replicas=inputs.replicas,
-        conditions=inputs.conditions, clock=clock, remote=inputs.remote,
+        duplicates=intake.duplicate_ids(inputs.edits), ingested=inputs.ingested_edit_ids, stores=inputs.stores,
+        replicas=inputs.replicas, conditions=inputs.conditions, clock=clock, remote=inputs.remote,
     )  # fmt: skip
     resolved = intake.resolve(received, ids=object_ids)
     edits = union_all(intake.select_folder_edits(resolved), *_automatic_edits(merged, lifecycle, clock))
@@ -83,8 +83,8 @@ def apply_replica_lists(
     """Update each replica's status from its replica list, then erase the removed replicas whose maintenance is due."""
     from_lists = hierarchy.replica_transitions(
         lifecycle.replicas,
-        lists=hierarchy_edits.changed.lists,
-        folders=hierarchy_edits.changed.folders,
+        lists=hierarchy_edits.changed.replica_lists,
+        folders=hierarchy_edits.changed.hierarchy,
         membership=hierarchy_edits.membership,
         floors=inputs.floors,
     )
@@ -142,7 +142,7 @@ def ingest_item_edits(
     edits = intake.select_item_edits(hierarchy_edits.resolved)
     item_verdicts, item_changes = _validate_items(edits, inputs, merged, inbox, lifecycle, hierarchy_edits, replica_updates)
     changes = append(hierarchy_edits.changes, item_changes)
-    updated = replace_rows("tree", merged.changed.tree, hierarchy_edits.changed.tree)
+    updated = replace_rows("folder_properties", merged.changed.folder_properties, hierarchy_edits.changed.folder_properties)
     return Edits(
         received=hierarchy_edits.resolved,
         folder_verdicts=hierarchy_edits.verdicts,
@@ -160,10 +160,12 @@ def ingest_item_edits(
 
 def _automatic_edits(merged: MergedHierarchy, lifecycle: Lifecycle, clock: DataFrame) -> tuple[DataFrame, DataFrame]:
     """Return the edits with which removed replicas set their own replica list entry to delete pending or gone."""
-    tree = merged.trees.tree
+    folder_properties = merged.trees.folder_properties
     return (
-        removal.announce_delete_pending(lifecycle.unlisted, tree=tree, clock=clock),
-        removal.announce_gone(lifecycle.released, removed_again=lifecycle.removed_again, tree=tree, clock=clock),
+        removal.announce_delete_pending(lifecycle.unlisted, folder_properties=folder_properties, clock=clock),
+        removal.announce_gone(
+            lifecycle.released, removed_again=lifecycle.removed_again, folder_properties=folder_properties, clock=clock
+        ),
     )
 
 
@@ -171,15 +173,19 @@ def _validate_folders(
     edits: DataFrame, object_ids: DataFrame, merged: MergedHierarchy, lifecycle: Lifecycle
 ) -> tuple[DataFrame, DataFrame]:
     """Return the folder edits, numbered or refused, and the folders that they delete, including descendants."""
-    tree, folders, lists = merged.trees.tree, merged.trees.folders, merged.trees.lists
+    folder_properties, folders, lists = merged.trees.folder_properties, merged.trees.hierarchy, merged.trees.replica_lists
     resolved = folder_edits.resolve(edits, ids=object_ids)
     deletions, deep_stores = placement.deletions(resolved), placement.deep_stores(placement.placements(resolved), folders=folders)
     branches = placement.branches(resolved, deletions=deletions, folders=folders, deep_stores=deep_stores)
     effects = placement.apply_edits(resolved, deletions=deletions, folders=folders, deep_stores=deep_stores, branches=branches)
     deleted, too_deep = placement.deleted_folders(effects, branches=branches), placement.too_deep(effects)
-    validated = folder_edits.validate(resolved, folders=folders, lists=lists, tree=tree, deleted=deleted, too_deep=too_deep)
+    validated = folder_edits.validate(
+        resolved, folders=folders, lists=lists, folder_properties=folder_properties, deleted=deleted, too_deep=too_deep
+    )
     last_numbers = intake.last_numbers(lifecycle.replicas, applied=merged.applied)
-    completed = folder_edits.with_properties(folder_edits.number(validated, last_numbers=last_numbers), tree=tree)
+    completed = folder_edits.with_properties(
+        folder_edits.number(validated, last_numbers=last_numbers), folder_properties=folder_properties
+    )
     return folder_edits.outcomes(completed, intake.refused(validated)), deleted
 
 
@@ -197,7 +203,7 @@ def _validate_items(
         edits, folder_edits=hierarchy_edits.verdicts, membership=hierarchy_edits.membership, deleted=hierarchy_edits.deleted
     )
     validate_folder = partial(
-        item_edits.validate_folder, effects=effects, replicas=lifecycle.replicas, folders=merged.trees.folders
+        item_edits.validate_folder, effects=effects, replicas=lifecycle.replicas, folders=merged.trees.hierarchy
     )
     submitted_revisions = item_edits.revisions(edits)
     lineage = items.held_lineage(

@@ -73,4 +73,4 @@ def check_invariants(inputs: RoundInputs, dirty_state: DirtyState, gaps: Gaps, e
     """Return the invariant violations that prevent the round from committing."""
     last_assigned = round_invariants.last_assigned(inputs.changes, issued=edits.issued)
     misnumbered = round_invariants.misnumbered(edits.issued, last_assigned=last_assigned)
-    return union_all(misnumbered, round_invariants.applied_gaps(gaps.array, applied=dirty_state.applied))
+    return union_all(misnumbered, round_invariants.applied_gaps(gaps.backfill_array, applied=dirty_state.applied))

@@ -44,13 +44,19 @@ def advance_replicas(inputs: RoundInputs, merged: MergedHierarchy, inbox: Inbox,
     A replica starts a new incarnation if a peer reports one of the replica's own change numbers that the replica lacks, which
     means that it was rolled back.
     """
-    rolled_back = state.detect_rollbacks(inbox.accepted, statuses=inputs.letters, applied=inbox.held, replicas=merged.replicas)
+    rolled_back = state.detect_rollbacks(
+        inbox.accepted, statuses=inputs.in_flight_statuses, applied=inbox.held, replicas=merged.replicas
+    )
     restarted = with_round_time(rolled_back, clock=clock)
     inherited = state.inherited_rows(inputs.state, restarted=restarted)
     before_release = replace_rows("replicas", merged.replicas, restarted)
     status_messages = receiving.of_types(inbox.current, types=(MessageType.STATUS,))
-    acknowledged = removal.acknowledgements(status_messages, statuses=inputs.letters, replicas=before_release, clock=clock)
-    unlisted = removal.unlisted(before_release, changed=merged.changed.folders, tree=merged.trees.tree)
+    acknowledged = removal.acknowledgements(
+        status_messages, statuses=inputs.in_flight_statuses, replicas=before_release, clock=clock
+    )
+    unlisted = removal.unlisted(
+        before_release, changed=merged.changed.hierarchy, folder_properties=merged.trees.folder_properties
+    )
     releasable = removal.release(acknowledged, applied=inbox.held, replicas=before_release, unlisted=unlisted)
     released = with_round_time(releasable, clock=clock)
     return Lifecycle(
@@ -61,5 +67,5 @@ def advance_replicas(inputs: RoundInputs, merged: MergedHierarchy, inbox: Inbox,
         inherited=inherited,
         state=append(inputs.state, inherited),
         unlisted=unlisted,
-        removed_again=removal.removed_again(before_release, lists=merged.changed.lists),
+        removed_again=removal.removed_again(before_release, lists=merged.changed.replica_lists),
     )

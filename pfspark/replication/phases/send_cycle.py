@@ -38,11 +38,11 @@ class Cycle:
 
 @phase
 def plan_send_cycle(
-    own: OwnCnsets, *, tree: DataFrame, replicas: DataFrame, agenda: DataFrame, stores: DataFrame, clock: DataFrame
+    own: OwnCnsets, *, folder_properties: DataFrame, replicas: DataFrame, agenda: DataFrame, stores: DataFrame, clock: DataFrame
 ) -> Cycle:
     """Select the unsent changes that are due, and exclude the others from the advertised CNSets."""
     pending = sending.pending(own.held, sent=own.sent, returned=own.returned, replicas=replicas)
-    limits = sending.limits(hierarchy.properties(tree, names=sending.LIMITS))
+    limits = sending.limits(hierarchy.properties(folder_properties, names=sending.LIMITS))
     send_times = sending.send_times(pending, agenda=agenda, replicas=replicas, limits=limits, stores=stores, clock=clock)
     still_unadvertised = sending.still_unadvertised(pending, deferred=sent_later(send_times), replicas=replicas)
     unadvertised = sending.unadvertised(pending, replicas=replicas)
@@ -80,7 +80,7 @@ def answer_requests(
     )
     content = backfill.respond(requests, applied=dirty_state.applied, empty=dirty_state.empty)
     status_replies = status.replies(
-        status.requests_to_answer(status_requests, statuses=inputs.letters),
+        status.requests_to_answer(status_requests, statuses=inputs.in_flight_statuses),
         advertised=cycle.advertised_before,
         applied=dirty_state.applied,
         reports=dirty_state.reported,

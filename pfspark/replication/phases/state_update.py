@@ -26,8 +26,8 @@ def select_dirty_replicas(tasks: Tasks, merged: MergedHierarchy, inbox: Inbox, e
     return keys_of(
         receiving.recipients(inbox.accepted),
         edits.issued,
-        merged.changed.lists,
-        edits.changed.lists,
+        merged.changed.replica_lists,
+        edits.changed.replica_lists,
         edits.transitions,
         tasks.due,
     )
@@ -55,7 +55,7 @@ class DirtyState(OwnCnsets):
 
     lists: DataFrame
     """Their replica lists."""
-    tree: DataFrame
+    folder_properties: DataFrame
     """Their folder properties."""
     newly_reported: DataFrame
     """The peer ranges that this round's messages reported for the first time."""
@@ -82,14 +82,14 @@ def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edit
     own_rows = materialized(state.own_rows(state_rows, replicas=edits.replicas))
     applied_before = state.ranges_of(own_rows, entry=Entry.APPLIED)
     reported_before = state.peer_reports(state_rows, replicas=edits.replicas)
-    reports = state.received_reports(inbox.current, statuses=inputs.letters, recorded=reported_before)
+    reports = state.received_reports(inbox.current, statuses=inputs.in_flight_statuses, recorded=reported_before)
     newly_reported = state.new_reports(reports, recorded=reported_before, incarnations=inbox.incarnations)
     reported = state.with_new_reports(reported_before, newly_reported)
-    lists = materialized(in_folders(edits.trees.lists, dirty))
+    lists = materialized(in_folders(edits.trees.replica_lists, dirty))
     source_ranges, coverage = compare_with_sources(
         applied_before, reported,
-        arriving=inbox.carried, array=in_folders(inputs.array, dirty), lists=lists, incarnations=inbox.incarnations,
-        stores=inputs.stores,
+        arriving=inbox.carried, backfill_array=in_folders(inputs.backfill_array, dirty), lists=lists,
+        incarnations=inbox.incarnations, stores=inputs.stores,
     )  # fmt: skip
     received = backfill.new_ranges(coverage)
     newly_empty = backfill.empty_ranges(backfill.absent(coverage), replicas=edits.with_departing)
@@ -97,7 +97,7 @@ def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edit
     held = union_all(applied_before, gained)
     return DirtyState(
         lists=lists,
-        tree=in_folders(edits.trees.tree, dirty),
+        folder_properties=in_folders(edits.trees.folder_properties, dirty),
         newly_reported=newly_reported,
         reported=state.current_only(reported, incarnations=inbox.incarnations),
         source_ranges=source_ranges,
@@ -119,11 +119,11 @@ def compare_with_sources(
     reported: DataFrame,
     *,
     arriving: DataFrame,
-    array: DataFrame,
+    backfill_array: DataFrame,
     lists: DataFrame,
     incarnations: DataFrame,
     stores: DataFrame,
 ) -> tuple[DataFrame, DataFrame]:
     """Return the `reported` ranges of the possible backfill sources, and their `backfill.coverage` with the other ranges."""
     source_ranges = state.source_ranges(reported, holders=status.holders(lists), incarnations=incarnations, stores=stores)
-    return source_ranges, backfill.coverage(applied, arriving, state.report_layer(source_ranges), array)
+    return source_ranges, backfill.coverage(applied, arriving, state.report_layer(source_ranges), backfill_array)

@@ -26,7 +26,7 @@ class StatusRequests:
     inquiries: DataFrame
     """The recipients of status requests, each with the time of the next request."""
     contacts: DataFrame
-    """Replacement rows of `contacts` for the peers that sent a message or were sent a request."""
+    """Replacement rows of `peer_contacts` for the peers that sent a message or were sent a request."""
     responder_events: DataFrame
     """New `backfill` events for the status responders whose request time was set (`source_ranking.responder_events`)."""
 
@@ -52,7 +52,7 @@ def request_status(
         missing=in_folders(gaps.timed_gaps, started),
         offers=source_ranking.offered_ranges(in_folders(dirty_state.source_ranges, started)),
         contacts=delivery.contacts,
-        tree=in_folders(edits.trees.tree, started),
+        folder_properties=in_folders(edits.trees.folder_properties, started),
         stores=inputs.stores,
         links=inputs.links,
         clock=clock,
@@ -65,7 +65,7 @@ def request_status(
     responder_events = source_ranking.responder_events(responders, requested=gaps.requests)
     return StatusRequests(
         inquiries=inquiries,
-        contacts=replace_rows("contacts", delivery.contact_updates, contact_updates),
+        contacts=replace_rows("peer_contacts", delivery.contact_updates, contact_updates),
         responder_events=responder_events,
     )
 

@@ -12,21 +12,21 @@ from pfspark.rules.dataframe_ops import append, in_folders, outside_folders, ups
 
 def merge_hierarchy(trees: Hierarchy, versions: DataFrame, clock: DataFrame) -> tuple[Hierarchy, Hierarchy]:
     """Merge hierarchy changes. Return the whole updated hierarchy and the part of it that changed."""
-    merged = hierarchy.merge(trees.tree, versions, by_object=hierarchy.object_merge_orgs(clock))
-    tree = replace_rows("tree", trees.tree, merged)
-    all_folders = hierarchy.folders(hierarchy.trees_of_stores(tree, merged))
-    folders = hierarchy.changed_folders(all_folders, before=trees.folders, updated=merged)
-    changed = Hierarchy(merged, folders, hierarchy.lists(in_folders(tree, folders), folders=folders))
-    return overlay_trees(trees, changed, tree), changed
+    merged = hierarchy.merge(trees.folder_properties, versions, by_object=hierarchy.object_merge_orgs(clock))
+    folder_properties = replace_rows("folder_properties", trees.folder_properties, merged)
+    all_folders = hierarchy.folders(hierarchy.trees_of_stores(folder_properties, merged))
+    folders = hierarchy.changed_folders(all_folders, before=trees.hierarchy, updated=merged)
+    changed = Hierarchy(merged, folders, hierarchy.lists(in_folders(folder_properties, folders), folders=folders))
+    return overlay_trees(trees, changed, folder_properties), changed
 
 
-def overlay_trees(base: Hierarchy, update: Hierarchy, tree: DataFrame) -> Hierarchy:
-    """Return `base` with the folders and replica lists of `update` replaced, and `tree` as its merged properties.
+def overlay_trees(base: Hierarchy, update: Hierarchy, folder_properties: DataFrame) -> Hierarchy:
+    """Return `base` with the folders and replica lists of `update` replaced, and `folder_properties` as its merged properties.
 
     A folder that is in `update` but has no replica list there loses its list.
     """
-    lists = append(outside_folders(base.lists, update.folders), update.lists)
-    return Hierarchy(tree, replace_rows("folders", base.folders, update.folders), lists)
+    lists = append(outside_folders(base.replica_lists, update.hierarchy), update.replica_lists)
+    return Hierarchy(folder_properties, replace_rows("hierarchy", base.hierarchy, update.hierarchy), lists)
 
 
 def replace_rows(name: str, view: DataFrame, *changed: DataFrame) -> DataFrame:

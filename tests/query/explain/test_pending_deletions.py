@@ -63,8 +63,8 @@ def state_tables(
         {**tree, "store": "B", "about": "A", "origin": "A", "entry": "sent", "cn_min": 1, "cn_max": 5}
     ]  # B's record of A's sent range
     rows = {
-        "mail": deliveries,
-        "folders": folders,
+        "in_flight": deliveries,
+        "hierarchy": folders,
         "changes": changes,
         "state": state,
         "replicas": [{**tree, "life": 1, "standing": "active"}],

@@ -118,6 +118,6 @@ def test_peer_that_never_answered_counts_as_stale(spark: SparkSession) -> None:
         ("p", old, old, None),
     ]  # fmt: skip
     contacts = [dict(zip(("org", "heard", "asked", "silent"), row, strict=True)) for row in rows]
-    state, cutoffs = ReplicationState(spark, {"contacts": contacts}), times(dict.fromkeys("opq", at - STALE_AFTER))
-    stale = overview.stale_contacts(state.node("contacts"), stores=state.node("stores"), cutoffs=cutoffs.node)
+    state, cutoffs = ReplicationState(spark, {"peer_contacts": contacts}), times(dict.fromkeys("opq", at - STALE_AFTER))
+    stale = overview.stale_contacts(state.node("peer_contacts"), stores=state.node("stores"), cutoffs=cutoffs.node)
     assert {row["org"]: row["count"] for row in state.evaluator.collect(stale).to_pylist()} == {"o": 3, "p": 1}
