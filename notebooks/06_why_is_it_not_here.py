@@ -28,8 +28,8 @@ from pathlib import Path
 
 import pandas as pd
 
+from pfspark import cntext
 from pfspark.lake import Lake
-from pfspark.query.explain.reasons import counted
 from pfspark.query.reporting.plots import show, timeline
 from pfspark.spark.session import open_session
 
@@ -62,7 +62,7 @@ lake.run(until=morning + timedelta(hours=1, minutes=15), cut=["PFS2"])
 
 def why() -> dict:
     """Explain the current status of the offer on PFS2."""
-    [record] = lake.why_lines("offer", folder="/Sales", store="PFS2")
+    [record] = lake.why("offer", folder="/Sales", store="PFS2").toArrow().to_pylist()
     return record
 
 
@@ -89,7 +89,10 @@ waiting["says"]
 
 # COMMAND ----------
 
-pd.DataFrame(counted(lake.why_lines()))[["cause", "numbers", "since"]]
+missing = lake.why().toPandas()
+missing["numbers"] = [cntext.size(cntext.parse(numbers)) for numbers in missing["item"]]
+causes = missing.groupby("cause", as_index=False).agg({"numbers": "sum", "since": "min"})
+causes
 
 # COMMAND ----------
 # MAGIC %md
@@ -100,7 +103,7 @@ pd.DataFrame(counted(lake.why_lines()))[["cause", "numbers", "since"]]
 
 # COMMAND ----------
 
-predicted = datetime.fromisoformat(waiting["next"]["at"])
+predicted = waiting["next"]["at"]
 lake.run(until=predicted - timedelta(minutes=15))
 before = why()
 lake.run(until=predicted)

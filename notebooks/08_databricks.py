@@ -152,7 +152,7 @@ states.select("store", "folder", "applied").toPandas()
 
 # COMMAND ----------
 
-diff = [(record["store"], record["what"], record["after"]) for record in lake.diff_lines(first["round"], folder="/Sales")]
+diff = lake.diff(first["round"]).where("folder = '/Sales'").select("store", "what", "after").collect()
 pd.DataFrame(diff, columns=["store", "what", "after"])
 
 # COMMAND ----------

@@ -109,6 +109,7 @@ def test_restore_notebook_reuses_no_number_and_revives_no_folder(spark: SparkSes
 def test_why_notebook_explains_and_predicts_backfill(spark: SparkSession) -> None:
     namespace = run("06_why_is_it_not_here.py")
     assert list(namespace["story"]["cause"]) == ["not_heard", "waiting_to_ask", "waiting_to_ask", "asked", "here"]
+    assert namespace["causes"][["cause", "numbers"]].values.tolist() == [["waiting_to_ask", 1]]
     assert namespace["then"]["at"] == namespace["waiting"]["next"]["at"] and namespace["waiting"]["next"]["what"] == "ask"
     assert [f"{hop.store} {hop.what}" for hop in namespace["hops"].itertuples()] == [
         "PFS1 numbered", "PFS1 sent", "PFS2 lost", "PFS2 heard", "PFS2 asked", "PFS1 arrived", "PFS1 answered", "PFS2 arrived",

@@ -8,7 +8,7 @@ import re
 from abc import ABC
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from importlib import import_module
 from pathlib import Path
 
@@ -128,6 +128,14 @@ def test_former_lake_methods_check_argument_types(lake: Lake) -> None:
         lake.last_edits("5")
     with pytest.raises(UsageError, match=r"Invalid value 1 for Lake.accepted\(edits=…\). Use a string."):
         Lake.accepted(lake, "post:1", 1)
+
+
+def test_former_record_methods_agree_with_the_dataframes(gap_lake: Lake) -> None:
+    [record], [row] = gap_lake.why_lines(), gap_lake.why().toArrow().to_pylist()
+    assert (row["item"], row["cause"]) == (record["item"], record["cause"]) == ("PFS2:1", "waiting_to_ask")
+    assert row["next"]["at"] == datetime.fromisoformat(record["next"]["at"])
+    differences = gap_lake.diff(1).where("folder = '/Sales'").select("store", "what", "after").collect()
+    assert differences == [(each["store"], each["what"], each["after"]) for each in gap_lake.diff_lines(1, folder="/Sales")] != []
 
 
 def test_former_lake_members_work_in_a_subclass(lake: Lake) -> None:

@@ -71,36 +71,6 @@ class Diagnostics:
 
         return _sorted_plan("why", SORT, *_why(self._context, item, folder, store, as_of, org))
 
-    def why_lines(
-        self,
-        item: str | None = None,
-        *,
-        folder: str | None = None,
-        store: str | None = None,
-        as_of: When = None,
-        org: str | None = None,
-    ) -> Iterator[JsonRecord]:
-        """Return the result of `why` as JSON records.
-
-        Args:
-            item: Item name, change number (`PFS1:7`), CNSet or `@EDIT_ID`. Requires `folder`. Defaults to all missing
-                changes.
-            folder: Limit the result to this folder path or ID.
-            store: Limit the result to this store.
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Limit the result to this organization. Required with other filters if the lake has several.
-
-        Returns:
-            One record per replica and range of changes.
-
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        from pfspark.query.explain import lake_queries
-
-        return lake_queries.why_records(*_why(self._context, item, folder, store, as_of, org))
-
     def trace(self, item: str, *, folder: str, store: str | None = None, as_of: When = None, org: str | None = None) -> DataFrame:
         """Trace an item's changes as they are numbered, sent, delivered, lost, requested and applied.
 
@@ -120,36 +90,9 @@ class Diagnostics:
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return to_dataframe(self._context, "hop", self.trace_lines(item, folder=folder, store=store, as_of=as_of, org=org))
-
-    def trace_lines(
-        self, item: str, *, folder: str, store: str | None = None, as_of: When = None, org: str | None = None
-    ) -> Iterator[JsonRecord]:
-        """Return the result of `trace` as JSON records.
-
-        Args:
-            item: Item name, change number (`PFS1:7`), CNSet or `@EDIT_ID`.
-            folder: Folder path or ID.
-            store: Limit the result to this store.
-            as_of: Round number or time to query. Defaults to the current state.
-            org: Organization name. Optional if the lake has only one.
-
-        Returns:
-            Records in chronological order.
-
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        from pfspark.query.explain import lake_queries
-        from pfspark.query.explain.hops import involves_store
-
-        context = self._context
-        org = context.resolve_org(org, store)
-        hops = lake_queries.trace_item(
-            open_reader(context, as_of, org), org, folder, item, partial(_candidate_sources, context, org)
+        return to_dataframe(
+            self._context, "hop", trace_records(self._context, item, folder=folder, store=store, as_of=as_of, org=org)
         )
-        return (record for record in hops if involves_store(record, store))
 
     def report(self, as_of: When = None, *, org: str | None = None) -> Page:
         """Build an offline HTML report of replica state, gaps and activity.
@@ -189,31 +132,53 @@ class Diagnostics:
 
         return _sorted_plan("diff", SORT, *_diff(self._context, before, after, None, None, org))
 
-    def diff_lines(
-        self, before: When, after: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
-    ) -> Iterator[JsonRecord]:
-        """Return the result of `diff` as JSON records.
 
-        Args:
-            before: Earlier round number or time.
-            after: Later round number or time. Defaults to the current state.
-            store: Limit the result to this store.
-            folder: Limit the result to this folder, given by its ID or its path at either time.
-            org: Limit the result to this organization.
+def why_records(
+    context: LakeContext,
+    item: str | None = None,
+    *,
+    folder: str | None = None,
+    store: str | None = None,
+    as_of: When = None,
+    org: str | None = None,
+) -> Iterator[JsonRecord]:
+    """Return the result of `Lake.why` as JSON records, one per replica and range of changes."""
+    from pfspark.query.explain import lake_queries
 
-        Returns:
-            Records ordered by organization, store and folder.
+    return lake_queries.why_records(*_why(context, item, folder, store, as_of, org))
 
-        Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
-        """
-        from pfspark.query import diff
 
-        reader, differences = _diff(self._context, before, after, store, folder, org)
-        return check_if_empty(
-            self._context, map(diff.record, reader.replication.evaluator.records(differences, diff.SORT)), store, after, org
-        )
+def trace_records(
+    context: LakeContext, item: str, *, folder: str, store: str | None = None, as_of: When = None, org: str | None = None
+) -> Iterator[JsonRecord]:
+    """Return the result of `Lake.trace` as JSON records, in chronological order."""
+    from pfspark.query.explain import lake_queries
+    from pfspark.query.explain.hops import involves_store
+
+    org = context.resolve_org(org, store)
+    hops = lake_queries.trace_item(open_reader(context, as_of, org), org, folder, item, partial(_candidate_sources, context, org))
+    return (record for record in hops if involves_store(record, store))
+
+
+def diff_records(
+    context: LakeContext,
+    before: When,
+    after: When = None,
+    *,
+    store: str | None = None,
+    folder: str | None = None,
+    org: str | None = None,
+) -> Iterator[JsonRecord]:
+    """Return the result of `Lake.diff` as JSON records, ordered by organization, store and folder.
+
+    `store` and `folder` limit the result. `folder` is an ID, or the folder's path at either time.
+    """
+    from pfspark.query import diff
+
+    reader, differences = _diff(context, before, after, store, folder, org)
+    return check_if_empty(
+        context, map(diff.record, reader.replication.evaluator.records(differences, diff.SORT)), store, after, org
+    )
 
 
 def event_logs(context: LakeContext, as_of: When = None, *, org: str | None = None) -> Iterator[EventLog]:

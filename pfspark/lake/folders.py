@@ -154,66 +154,67 @@ class Folders:
         """
         return submit_edit(self._context, org, store, Action.SET_FOLDER, folder, _properties(props), at)
 
+    def folder_recover(
+        self,
+        store: str,
+        folder: str,
+        name: str | None = None,
+        as_of: When = None,
+        *,
+        org: str | None = None,
+        at: When = None,
+    ) -> str:
+        """Copy the items of a deleted folder into a new top-level folder (R141, R149, F59).
 
-def recover_folder(
-    context: LakeContext,
-    store: str,
-    folder: str,
-    name: str | None = None,
-    as_of: When = None,
-    *,
-    org: str | None = None,
-    at: When = None,
-) -> str:
-    """Copy the items of a deleted folder into a new top-level folder (R141, R149, F59).
+        The copy includes the items that were visible at any store. Each conflicting version becomes a separate item.
 
-    The copy includes the items that were visible at any store. Each conflicting version becomes a separate item.
+        Args:
+            store: Store that holds the only replica of the copy.
+            folder: ID or former path of the deleted folder.
+            name: Name of the copy. Defaults to the original name followed by "recovered".
+            as_of: Round or time to copy from. Defaults to the last round before the deletion, plus later changes at stores
+                that had not yet received the deletion.
+            org: Organization name. Optional if the lake has only one.
+            at: Time of the edit. Defaults to the system time.
 
-    Args:
-        context: The open lake.
-        store: Store that holds the only replica of the copy.
-        folder: ID or former path of the deleted folder.
-        name: Name of the copy. Defaults to the original name followed by "recovered".
-        as_of: Round or time to copy from. Defaults to the last round before the deletion, plus later changes at stores
-            that had not yet received the deletion.
-        org: Organization name. Optional if the lake has only one.
-        at: Time of the edit. Defaults to the system time.
+        Returns:
+            The ID of the edit that creates the copy.
 
-    Returns:
-        The ID of the edit that creates the copy.
-
-    Raises:
-        UsageError: If the store or deleted folder is unknown.
-        RefusedError: If the store cannot create the copy.
-        LakeError: If maintenance has removed the required history or bodies.
-    """
-    org = context.resolve_org(org, store)
-    target, source_round = _find_deleted(context, org, folder) if as_of is None else (folder, round_or_time(as_of))
-    versions, path = _recoverable_items(context, org, target, source_round, include_later=as_of is None)
-    rows = copying.recovery_edits(
-        versions,
-        org=org, store=store, name=path_segment(name or f"{path.rpartition('/')[2]} recovered"), parent=ROOT,
-        at=context.checked_time(at) or datetime.now(UTC),
-    )  # fmt: skip
-    creation, evaluator = next(rows), context.current().evaluator
-    check_edit(context, creation, "")
-    edits = _spooled(evaluator, chain([creation], rows))
-    edits_with_bodies = edits.frame(evaluator.spark).where("hash is not null")
-    old_content, new_content = context.tables.read("content", source_round, org), context.tables.read("content")
-    bodies = (
-        old_content.unionByName(new_content).join(edits_with_bodies.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
-    )
-    missing = edits_with_bodies.join(bodies.select("hash"), "hash", "left_anti")
-    [(missing_count, example)] = missing.agg(F.count("hash"), F.min_by(F.coalesce("name", "edit_id"), "place")).collect()
-    if missing_count:
-        raise LakeError(
-            f"Cannot recover {folder}: maintenance removed the bodies of {missing_count} of its items, "
-            f"such as {example!r}. Nothing was recovered. Select an earlier round with as_of (--as-of)."
+        Raises:
+            UsageError: If the store or deleted folder is unknown.
+            RefusedError: If the store cannot create the copy.
+            LakeError: If maintenance has removed the required history or bodies.
+        """
+        context = self._context
+        org = context.resolve_org(org, store)
+        target, source_round = _find_deleted(context, org, folder) if as_of is None else (folder, round_or_time(as_of))
+        versions, path = _recoverable_items(context, org, target, source_round, include_later=as_of is None)
+        rows = copying.recovery_edits(
+            versions,
+            org=org, store=store, name=path_segment(name or f"{path.rpartition('/')[2]} recovered"), parent=ROOT,
+            at=context.checked_time(at) or datetime.now(UTC),
+        )  # fmt: skip
+        creation, evaluator = next(rows), context.current().evaluator
+        check_edit(context, creation, "")
+        edits = _spooled(evaluator, chain([creation], rows))
+        edits_with_bodies = edits.frame(evaluator.spark).where("hash is not null")
+        old_content, new_content = context.tables.read("content", source_round, org), context.tables.read("content")
+        bodies = (
+            old_content.unionByName(new_content)
+            .join(edits_with_bodies.select("hash"), "hash", "left_semi")
+            .dropDuplicates(["hash"])
         )
-    # Write all bodies again, even those that exist: maintenance keeps recent bodies, and the edits are not written yet.
-    context.tables.append("content", bodies.withColumn("at", F.lit(datetime.now(UTC))))
-    context.tables.append("edits", edits.frame(evaluator.spark) if edits.rows is None else edits.rows)
-    return str(creation["edit_id"])
+        missing = edits_with_bodies.join(bodies.select("hash"), "hash", "left_anti")
+        [(missing_count, example)] = missing.agg(F.count("hash"), F.min_by(F.coalesce("name", "edit_id"), "place")).collect()
+        if missing_count:
+            raise LakeError(
+                f"Cannot recover {folder}: maintenance removed the bodies of {missing_count} of its items, "
+                f"such as {example!r}. Nothing was recovered. Select an earlier round with as_of (--as-of)."
+            )
+        # Write all bodies again, even those that exist: maintenance keeps recent bodies, and the edits are not written yet.
+        context.tables.append("content", bodies.withColumn("at", F.lit(datetime.now(UTC))))
+        context.tables.append("edits", edits.frame(evaluator.spark) if edits.rows is None else edits.rows)
+        return str(creation["edit_id"])
 
 
 def _recoverable_items(

@@ -163,40 +163,37 @@ class Items:
         """
         return submit_edit(self._context, org, store, Action.DELETE, folder, {}, at, item=item)
 
+    def resolve(self, store: str, folder: str, item: str, keep: str, *, org: str | None = None, at: When = None) -> list[str]:
+        """Resolve a conflict between versions of an item (F34).
 
-def resolve_conflict(
-    context: LakeContext, store: str, folder: str, item: str, keep: str, *, org: str | None = None, at: When = None
-) -> list[str]:
-    """Resolve a conflict between versions of an item (F34).
+        Repeating the same resolution of the same versions produces the same edits.
 
-    Repeating the same resolution of the same versions produces the same edits.
+        Args:
+            store: Store at which the edit is made.
+            folder: Folder path or ID.
+            item: Item name, item ID or `@EDIT_ID`.
+            keep: Change number of the version to keep, or `"all"` to keep each version as a separate item.
+            org: Organization name. Optional if the lake has only one.
+            at: Time of the edit. Defaults to the system time.
 
-    Args:
-        context: The open lake.
-        store: Store at which the edit is made.
-        folder: Folder path or ID.
-        item: Item name, item ID or `@EDIT_ID`.
-        keep: Change number of the version to keep, or `"all"` to keep each version as a separate item.
-        org: Organization name. Optional if the lake has only one.
-        at: Time of the edit. Defaults to the system time.
+        Returns:
+            The edit IDs.
 
-    Returns:
-        The edit IDs.
-
-    Raises:
-        UsageError: If the organization, store or folder is unknown, or a value is invalid.
-        RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
-    """
-    org = context.resolve_org(org, store)
-    context.check_not_retired(org, store)
-    target = context.resolve_folder(org, store, folder)
-    item_id = resolve_item(context, org, store, target, item, label=folder)
-    versions = ItemLookup(context.current(), org, store, target).conflicting(item_id)
-    when = context.checked_time(at) or context.default_time(org, store, target, item_id, is_update=True)
-    edit = submission_id(context, org, copying.resolution_id(versions, keep, store=store, folder=target, item=item_id))
-    rows = copying.resolution_edits(versions, keep, edit, org=org, store=store, folder=target, item=item_id, at=when)
-    context.tables.append("edits", rows_of("edits", rows))
-    return [str(row["edit_id"]) for row in rows]
+        Raises:
+            UsageError: If the organization, store or folder is unknown, or a value is invalid.
+            RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
+        """
+        context = self._context
+        org = context.resolve_org(org, store)
+        context.check_not_retired(org, store)
+        target = context.resolve_folder(org, store, folder)
+        item_id = resolve_item(context, org, store, target, item, label=folder)
+        versions = ItemLookup(context.current(), org, store, target).conflicting(item_id)
+        when = context.checked_time(at) or context.default_time(org, store, target, item_id, is_update=True)
+        edit = submission_id(context, org, copying.resolution_id(versions, keep, store=store, folder=target, item=item_id))
+        rows = copying.resolution_edits(versions, keep, edit, org=org, store=store, folder=target, item=item_id, at=when)
+        context.tables.append("edits", rows_of("edits", rows))
+        return [str(row["edit_id"]) for row in rows]
 
 
 def _visible_item(lookup: Lookup, org: str, store: str, folder: str, item: str, *, path: str) -> JsonRecord:

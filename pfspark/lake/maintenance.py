@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Maintenance:
-    """The `Lake` method that audits the tables."""
+    """The `Lake` methods that audit and compact the tables."""
 
     _context: LakeContext
 
@@ -47,35 +47,32 @@ class Maintenance:
                 certificates.save(context.tables.local_dir, record, datetime.now(UTC))
             yield record
 
+    def maintain(self, now: When = None, told: Callable[[str], object] = lambda step: None) -> dict[str, int]:
+        """Remove uncommitted and superseded rows, merge ranges and compact files (F56, Q20).
+
+        No store's folders, items, CNSets or gaps change. `trace` and `report` then show less detail about earlier rounds, unless
+        `as_of` selects a round before the maintenance.
+
+        Args:
+            now: Time of the round. Defaults to the system time.
+            told: Called with a description of each step.
+
+        Returns:
+            The number of rows removed per table.
+
+        Raises:
+            OtherWriterError: If another writer holds the lake.
+        """
+        from pfspark.maintenance import compaction
+
+        context = self._context
+        return run_maintenance_round(context.runner, partial(compaction.maintain, now=context.checked_time(now), progress=told))
+
 
 def tables_for_audit(where: str | os.PathLike[str], spark: Session | None = None) -> Tables:
     """Open the tables of a lake even if it is damaged. Raise LakeError if the location does not contain a lake."""
     Tables.require_lake(where, needs_ledger=False)
     return Tables(spark or open_session, where)
-
-
-def run_maintenance(
-    context: LakeContext, now: When = None, progress: Callable[[str], object] = lambda step: None
-) -> dict[str, int]:
-    """Remove uncommitted and superseded rows, merge ranges and compact files (F56, Q20).
-
-    No store's folders, items, CNSets or gaps change. `trace` and `report` then show less detail about earlier rounds, unless
-    `as_of` selects a round before the maintenance.
-
-    Args:
-        context: The open lake.
-        now: Time of the round. Defaults to the system time.
-        progress: Called with a description of each step.
-
-    Returns:
-        The number of rows removed per table.
-
-    Raises:
-        OtherWriterError: If another writer holds the lake.
-    """
-    from pfspark.maintenance import compaction
-
-    return run_maintenance_round(context.runner, partial(compaction.maintain, now=context.checked_time(now), progress=progress))
 
 
 def plan_repairs(context: LakeContext, *, unreadable: bool = False) -> list[Remedy]:

@@ -138,56 +138,55 @@ class Replicas:
             return _set_subtree(context, context.resolve_org(org, store), store, folder, replica, Listing.REMOVED, at)
         return submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(replica, Listing.REMOVED), at)
 
+    def replica_move(
+        self, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], *,
+        org: str | None = None, at: When = None, recursive: bool = False,
+    ) -> str | ReplicaChanges:  # fmt: skip
+        """Move a replica to another store (R142).
 
-def relocate_replica(
-    context: LakeContext, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], *,
-    org: str | None = None, at: When = None, recursive: bool = False,
-) -> str | ReplicaChanges:  # fmt: skip
-    """Move a replica to another store (R142).
+        Adds the new replica, waits until all stores list it and it has all changes of the old one, then removes the old
+        one. A host verifies this in the lakes of its peers, so all of them must be readable and run their own rounds.
 
-    Adds the new replica, waits until all stores list it and it has all changes of the old one, then removes the old
-    one. A host verifies this in the lakes of its peers, so all of them must be readable and run their own rounds.
+        Args:
+            store: Store at which the edit is made.
+            folder: Folder path or ID.
+            source: Store to move from.
+            target: Store to move to.
+            wait: Called repeatedly with a description of the pending work. It must run a round or wait for another process
+                to run one.
+            org: Organization name. Optional if the lake has only one.
+            at: Time of the edit. Defaults to the system time.
+            recursive: Include all subfolders; `"/"` then selects every folder. All are validated before any is changed.
 
-    Args:
-        context: The open lake.
-        store: Store at which the edit is made.
-        folder: Folder path or ID.
-        source: Store to move from.
-        target: Store to move to.
-        wait: Called repeatedly with a description of the pending work. It must run a round or wait for another process
-            to run one.
-        org: Organization name. Optional if the lake has only one.
-        at: Time of the edit. Defaults to the system time.
-        recursive: Include all subfolders; `"/"` then selects every folder. All are validated before any is changed.
+        Returns:
+            The ID of the edit that removes the old replica. With `recursive`, a `ReplicaChanges` with the `edits` and the
+            `unchanged` folders.
 
-    Returns:
-        The ID of the edit that removes the old replica. With `recursive`, a `ReplicaChanges` with the `edits` and the
-        `unchanged` folders.
-
-    Raises:
-        UsageError: If a name is unknown, or `source` equals `target`.
-        RefusedError: If `source` is not on the replica list, or an edit is refused.
-    """
-    org = context.resolve_org(org, store, source, target)
-    if source == target:
-        raise UsageError(f"Source and target are both {source}. Specify two different stores.")
-    if recursive:
-        return _move_subtree(context, org, store, folder, source, target, wait, at)
-    folder_id = context.resolve_folder(org, store, folder)
-    holders = sorted(
-        context.current().values("replica_lists", "peer", org=org, store=store, folder=folder_id, listing=Listing.LISTED)
-    )
-    if source not in holders:
-        raise RefusedError(
-            f"Store {source} is not on the replica list of {folder!r}. "
-            f"Choose a source from the list at {store}: {', '.join(holders) or '(empty)'}."
+        Raises:
+            UsageError: If a name is unknown, or `source` equals `target`.
+            RefusedError: If `source` is not on the replica list, or an edit is refused.
+        """
+        context = self._context
+        org = context.resolve_org(org, store, source, target)
+        if source == target:
+            raise UsageError(f"Source and target are both {source}. Specify two different stores.")
+        if recursive:
+            return _move_subtree(context, org, store, folder, source, target, wait, at)
+        folder_id = context.resolve_folder(org, store, folder)
+        holders = sorted(
+            context.current().values("replica_lists", "peer", org=org, store=store, folder=folder_id, listing=Listing.LISTED)
         )
-    context.check_not_retired(org, target)
-    added = submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(target, Listing.LISTED), at)
-    while awaited := _outstanding(context, org, [folder_id], source, target)[folder_id]:
-        wait("; ".join(awaited))
-        check_accepted(context, added, org=org)
-    return submit_edit(context, org, store, Action.SET_FOLDER, folder_id, _entry(source, Listing.REMOVED), at)
+        if source not in holders:
+            raise RefusedError(
+                f"Store {source} is not on the replica list of {folder!r}. "
+                f"Choose a source from the list at {store}: {', '.join(holders) or '(empty)'}."
+            )
+        context.check_not_retired(org, target)
+        added = submit_edit(context, org, store, Action.SET_FOLDER, folder, _entry(target, Listing.LISTED), at)
+        while awaited := _outstanding(context, org, [folder_id], source, target)[folder_id]:
+            wait("; ".join(awaited))
+            check_accepted(context, added, org=org)
+        return submit_edit(context, org, store, Action.SET_FOLDER, folder_id, _entry(source, Listing.REMOVED), at)
 
 
 def _open_subtree(context: LakeContext, org: str, store: str, folder: str) -> tuple[FolderBatch, str]:

@@ -29,7 +29,7 @@ VIEWS: Mapping[str, Callable[[ReplicationState], DataFrame]] = {
 
 
 class Sql:
-    """The SQL methods of `Lake`."""
+    """The SQL method of `Lake`."""
 
     _context: LakeContext
 
@@ -64,25 +64,25 @@ class Sql:
             state = context.state(snapshot.row.round)
         return parsed.run(state.spark, [*TABLES, *VIEWS], partial(_load, snapshot, state))
 
-    def stream(self, result: DataFrame) -> Iterator[pa.Table]:
-        """Compute a result of any size once, and fetch it in order, one page at a time.
 
-        Args:
-            result: A DataFrame of the lake's session, such as the result of `sql`.
+def stream_pages(context: LakeContext, result: DataFrame) -> Iterator[pa.Table]:
+    """Compute a result of any size once, and fetch it in order, one page at a time.
 
-        Returns:
-            One or more Arrow tables of the same schema.
+    Args:
+        context: The open lake.
+        result: A DataFrame of the lake's session, such as the result of `Lake.sql`.
 
-        Raises:
-            UsageError: If the query fails on a value, as in a division by zero.
-        """
-        columns = [f"c{index}" for index in range(len(result.columns))]  # a query's names may repeat or need quoting
-        numbered = result.toDF(*columns).withColumn("position", F.monotonically_increasing_id())
-        with usage_errors():
-            for page in Evaluator(result.sparkSession, self._context.runner.materializer).pages(
-                Relation.lazy(numbered), ["position"]
-            ):
-                yield page.select(columns).rename_columns(result.columns)
+    Returns:
+        One or more Arrow tables of the same schema.
+
+    Raises:
+        UsageError: If the query fails on a value, as in a division by zero.
+    """
+    columns = [f"c{index}" for index in range(len(result.columns))]  # a query's names may repeat or need quoting
+    numbered = result.toDF(*columns).withColumn("position", F.monotonically_increasing_id())
+    with usage_errors():
+        for page in Evaluator(result.sparkSession, context.runner.materializer).pages(Relation.lazy(numbered), ["position"]):
+            yield page.select(columns).rename_columns(result.columns)
 
 
 def _load(snapshot: Snapshot, state: ReplicationState, name: str) -> DataFrame:

@@ -134,9 +134,7 @@ def recover(
     """Recover a deleted folder and its items into a new folder."""
     when, at = options.round_or_time(as_of), options.parse_now(now)
     with options.open_lake(lake) as opened:
-        from pfspark.lake.folders import recover_folder
-
-        edit = recover_folder(opened._context, store, path, name, when, org=org, at=at)
+        edit = opened.folder_recover(store, path, name, when, org=org, at=at)
     screen.print_edit_id(edit, json=json)
 
 
@@ -208,7 +206,6 @@ def move_replica(
 
     with options.open_lake(lake) as opened:
         from pfspark.lake.edits import check_accepted
-        from pfspark.lake.replicas import relocate_replica
 
         def run_rounds(awaited: str = "") -> int:
             if awaited:
@@ -226,8 +223,8 @@ def move_replica(
                     f"Replication went idle while waiting for {awaited}. {source} keeps its replica. Run `pfspark gaps`."
                 )
 
-        result = relocate_replica(
-            opened._context, store, path, source, target, run_or_fail if run_now else wait, org=org, at=at, recursive=recursive
+        result = opened.replica_move(
+            store, path, source, target, run_or_fail if run_now else wait, org=org, at=at, recursive=recursive
         )
         edits = [result] if isinstance(result, str) else list(result.edits.values())
         if run_now and edits:

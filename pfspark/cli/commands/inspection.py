@@ -175,8 +175,10 @@ def why(
     if not (all_ or folder or store):
         raise UsageError("Nothing to explain. Specify --folder and --store, or use --all.")
     with options.open_lake(lake) as opened:
+        from pfspark.lake.diagnostics import why_records
+
         multi_org = options.selects_several_orgs(opened, org)
-        records = opened.why_lines(item, folder=folder, store=store, as_of=when, org=org)
+        records = why_records(opened._context, item, folder=folder, store=store, as_of=when, org=org)
         kind, output = ("cause", counted(records)) if all_ else ("why", records)
         screen.print_records(output, json=json, show_orgs=multi_org, empty_message="nothing is missing", kind=kind)
 
@@ -191,10 +193,11 @@ def trace(
     """Show an item's replication history across all stores."""
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
+        from pfspark.lake.diagnostics import trace_records
         from pfspark.lake.snapshots import check_exists
 
         check_exists(opened._context, store, None, when, org=org)
-        screen.print_timeline(list(opened.trace_lines(item, folder=folder, as_of=when, org=org)), store, json=json)
+        screen.print_timeline(list(trace_records(opened._context, item, folder=folder, as_of=when, org=org)), store, json=json)
 
 
 @commands.command(rich_help_panel=PANEL)
@@ -210,8 +213,10 @@ def diff(
         raise UsageError(f"Cannot combine the end point {after!r} with --as-of {as_of!r}. Use only one.")
     points = options.round_or_time(before), options.round_or_time(as_of if after is None else after)
     with options.open_lake(lake) as opened:
+        from pfspark.lake.diagnostics import diff_records
+
         multi_org = options.selects_several_orgs(opened, org)
-        records = opened.diff_lines(*points, store=store, folder=folder, org=org)
+        records = diff_records(opened._context, *points, store=store, folder=folder, org=org)
         screen.print_records(records, json=json, show_orgs=multi_org, empty_message="nothing changed", kind="diff")
 
 

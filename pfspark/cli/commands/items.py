@@ -80,9 +80,7 @@ def resolve(
     """
     at = options.parse_now(now)
     with options.open_lake(lake) as opened:
-        from pfspark.lake.items import resolve_conflict
-
-        edits = resolve_conflict(opened._context, store, folder, item, keep, org=org, at=at)
+        edits = opened.resolve(store, folder, item, keep, org=org, at=at)
     for edit in edits:
         screen.print_edit_id(edit, json=json)
 

@@ -106,9 +106,7 @@ def maintain(lake: options.LakeName = None, now: options.Now = None, json: optio
     """
     at = options.parse_now(now)
     with options.open_lake(lake, "compacting") as opened:
-        from pfspark.lake.maintenance import run_maintenance
-
-        removed = run_maintenance(opened._context, at, lambda message: screen.note((message, "dim")))
+        removed = opened.maintain(at, lambda message: screen.note((message, "dim")))
         screen.print_counts("maintain", removed, json=json)
 
 

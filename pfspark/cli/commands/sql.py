@@ -40,12 +40,14 @@ def sql(
         raise UsageError(f"Cannot combine --json with --format {form}. Use only one.")
     file_formats.check_output(form)
     with options.open_lake(lake, "running the query") as opened:
+        from pfspark.lake.sql import stream_pages
+
         result = opened.sql(query, when, org=org)
         names = result.columns
         if form in (Format.JSON, Format.PARQUET) and (repeated := [name for name in names if names.count(name) > 1]):
             raise UsageError(f"The result has several columns named {repeated[0]!r}. Rename them with AS.")
         if form == Format.PARQUET:
-            file_formats.write_parquet(opened.stream(result))
+            file_formats.write_parquet(stream_pages(opened._context, result))
         elif form == Format.CSV:
             file_formats.write_csv(names, _rows(opened, result))
         elif form == Format.JSON:
@@ -59,9 +61,11 @@ def _rows(lake: Lake, result: DataFrame) -> Iterator[list[Any]]:
     """Yield each row as JSON values. Spark converts them, because Python cannot represent every SQL value."""
     from pyspark.sql import functions as F
 
+    from pfspark.lake.sql import stream_pages
+
     is_time = [kind == "timestamp" for _, kind in result.dtypes]
     unique = result.toDF(*(f"c{index}" for index in range(len(is_time))))
-    for page in lake.stream(unique.select(F.to_json(F.struct("*"), JSON_OPTIONS))):
+    for page in stream_pages(lake._context, unique.select(F.to_json(F.struct("*"), JSON_OPTIONS))):
         for text in page[0].to_pylist():
             values = zip(json_text.loads(text).values(), is_time, strict=True)
             yield [value.replace(".000000Z", "Z") if time and value else value for value, time in values]
