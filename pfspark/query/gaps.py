@@ -42,10 +42,12 @@ def _with_due_time(
     backfill_array: DataFrame, *, applied: DataFrame, reported_ranges: DataFrame, replicas: DataFrame, clock: DataFrame
 ) -> DataFrame:
     """Return the gaps that a peer offers, with the time of their next request, which is null during a suspension."""
+    from pfspark.replication.phases.gap_detection import detect_gaps  # imports most rules, which other queries do not need
+
     held, offered = in_folders(applied, backfill_array), state.report_layer(in_folders(reported_ranges, backfill_array))
     coverage = backfill.coverage(held, held.where("false"), offered, backfill_array)
-    due = backfill.with_due_time(backfill.record_gaps(backfill.missing(coverage), replicas=replicas, clock=clock), clock=clock)
-    return due.withColumn("due", F.when(~backfill.is_suspended(), F.col("due")))
+    _, timed_gaps = detect_gaps(coverage, replicas=replicas, clock=clock)
+    return timed_gaps.withColumn("due", F.when(~backfill.is_suspended(), F.col("due")))
 
 
 def requests_with_source(backfill_events: DataFrame) -> DataFrame:
