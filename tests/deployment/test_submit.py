@@ -16,7 +16,7 @@ from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
 
 from pfspark.lake import Lake
-from pfspark.mail import files, processes
+from pfspark.mail import discovery, processes
 from pfspark.spark.runtime.installation import jar_files
 from tests.support.processes import PFSPARK, ROOT, SHORT_LIVED, SPARK_HOME, environment, spark_submit
 
@@ -70,10 +70,10 @@ sys.stdout = open(os.devnull)  # read-only, so printing the round raises an OSEr
 PARSE_ON_EXECUTORS = """
 import sys
 from pathlib import Path
-from pfspark.mail import executors, files
+from pfspark.mail import discovery, executors
 from pfspark.spark.session import open_session
 
-print("parsed", executors.read(open_session(), files.find([Path(sys.argv[1])])).where("sha256 is not null").count())
+print("parsed", executors.read(open_session(), discovery.find([Path(sys.argv[1])])).where("sha256 is not null").count())
 """
 
 
@@ -115,4 +115,4 @@ def test_archive_ships_package_and_dependencies_to_workers(tmp_path: Path) -> No
     command = spark_submit("--archives", f"{build_archive(tmp_path)}#deps", str(script), str(mbox), settings=settings)
     done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
-    assert f"parsed {sum(map(len, processes.read_locally(files.find([mbox]))))}" in done.stdout.splitlines()
+    assert f"parsed {sum(map(len, processes.read_locally(discovery.find([mbox]))))}" in done.stdout.splitlines()

@@ -11,7 +11,7 @@ import pytest
 
 from pfspark.cli.daemon.protocol import Channel
 from pfspark.config.resources import conf_folder
-from pfspark.mail import files, processes
+from pfspark.mail import discovery, processes
 from tests.support.processes import python
 
 
@@ -32,7 +32,7 @@ def test_macos_disconnected_peer_is_rejected(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_parallel_import_without_cpu_affinity(monkeypatch: pytest.MonkeyPatch) -> None:
-    sources = files.find([conf_folder() / "demo.mbox"])
+    sources = discovery.find([conf_folder() / "demo.mbox"])
     expected = pa.concat_tables(processes.read_locally(sources))
     monkeypatch.delattr(os, "sched_getaffinity", raising=False)
     monkeypatch.setattr(processes, "MAX_INLINE_GROUPS", 0)
