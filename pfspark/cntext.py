@@ -166,13 +166,13 @@ def parse(text: str) -> CnSet:
             offset += len(parts[0]) + 1
             first = 1
         if len(parts) > first + 1:
-            current = by_origin.setdefault(_label_at(text, offset, parts[first]), [])
+            current = by_origin.setdefault(_parse_label(text, offset, parts[first]), [])
             offset += len(parts[first]) + 1
             first += 1
         if current is None:
             raise _syntax_error(text, offset, parts[first], EXPECT_LABEL)
         for part in parts[first:]:
-            current.append(_range_at(text, offset, part))
+            current.append(_parse_range(text, offset, part))
             offset += len(part) + 1
     return _canonical_set(by_origin)
 
@@ -234,7 +234,8 @@ def show(cnset: Mapping[str, Iterable[tuple[int, int]]]) -> str:
     )
 
 
-def _label_at(text: str, offset: int, part: str) -> str:
+def _parse_label(text: str, offset: int, part: str) -> str:
+    """Parse `part` as a replica label. It starts at `offset` in `text`, which only an error reports."""
     try:
         name = part.strip()
         split_label(name)
@@ -243,7 +244,7 @@ def _label_at(text: str, offset: int, part: str) -> str:
     return name
 
 
-def _range_at(text: str, offset: int, part: str) -> tuple[int, int]:
+def _parse_range(text: str, offset: int, part: str) -> tuple[int, int]:
     match = _RANGE.fullmatch(part)
     if match is None:
         raise _syntax_error(text, offset, part, EXPECT_RANGE)

@@ -107,12 +107,13 @@ def _parse_window(text: str, window: str) -> Iterable[tuple[int, int]]:
 
 
 def _parse_week_time(text: str, day: str, hour: str, minute: str, meridiem: str | None) -> int:
-    names = [number for number, name in enumerate(DAYS) if day in (str(number), name[:3], name)]
+    """Return the minute of the week, rounded down to a slot. `text` is the whole schedule, for the error message."""
+    matching_days = [number for number, name in enumerate(DAYS) if day in (str(number), name[:3], name)]
     hours = range(1, 13) if meridiem else range(24)
-    if not names or int(hour) not in hours or int(minute) > 59:
+    if not matching_days or int(hour) not in hours or int(minute) > 59:
         raise invalid_value(text, _SCHEDULE_HINT)
     hour_of_day = int(hour) % 12 + 12 * (meridiem == "pm") if meridiem else int(hour)
-    return names[0] * 1440 + hour_of_day * 60 + int(minute) // SLOT * SLOT
+    return matching_days[0] * 1440 + hour_of_day * 60 + int(minute) // SLOT * SLOT
 
 
 def is_maintenance_due(maintenance_at: time, since: datetime, now: datetime) -> bool:

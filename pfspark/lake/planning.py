@@ -299,9 +299,10 @@ def _link_name(pair: tuple[str, str]) -> str:
 class _FolderPlanner:
     """The planner of the edits that make a store's hierarchy match the declared folders."""
 
-    def __init__(self, existing: OrganizationState, at: datetime, place: int) -> None:
-        self.org, self.view, self.at, self.place = existing.name, existing.view, at, place
-        self.refs = existing.view.paths()
+    def __init__(self, existing: OrganizationState, at: datetime, first_place: int) -> None:
+        """The planned edits get the time `at`, and consecutive values of the `place` column from `first_place`."""
+        self.org, self.view, self.at, self.first_place = existing.name, existing.view, at, first_place
+        self.refs_by_path = existing.view.paths()
         self.converged_view = cache(existing.converged_view)
         self.converged_paths = cache(lambda: self.converged_view().paths())
         self.deleted: set[str] = set()
@@ -314,10 +315,10 @@ class _FolderPlanner:
         `default_replicas` applies to folders that declare none. No new replica is placed at a `retired` store. Raise RefusedError
         if a folder lists only retired stores, or if `_check_no_remote_change` fails.
         """
-        known_paths = declared.folders if prune else {**self.refs, **declared.folders}
+        known_paths = declared.folders if prune else {**self.refs_by_path, **declared.folders}
         for path, entry in declared.folders.items():
             expect_parent(path, known_paths)
-            refs = self.refs.get(path, [])
+            refs = self.refs_by_path.get(path, [])
             listed = {each for ref in refs for each in self.view.folders[ref].listed}
             replicas = [each for each in entry.replicas or () if each in listed or each not in retired]
             if skipped := [each for each in entry.replicas or () if each not in replicas]:
@@ -351,9 +352,9 @@ class _FolderPlanner:
         if not replicas:
             raise UsageError(f"Folder {path!r} has no replicas. List its replicas or declare a store.")
         parent_path, _, name = path.rpartition("/")
-        parent = self.refs[parent_path][0] if parent_path else ROOT
+        parent = self.refs_by_path[parent_path][0] if parent_path else ROOT
         values = {NAME: name, PARENT: parent, **_entries(replicas, Listing.LISTED), **properties}
-        self.refs[path] = [f"@{self._edit(path, Action.CREATE_FOLDER, None, values)}"]
+        self.refs_by_path[path] = [f"@{self._edit(path, Action.CREATE_FOLDER, None, values)}"]
         self.changes.append(Change(PlanAction.ADD, "folder", path, {}, _folder_settings(replicas, properties)))
 
     def _change(self, path: str, ref: str, replicas: Sequence[str], properties: Mapping[str, str], prune: bool) -> None:
@@ -381,7 +382,7 @@ class _FolderPlanner:
 
     def _plan_undeclared(self, declared: set[str], prune: bool) -> None:
         """Keep or prune the folders that are not declared. Deleting a folder also deletes its descendants."""
-        for path, refs in sorted(self.refs.items()):
+        for path, refs in sorted(self.refs_by_path.items()):
             for ref in refs if path not in declared else ():
                 folder = self.view.folders[ref]
                 settings = format_folder(folder)
@@ -409,7 +410,7 @@ class _FolderPlanner:
         )
 
     def _edit(self, path: str, action: Action, folder: str | None, values: Mapping[str, str]) -> str:
-        edit, place = f"{action}:{uuid.uuid4().hex}", self.place + len(self.rows)
+        edit, place = f"{action}:{uuid.uuid4().hex}", self.first_place + len(self.rows)
         row = edit_row(self.org, self.view.store, action, folder, edit, self.at, place) | {"properties": list(values.items())}
         self.view.add_edit(row, path)
         self.rows.append(row)

@@ -85,7 +85,7 @@ class Restores:
             RefusedError: As for `losses`, if the losses exceed `agreed`, or if `again` is set and the loss is unknown.
             OtherWriterError: If another writer holds the lake.
         """
-        return restore_store(self._context, store, to, org=org, now=now, again=again, agreed=agreed)
+        return restore_store(self._context, store, to, org=org, now=now, resubmit_lost=again, accepted_losses=agreed)
 
 
 def restore_store(
@@ -95,8 +95,8 @@ def restore_store(
     *,
     org: str | None = None,
     now: When = None,
-    again: bool = False,
-    agreed: Iterable[JsonRecord] | None = None,
+    resubmit_lost: bool = False,
+    accepted_losses: Iterable[JsonRecord] | None = None,
 ) -> RoundResult:
     """Run a restore round; see `Lake.restore`."""
     from pfspark.maintenance import repair
@@ -104,29 +104,29 @@ def restore_store(
     org = context.resolve_org(org, store)
     context.check_local(org, store)
     context.check_not_retired(org, store)
-    number = _restore_point(context, to, org).row.round
+    backup_round = _restore_point(context, to, org).row.round
     repair.recover_bodies(
-        open_reader(context, number, org),
+        open_reader(context, backup_round, org),
         context.tables.snapshot(),
         store,
         datetime.now(UTC),
         lambda: context.runner.exchange.peers(context.runner.head()),
     )
-    backup = context.state(number)
+    backup = context.state(backup_round)
 
-    def check(head: Head, at: datetime) -> None:
-        _check_not_withdrawn(head.snapshot, org, number)
+    def check_and_resubmit(head: Head, at: datetime) -> None:
+        _check_not_withdrawn(head.snapshot, org, backup_round)
         plan = _restore_plan(context, head, backup, org, store)
-        if agreed is not None and not again:
-            plan.check_losses(agreed)
+        if accepted_losses is not None and not resubmit_lost:
+            plan.check_losses(accepted_losses)
         plan.check_pending_edits(at)
-        if again:
+        if resubmit_lost:
             # Appending before the commit means that a crash in between loses nothing. A retry repeats the same IDs.
             edits = plan.resubmissions(scan(head.snapshot, "edits"), scan(head.snapshot, "receipts"), at)
             if not edits.is_empty:
                 context.tables.append("edits", edits.rows if edits.is_cached else edits.frame(head.state.spark))
 
-    return run_restore_round(context.runner, org, store, number, backup, context.checked_time(now), check)
+    return run_restore_round(context.runner, org, store, backup_round, backup, context.checked_time(now), check_and_resubmit)
 
 
 def _restore_plan(context: LakeContext, head: Head, backup: ReplicationState, org: str, store: str) -> RestorePlan:

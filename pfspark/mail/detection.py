@@ -77,7 +77,7 @@ def _kind(name: str, head: bytes) -> Kind:
         return Kind.MBOX
     if _has_headers(head) or (named_eml and b"\0" not in head[:_TEXT_BYTES]):
         return Kind.EML
-    raise UnknownFormatError(f"not a mail file: it begins with {head[:24]!r}{_hint(head)}")
+    raise UnknownFormatError(f"not a mail file: it begins with {head[:24]!r}{_conversion_hint(head)}")
 
 
 def _has_headers(head: bytes) -> bool:
@@ -85,12 +85,13 @@ def _has_headers(head: bytes) -> bool:
     return bool(_HEADER_LINE.match(text) and _COMMON_HEADER.search(text))
 
 
-def _hint(head: bytes) -> str:
+def _conversion_hint(head: bytes) -> str:
+    """Return a suffix for the error message if the first bytes of a file show how to make it readable."""
     if head.startswith(b"From ") and b"\r" in head and b"\n" not in head:
         return ". Its lines end in CR: convert them to LF first"
     if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return ". This is UTF-16 text: if it is mail, save it as UTF-8 first"
     archive = (
-        "tar" if head[257:262] == b"ustar" else next((name for sign, name in _ARCHIVES.items() if head.startswith(sign)), "")
+        "tar" if head[257:262] == b"ustar" else next((name for magic, name in _ARCHIVES.items() if head.startswith(magic)), "")
     )
     return f". This is a {archive} file: unpack it first" if archive else ""

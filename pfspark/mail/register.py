@@ -10,7 +10,7 @@ from pfspark.model import edit_ids
 SCHEMA = """
 pragma journal_mode = off;
 pragma cache_size = -32000;
-create table earlier (id text primary key, times int, counts int) without rowid;
+create table earlier (id text primary key, submissions int, is_effective int) without rowid;
 create table aliases (message text, id text, primary key (message, id)) without rowid;
 create table seen (key blob primary key, variant text, source int, highest int) without rowid;
 create table copies (key blob, scope, number int, primary key (key, scope)) without rowid;
@@ -46,28 +46,30 @@ class Register:
                 self.used_folders.add(folder)
                 self._execute(
                     "insert into earlier values (?, ?, ?) on conflict (id) do update "
-                    "set times = times + excluded.times, counts = counts or excluded.counts",
+                    "set submissions = submissions + excluded.submissions, is_effective = is_effective or excluded.is_effective",
                     edit,
                 )
 
     def admit(self, folder: str, source: int, sha256: str, identity: str) -> str | None:
         """Return the edit ID for the next message in import order, or None if it was already imported."""
-        numbers = self._number(folder, source, sha256, identity)
-        if numbers is None:
+        occurrences = self._occurrences(folder, source, sha256, identity)
+        if occurrences is None:
             return None
-        first = f"mail:{folder}:{identity}:{numbers[0]}"
+        by_identity, by_bytes = occurrences
+        original_id = f"mail:{folder}:{identity}:{by_identity}"
         if folder not in self.used_folders:
-            return first
-        submissions, is_valid = self._earlier(first)
-        if is_valid or (sha256 != identity and self._earlier(f"mail:{folder}:{sha256}:{numbers[1]}")[1]):
+            return original_id
+        submissions, is_effective = self._history(original_id)
+        if is_effective or (sha256 != identity and self._is_effective(f"mail:{folder}:{sha256}:{by_bytes}")):
             return None
-        return edit_ids.next_id(first, submissions)
+        return edit_ids.next_id(original_id, submissions)
 
     def alias(self, edit_id: str, identity: str) -> None:
         """Record the identity of a message that was imported under the hash of its stored bytes."""
-        first = edit_ids.original_id(edit_id)
-        if self._earlier(first)[1]:
-            self._execute("insert or ignore into aliases values (?, ?)", (f"{first.rsplit(':', 2)[0]}:{identity}", first))
+        original_id = edit_ids.original_id(edit_id)
+        if self._is_effective(original_id):
+            message = f"{original_id.rsplit(':', 2)[0]}:{identity}"
+            self._execute("insert or ignore into aliases values (?, ?)", (message, original_id))
 
     def has_alias(self, edit_id: str) -> bool:
         """Return whether an older release already imported the message to which `admit` gave this ID."""
@@ -75,10 +77,15 @@ class Register:
         copies: int = self._execute("select count(*) from aliases where message = ?", (message,)).fetchone()[0]
         return int(occurrence.partition("~")[0]) <= copies
 
-    def _earlier(self, first: str) -> tuple[int, bool]:
-        return self._execute("select times, counts from earlier where id = ?", (first,)).fetchone() or edit_ids.NOT_SUBMITTED
+    def _history(self, original_id: str) -> tuple[int, bool]:
+        """Return how often earlier imports submitted an edit, and whether it is effective."""
+        row = self._execute("select submissions, is_effective from earlier where id = ?", (original_id,)).fetchone()
+        return row or edit_ids.NOT_SUBMITTED
 
-    def _number(self, folder: str, source: int, sha256: str, identity: str) -> tuple[int, int] | None:
+    def _is_effective(self, original_id: str) -> bool:
+        return self._history(original_id)[1]
+
+    def _occurrences(self, folder: str, source: int, sha256: str, identity: str) -> tuple[int, int] | None:
         """Return a message's occurrence numbers: among copies with its identity, and among copies with its exact bytes.
 
         Return None if it only repeats a message from another file with different client flags. Copies within one file are
@@ -89,14 +96,14 @@ class Register:
         if self._execute("insert or ignore into seen values (?, ?, ?, 1)", (key, variant, source)).rowcount:
             return 1, 1
         _, first_variant, first_source, highest = self._execute("select * from seen where key = ?", (key,)).fetchone()
-        exact = self._count(key, variant) + (variant == first_variant)
-        occurrence = max(exact, self._count(key, source) + (source == first_source))
+        exact = self._count_copy(key, variant) + (variant == first_variant)
+        occurrence = max(exact, self._count_copy(key, source) + (source == first_source))
         if occurrence <= highest:
             return None
         self._execute("update seen set highest = ? where key = ?", (occurrence, key))
         return occurrence, exact
 
-    def _count(self, key: bytes, scope: str | int) -> int:
+    def _count_copy(self, key: bytes, scope: str | int) -> int:
         self._execute(
             "insert into copies values (?, ?, 1) on conflict (key, scope) do update set number = number + 1", (key, scope)
         )

@@ -31,8 +31,8 @@ def copies(state_table: DataFrame, in_flight: DataFrame, *, replicas: DataFrame)
     )
     present = replicas.where(F.col("standing") != ReplicaStatus.ERASED).select(*REPLICA_KEY, is_live.alias("live"))
     deliverable = deliveries.join(present, list(REPLICA_KEY), "left").where("live is not false")
-    in_flight = deliverable.select(*REPLICA_RANGE_KEY, "due", F.col("live").isNotNull().alias("certain"))
-    return in_flight.unionByName(applied.withColumn("certain", F.lit(True)), allowMissingColumns=True)
+    arriving = deliverable.select(*REPLICA_RANGE_KEY, "due", F.col("live").isNotNull().alias("certain"))
+    return arriving.unionByName(applied.withColumn("certain", F.lit(True)), allowMissingColumns=True)
 
 
 @rule("ranges")

@@ -62,25 +62,27 @@ def replies(
     """
     by_peer = (*REPLICA_ORIGIN_KEY, "peer")
     lacking = _unreported(advertised, reports=reports, peers=requests.select(*INQUIRY_KEY).distinct())
-    has_more = lacking.select(*INQUIRY_KEY, F.lit(True).alias("has_more")).distinct()
+    requester_lacks = lacking.select(*INQUIRY_KEY, F.lit(True).alias("requester_lacks")).distinct()
     requester_ranges = requests.select(*INQUIRY_KEY, F.inline("status"))
     held = applied.join(requests.select(*INQUIRY_KEY).distinct(), list(REPLICA_KEY))
-    has_less = cnset.subtract(requester_ranges, held, by_peer).select(*INQUIRY_KEY, F.lit(True).alias("has_less")).distinct()
+    store_lacks = (
+        cnset.subtract(requester_ranges, held, by_peer).select(*INQUIRY_KEY, F.lit(True).alias("store_lacks")).distinct()
+    )
     active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY, F.lit(True).alias("is_active"))
     joined = (
         requests.groupBy(*INQUIRY_KEY)
         .agg(F.max("is_delete_pending").alias("is_delete_pending"))
-        .join(has_more, list(INQUIRY_KEY), "left")
-        .join(has_less, list(INQUIRY_KEY), "left")
+        .join(requester_lacks, list(INQUIRY_KEY), "left")
+        .join(store_lacks, list(INQUIRY_KEY), "left")
         .join(active, list(REPLICA_KEY), "left")
         .join(clock.select("org", "answer_when"), "org")
     )
-    acknowledges = F.col("is_delete_pending") & F.col("is_active").isNotNull() & F.col("has_less").isNull()
+    acknowledges = F.col("is_delete_pending") & F.col("is_active").isNotNull() & F.col("store_lacks").isNull()
     to_delete_pending = F.col("is_delete_pending") & F.col("is_active").isNotNull()
     flags = F.array_compact(
         F.array(F.when(to_delete_pending, str(Flag.DELETE_PENDING)), F.when(acknowledges, str(Flag.ACKNOWLEDGE)))
     )
-    is_answered = F.col("is_delete_pending") | F.col("has_more").isNotNull() | (F.col("answer_when") == "always")
+    is_answered = F.col("is_delete_pending") | F.col("requester_lacks").isNotNull() | (F.col("answer_when") == "always")
     return joined.where(is_answered).select(*INQUIRY_KEY, flags.alias("flags"))
 
 

@@ -82,20 +82,21 @@ class _Parameter:
 
         from pfspark.spark.conversion import empty_table
 
-        self._empty_list, self._columns = jvm.empty_list, empty_table(schema).schema
-        placeholder = self._batches(pa.RecordBatch.from_pylist([], self._columns))
+        self._empty_list, self._arrow_schema = jvm.empty_list, empty_table(schema).schema
+        placeholder = self._serialize(pa.RecordBatch.from_pylist([], self._arrow_schema))
         scan = jvm.from_arrow(placeholder.iterator(), schema.json(), jvm.spark._jsparkSession)
+        # The Scala setter of the Arrow batches that the scan's only partition holds.
         self._set_batches = getattr(scan.logicalPlan().rdd().partitions()[0], "values_$eq")
         self.frame = DataFrame(scan, jvm.spark).coalesce(1)
 
     def bind(self, rows: pa.Table) -> None:
-        [batch] = rows.cast(self._columns).combine_chunks().to_batches()
-        self._set_batches(self._batches(batch))
+        [batch] = rows.cast(self._arrow_schema).combine_chunks().to_batches()
+        self._set_batches(self._serialize(batch))
 
     def clear(self) -> None:
         self._set_batches(self._empty_list)
 
-    def _batches(self, batch: pa.RecordBatch) -> Any:
+    def _serialize(self, batch: pa.RecordBatch) -> Any:
         return self._empty_list.prepended(batch.serialize().to_pybytes())
 
 
@@ -111,20 +112,21 @@ class _Plan:
                 for position, each in inputs
             ]
         )
-        self._physical = self._frame._jdf.queryExecution().executedPlan()
-        operators = self._physical.toString()
-        self._caches = CACHING_OPERATORS.search(operators) is not None
-        self._shuffles = "Exchange" in operators
+        self._physical_plan = self._frame._jdf.queryExecution().executedPlan()
+        operators = self._physical_plan.toString()
+        self._keeps_first_result = CACHING_OPERATORS.search(operators) is not None
+        self._has_shuffle = "Exchange" in operators
 
     def collect(self, step: Step) -> pa.Table:
+        """Run the plan on the input rows of `step`."""
         for position, parameter in self._parameters.items():
             parameter.bind(step.inputs[position].rows)
-        if self._caches:
+        if self._keeps_first_result:
             result = self._frame.select("*").toArrow()  # a new physical plan from the analyzed one
         else:
             result = self._frame.toArrow()
-            if self._shuffles:  # otherwise Spark would skip the map stages next time and read this run's output
-                self._physical.execute().cleanShuffleDependencies(True)
+            if self._has_shuffle:  # otherwise Spark would skip the map stages next time and read this run's output
+                self._physical_plan.execute().cleanShuffleDependencies(True)
         for parameter in self._parameters.values():
             parameter.clear()
         return result

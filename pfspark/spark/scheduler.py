@@ -150,6 +150,7 @@ class Execution:
             self._ready.append(step)
 
     def _advance(self, step: Node) -> None:
+        """Complete a ready step without a job if possible. Otherwise wait for more of its inputs, or submit it."""
         if step.rule is None:
             self.complete(step, self._input(step))
         elif self.can_skip(step):
