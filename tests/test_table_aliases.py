@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from pfspark.config.resources import conf_folder
+from pfspark.lake import Lake
 from pfspark.model import schemas
 from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.sim import player
@@ -114,3 +115,19 @@ def test_record_callbacks_get_released_keys(spark):
     assert rows["tree"] and dict(rows)["tree"] is rows["folder_properties"] and rows["mail"] == []
     assert all([*made][: len(RELEASED_OUTPUTS)] == RELEASED_OUTPUTS for made in rounds)
     assert "deleted" in rounds[-1]["in_flight"].column_names and "deleted" not in rounds[-1]["tree"].column_names
+
+
+def test_round_result_and_plans_keep_their_keys(gap_lake_path, spark):
+    with Lake.open(gap_lake_path, spark) as lake:
+        plans = lake.explain_round("2026-01-08")
+        result = lake.round("2026-01-08")
+        made, world = dict(result.made), dict(result.world)
+        assert result.world["backfill_array"] == world["array"]
+    assert [[*plan["inputs"]] for plan in plans] == [
+        ["reports", "holders", "incarnations", "stores", "held", "carried", "array", "replicas", "clock"],
+        ["missing", "gives", "stores", "links", "contacts", "clock"],
+    ]
+    assert [*world] == RELEASED_INPUTS and made.keys() >= {*RELEASED_OUTPUTS} - {"named"}
+    assert made["array"]["attempt"].to_pylist() == world["array"]["attempt"].to_pylist() == [1]
+    assert made["backfill_array"].column_names == [*made["array"].column_names, "deleted"]
+    assert "0x8" in world["mail"]["type"].to_pylist()
