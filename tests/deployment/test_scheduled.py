@@ -253,7 +253,7 @@ def test_every_schedule_writes_run_results() -> None:
     [by_cron] = cron(lambda first: first == "P")[-1:]
     paths = [by_cron.partition("PFSPARK_RESULTS=")[2], service()["Environment"].partition("PFSPARK_RESULTS=")[2]]
     bundle_args = [dict(wheel_task_args(as_deployed(target)))["run"] for target in TARGETS]
-    paths += [str(parse_args(args)["left"]) for args in [*airflow_args(), *bundle_args] if args[0] == "run"]
+    paths += [str(parse_args(args)["results_file"]) for args in [*airflow_args(), *bundle_args] if args[0] == "run"]
     assert [Path(file).name for file in paths] == ["run_results.json"] * 6
 
 
