@@ -229,7 +229,8 @@ def read_file(path: Path | str, schema: pa.Schema) -> pa.Table:
         fs.LocalFileSystem().open_input_file(str(path)) as source,
         pq.ParquetFile(source, coerce_int96_timestamp_unit="us", pre_buffer=False) as file,
     ):
-        present = [name for name in schema.names if name in file.schema_arrow.names]
+        stored = file.schema_arrow.names
+        present = [name for name in schema.names if name in stored]
         return _conform(file.read(present, use_threads=file.metadata.num_rows > PARALLEL_READ_ROWS), schema)
 
 
@@ -389,8 +390,7 @@ def create(
 
 
 def _conform(rows: pa.Table, schema: pa.Schema) -> pa.Table:
-    columns: Sequence[pa.ChunkedArray] = [
-        rows[field.name].cast(field.type) if field.name in rows.column_names else pa.nulls(rows.num_rows, field.type)
-        for field in schema
-    ]
+    """Return the rows with the given schema, to which `pa.table` casts the columns whose type differs."""
+    stored = dict(zip(rows.column_names, rows.columns, strict=True))
+    columns = [stored[field.name] if field.name in stored else pa.nulls(rows.num_rows, field.type) for field in schema]
     return pa.table(columns, schema=schema)
