@@ -33,6 +33,7 @@ from tests.support.lake_fixtures import (
 )
 from tests.support.selection import is_selected
 from tests.support.shared_run import scenario_records, scenario_rows, scenario_run
+from tests.support.step_results import remember_results
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -162,5 +163,6 @@ def spark() -> Iterator[SparkSession]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 3 * prepared.CAPACITY)
         session = open_session(lasting=True, memory="5g")
+        remember_results(patch, session)
         yield session
         session.stop()

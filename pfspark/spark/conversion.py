@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
 from inspect import signature
-from typing import Any
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
@@ -88,10 +88,23 @@ def records_to_arrow(kind: str, records: Iterable[Mapping[str, Any]]) -> pa.Tabl
     return arrow(schema, rows)
 
 
-@cache
+class SchemaKey(NamedTuple):
+    """A schema as a dictionary key. The hash of a `StructType` formats the whole schema on every call."""
+
+    schema: StructType
+
+    def __hash__(self) -> int:
+        return hash(tuple(self.schema.names))
+
+
 def empty_table(schema: StructType) -> pa.Table:
     """Return an empty Arrow table with the given schema."""
-    fields = arrow_schema(schema)
+    return _empty_table(SchemaKey(schema))
+
+
+@cache
+def _empty_table(key: SchemaKey) -> pa.Table:
+    fields = arrow_schema(key.schema)
     return pa.table([pa.array([], field.type) for field in fields], schema=fields)
 
 

@@ -17,7 +17,7 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import wraps
+from functools import cached_property, wraps
 from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from pyspark.sql import DataFrame
@@ -96,7 +96,7 @@ class Node:
         """Return the input nodes that are bound to the named parameters."""
         return tuple(each for name in names if name in self.bindings for each in _nodes_in(self.bindings[name]))
 
-    @property
+    @cached_property
     def inputs(self) -> tuple[Node, ...]:
         """All input nodes."""
         return self.inputs_for(self.bindings)

@@ -36,4 +36,9 @@ def cache_rows() -> int:
 
 def can_cache(*tables: pa.Table) -> bool:
     """Return whether the tables together are small enough to stay on the driver."""
-    return sum(each.num_rows for each in tables) <= cache_rows() and sum(each.nbytes for each in tables) <= MAX_BYTES
+    return is_within_cache(sum(each.num_rows for each in tables), sum(each.nbytes for each in tables))
+
+
+def is_within_cache(rows: int, size: int) -> bool:
+    """Return whether this many rows and bytes may stay on the driver."""
+    return rows <= cache_rows() and size <= MAX_BYTES

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import cached_property
 from threading import Lock
 from typing import Any, cast
 
@@ -85,7 +86,12 @@ class Relation(WithAliases):
     @property
     def is_cached(self) -> bool:
         """Whether the rows are on the driver and within the cache limits."""
-        return self.rows is not None and limits.can_cache(self.rows)
+        return self.rows is not None and limits.is_within_cache(self.rows.num_rows, self.nbytes)
+
+    @cached_property
+    def nbytes(self) -> int:
+        """The size of the rows on the driver. Arrow visits every buffer to compute it."""
+        return 0 if self.rows is None else int(self.rows.nbytes)
 
     def frame(self, spark: SparkSession) -> DataFrame:
         """Return the rows as a DataFrame, which is valid as long as this relation is referenced."""

@@ -259,7 +259,7 @@ class Execution:
     def _small_step(self, step: Node) -> Step | None:
         """Describe a step for `small.collect`, or return None if an input is not small."""
         leaves = self._leaves(step)
-        inputs = [Input(leaf.rows, leaf.schema, leaf.frame) for leaf in leaves if leaf.schema and _is_small(leaf.rows)]
+        inputs = [Input(leaf.rows, leaf.schema, leaf.frame) for leaf in leaves if leaf.schema and _is_small(leaf)]
         if len(inputs) < len(leaves):
             return None
 
@@ -291,8 +291,8 @@ class Execution:
         return result_schema(step, lambda leaf: self._input(leaf).schema or self._frame(self._input(leaf)).schema)
 
 
-def _is_small(rows: pa.Table) -> bool:
-    return bool(rows.num_rows <= SINGLE_PARTITION_ROWS and rows.nbytes <= SMALL_BYTES)
+def _is_small(cached: Relation) -> bool:
+    return cached.estimated_rows <= SINGLE_PARTITION_ROWS and cached.nbytes <= SMALL_BYTES
 
 
 def _row_limit() -> int:

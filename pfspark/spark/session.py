@@ -203,7 +203,6 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
     )
     settings = {
         "spark.app.name": app,
-        "spark.cleaner.referenceTracking": "true",  # reused plans discard their shuffle output through the cleaner
         "spark.databricks.delta.snapshotPartitions": "1",  # a snapshot is rebuilt after each append
         **TIME_TRAVEL_SETTINGS,
         # The default implementations fork a process per file to check for symbolic links, 16 times per append. These do not.
@@ -232,6 +231,10 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
         # Otherwise every column expression calls the JVM several times to record its call site, which is 75% of a round.
         "spark.python.sql.dataFrameDebugging.enabled": "false",
         "spark.ui.enabled": "false",
+        # Spark sorts its records of past work whenever it drops the oldest, even without a UI.
+        "spark.sql.ui.retainedExecutions": "200",
+        "spark.ui.retainedJobs": "200",
+        "spark.ui.retainedStages": "200",
         "spark.ui.showConsoleProgress": "false",
     }
     if small:

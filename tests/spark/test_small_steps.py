@@ -66,6 +66,30 @@ def test_plan_is_built_once_and_reads_the_current_rows(spark, operator, intersec
     assert [operator in query.plan and query.jobs > 0 for query in queries] == [True] * len(cases)
 
 
+def test_joins_and_unions_of_single_partitions_run_as_one_stage(spark):
+    @rule(like="left")
+    def counts(left, right):
+        joined = left.join(right, "n").join(right.distinct(), "n")
+        return joined.union(joined.distinct()).groupBy("n").agg(F.count("*").alias("rows")).select(F.col("rows").alias("n"))
+
+    cases = [((1, 1, 2), (1, 2), [2, 3]), ((5, 6), (5, 5, 5), [4])]
+    with executed_queries(spark) as queries:
+        for left, right, expected in cases:
+            assert run(spark, counts(LEFT, RIGHT), numbers(*left), numbers(*right)) == expected
+    assert [("Exchange" in query.plan, query.stages) for query in queries] == [(True, 1)] * len(cases)
+
+
+def test_limit_over_several_partitions_reads_the_current_rows(spark):
+    """This limit shuffles, although its plan has no exchange."""
+
+    @rule(like="left")
+    def smallest(left, right):
+        return left.join(right, "n").union(left.select((F.col("n") + 1).alias("n"))).orderBy("n").limit(1)
+
+    for n in (1, 5):
+        assert run(spark, smallest(LEFT, RIGHT), numbers(n), numbers(n)) == [n]
+
+
 def test_empty_inputs_shared_inputs_and_constants_are_distinguished(session):
     @rule(like="left")
     def difference(left, *, right, least):
@@ -86,10 +110,11 @@ def test_all_column_types_and_chunk_layouts_are_preserved(session):
         assert sorted_rows(collected(session, {"output": materialized(LEFT)}, inputs)["output"]) == sorted_rows(table)
 
 
-def test_failed_run_leaves_no_shuffle_output_for_the_next(spark):
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_failed_run_does_not_affect_the_next(spark, partitions):
     @rule(like="rows")
     def divided(rows):
-        return rows.repartition(2).selectExpr("12 div n as n")
+        return rows.repartition(partitions).selectExpr("12 div n as n")
 
     assert run(spark, divided(LEFT), numbers(3)) == [4]
     with pytest.raises(PySparkException, match="DIVIDE_BY_ZERO"):

@@ -3,11 +3,16 @@
 from contextlib import contextmanager
 from typing import NamedTuple
 
+import pytest
+
+from tests.support.mutation import compute_every_step
+
 
 class Query(NamedTuple):
     description: str
     plan: str
     jobs: int
+    stages: int
 
 
 @contextmanager
@@ -23,8 +28,12 @@ def executed_queries(spark):
 
     last = next((record.executionId() for record in newest_first()), -1)
     queries = []
-    yield queries
+    with pytest.MonkeyPatch.context() as patch:
+        compute_every_step(patch)
+        yield queries
     for record in newest_first():
         if record.executionId() <= last:
             break
-        queries.insert(0, Query(record.description(), record.physicalPlanDescription(), record.jobs().size()))
+        queries.insert(
+            0, Query(record.description(), record.physicalPlanDescription(), record.jobs().size(), record.stages().size())
+        )

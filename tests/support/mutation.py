@@ -4,6 +4,7 @@ from collections import OrderedDict
 
 from pfspark.spark import small
 from pfspark.spark.dag import RULES
+from tests.support import step_results
 
 
 def replace_rule(monkeypatch, name, body):
@@ -12,7 +13,13 @@ def replace_rule(monkeypatch, name, body):
     forget_plans(monkeypatch)
 
 
+def compute_every_step(monkeypatch):
+    """Reuse no result of an earlier step until the patch is undone."""
+    monkeypatch.setattr(step_results, "results", None)
+
+
 def forget_plans(monkeypatch):
-    """Use empty plan caches until the patch is undone."""
+    """Use empty plan caches, and compute every step, until the patch is undone."""
+    compute_every_step(monkeypatch)
     for cache in small._PLAN_CACHES.values():
         monkeypatch.setattr(cache, "_plans", OrderedDict())
