@@ -20,6 +20,7 @@ from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
 from pfspark.spark.runtime.external_session import external_session_variable
 from pfspark.spark.runtime.installation import class_archive, delta_jars, find_java, last_lines, require_pyspark, spark_home
+from pfspark.spark.runtime.jvm_lookups import cache_lookups
 from pfspark.spark.runtime.lazy_pandas import enable_pandas
 from pfspark.spark.runtime.quiet_logging import LOGGERS, suppress_error_logs
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS, prepare_session, require_arrow
@@ -271,6 +272,7 @@ def _start(settings: dict[str, str], log: Path) -> SparkSession:
         # earlier, the JVM cannot report its port and stays alive forever.
         with log.open("a") as log_file, defer_interrupts():
             gateway = SparkContext._gateway or launch_gateway(conf, {"stdout": log_file, "stderr": log_file})
+        cache_lookups(gateway.jvm)
         context = SparkContext(conf=conf, gateway=gateway)
         # If the JVM is killed, the waiting call already fails, so do not also print the lost accumulator connection.
         context._accumulatorServer.handle_error = lambda *_: None  # type: ignore[method-assign]

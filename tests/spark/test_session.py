@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pyarrow as pa
 import pytest
+from py4j.java_gateway import JavaPackage, java_import
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
@@ -129,6 +130,7 @@ def test_excluded_optimizer_rules_exist(spark: SparkSession) -> None:
     assert " AND true" in plan, "the rules are excluded"
 
 
+@pytest.mark.integration
 def test_delta_statements_work_with_excluded_optimizer_rules(spark: SparkSession, tmp_path: Path) -> None:
     """Uses deletion vectors, which Delta writes with typed Dataset plans."""
     table = f"delta.`{tmp_path / 'table'}`"
@@ -492,3 +494,12 @@ def test_persisted_falls_back_to_recomputation(spark: SparkSession, monkeypatch:
     monkeypatch.setattr(type(frame), "persist", refused)
     with tuning.persisted(frame) as result:
         assert result is frame and result.count() == 3
+
+
+def test_jvm_lookups_are_cached_except_for_fields_and_unknown_classes(spark: SparkSession) -> None:
+    jvm = spark._jvm
+    assert jvm.java.lang.Math.abs is jvm.java.lang.Math.abs and jvm.java.lang.Math.abs(-3) == 3
+    assert jvm.java.lang.Integer.MAX_VALUE == 2**31 - 1 and "MAX_VALUE" not in vars(jvm.java.lang.Integer)
+    assert isinstance(jvm.Adler32, JavaPackage)
+    java_import(jvm, "java.util.zip.Adler32")
+    assert jvm.Adler32().getValue() == 1
