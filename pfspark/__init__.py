@@ -22,8 +22,8 @@ Query the current state or an earlier round as DataFrames:
 
     lake.state().show()                        # change numbers of each replica
     lake.gaps(as_of=3).show()                  # missing changes after round 3
-    lake.why("hello", folder="/Sales", store="PFS2").show()
-    lake.trace("hello", folder="/Sales").show()
+    lake.why("hello", folder="/Sales", store="PFS2").show(truncate=False)
+    lake.trace("hello", folder="/Sales").show(truncate=False)
 
 Simulate an outage without modifying the lake:
 

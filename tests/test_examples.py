@@ -58,7 +58,7 @@ def test_examples_run_as_written(file: Path, request: pytest.FixtureRequest) -> 
     assert result.attempted and not result.failed
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("package", "expected"),
     [
@@ -81,5 +81,5 @@ def test_package_docstring_examples_run(
             ("PFS1", "PFS1:1"), ("PFS2", "PFS1:1"),
         }  # fmt: skip
     output = capsys.readouterr().out
-    assert len(re.findall(r"^\| *org\|", output, re.MULTILINE)) == script.count(".show()")
+    assert len(re.findall(r"^\| *org\|", output, re.MULTILINE)) == script.count(".show(")
     assert [phrase for phrase in expected if phrase not in output] == []
