@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, settings
 from pfspark.spark import prepared
 from pfspark.spark.session import open_session
 from pfspark.storage import delta_rs
+from tests.support.connect import server, service
 from tests.support.lake_fixtures import (
     busy_lake_path,
     copy_busy_lake,
@@ -32,7 +33,7 @@ from tests.support.lake_fixtures import (
     run,
 )
 from tests.support.selection import is_selected
-from tests.support.shared_run import scenario_records, scenario_rows, scenario_run
+from tests.support.shared_run import scenario_records, scenario_rows, scenario_run, scoped_records, scoped_run
 from tests.support.step_results import remember_results
 
 if TYPE_CHECKING:
@@ -58,28 +59,20 @@ __all__ = [
     "scenario_records",
     "scenario_rows",
     "scenario_run",
+    "scoped_records",
+    "scoped_run",
+    "server",
+    "service",
 ]  # fmt: skip
 """The shared fixtures, which are defined in `tests/support`."""
 
 LONG = (
-    "test_connect",
-    "test_submit",
-    "test_catalog",
-    "test_cluster",
-    "test_two_commands",
-    "test_processes",
-    "test_lost_lakes",
-    "test_random_organizations",
-    "test_unnoticed_rollback",
-    "test_class_archive",
-    "test_crash_recovery",
-    "test_new_store",
-    "test_lost_executors",
-    "test_mailbox_through_an_outage",
-    "test_large_rounds",
-    "test_mixed_writers",
-    "test_compaction",
-)
+    "test_connect", "test_restore", "test_lost_lakes", "test_crash_recovery", "test_catalog", "test_cluster", "test_submit",
+    "test_random_organizations", "test_mixed_writers", "test_two_commands", "test_processes", "test_faults", "test_maintenance",
+    "test_class_archive", "test_round_writer", "test_whatif", "test_lost_executors", "test_locations", "test_loading",
+    "test_new_store", "test_repair", "test_mailbox_through_an_outage", "test_unnoticed_rollback", "test_rounds_run_on_spark",
+    "test_demo",
+)  # fmt: skip
 """Files with few but slow tests. They start early, in this order, so the first two go to different xdist workers."""
 INDEPENDENT = ("test_notebooks", "test_formats")
 """Files whose slow tests share no module fixture. They run last and are distributed test by test, to balance the workers."""
@@ -99,7 +92,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--kills", type=int, default=1, help="number of times to kill a writer at random (default: 1)")
     group.addoption("--writers", type=int, default=3, help="concurrent writer processes per lake (default: 3)")
     group.addoption("--integration", action="store_true", help="also run the integration set")
-    group.addoption("--lakes", action="store_true", help="also run the integration set and the optional long tests")
+    group.addoption("--exhaustive", action="store_true", help="also run the integration set and the campaigns")
     group.addoption("--s3", action="store_true", help="also run the tests that start an S3 server on loopback")
     group.addoption(
         "--without-native", action="store_true", help="access local tables only through Spark, as if deltalake were missing"

@@ -148,7 +148,7 @@ def test_databricks_notebook_queries_catalog_lake_as_of_round(spark: SparkSessio
         spark.sql(f"DROP SCHEMA {namespace['schema']} CASCADE")
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_sites_notebook_rebuilds_a_lost_lake(spark: SparkSession) -> None:
     namespace = run("09_losing_a_site.py")
     expected = {"invoice": b"Payable in 30 days", "offer": b"Ten units at list price"}

@@ -7,6 +7,7 @@ locations and tests are generated from the sources by `python -m tests.test_rule
 from __future__ import annotations
 
 import ast
+import importlib
 import json
 import re
 from collections import defaultdict
@@ -111,6 +112,17 @@ def test_every_rule_is_implemented_and_tested() -> None:
     assert not uncited, f"{uncited}: cite it in the docstring of its implementation"
     both = [rule for rule in RULES if tests.get(rule) and reasons[rule]]
     assert not both, f"{both}: the rule has a test; remove its reason from conf/rules.jsonl"
+
+
+def test_default_set_tests_every_rule() -> None:
+    def is_in_default_set(test: str) -> bool:
+        file, _, name = test.partition("::")
+        module = importlib.import_module(file.removesuffix(".py").replace("/", "."))
+        of_module = getattr(module, "pytestmark", [])
+        marks = [*getattr(module, name).pytestmark, *(of_module if isinstance(of_module, list) else [of_module])]
+        return not {mark.name for mark in marks} & {"integration", "exhaustive", "s3"}
+
+    assert [rule for rule, tests in markers().items() if not any(map(is_in_default_set, tests))] == []
 
 
 def test_oracle_tests_have_no_rule_markers() -> None:

@@ -349,6 +349,7 @@ def with_folders(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return lake
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("args", "offered"),
     [

@@ -19,7 +19,7 @@ from pfspark.cli import exit_codes
 from pfspark.cli.output import progress
 from pfspark.lake import Lake
 
-pytestmark = pytest.mark.lakes
+pytestmark = pytest.mark.integration
 
 SCENARIO = Path(__file__).parents[2] / "conf" / "scenarios" / "replica_removed.toml"
 REPLIDS = ("--replid", "2=PFS1", "--replid", "3=PFS2")

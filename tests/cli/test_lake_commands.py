@@ -13,8 +13,6 @@ from pyspark.sql import SparkSession
 
 from pfspark import cli
 
-pytestmark = pytest.mark.lakes
-
 SCENARIOS = Path(__file__).parents[2] / "conf" / "scenarios"
 
 
@@ -148,6 +146,7 @@ def test_no_lake(run: Callable[..., str], tmp_path: Path) -> None:
     run("state", "--lake", str(tmp_path), code=1, stderr="is not a lake")
 
 
+@pytest.mark.integration
 def test_demo_text_output_matches_tutorial(run: Callable[..., str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "lake").mkdir()
     output = run("demo", "--lake", str(tmp_path / "lake"), stderr="starting Spark")
@@ -204,6 +203,7 @@ def test_play_into_a_lake(run: Callable[..., str], tmp_path: Path) -> None:
     assert (tmp_path / "out").read_bytes() == b""
 
 
+@pytest.mark.integration
 def test_play_writes_restore_into_lake(run: Callable[..., str], tmp_path: Path) -> None:
     """Rows that the restore discarded are ignored, so the state read from the tables equals the simulated one."""
     where, file = str(tmp_path / "lake"), tmp_path / "restored.toml"

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.lakes import DAY
 
-pytestmark = pytest.mark.lakes
+pytestmark = pytest.mark.integration
 
 
 def test_maintenance_commands_json_output(run: Callable[..., str], partitioned_lake_path: Path, tmp_path: Path) -> None:

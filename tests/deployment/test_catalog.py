@@ -68,7 +68,7 @@ def schema(spark: SparkSession) -> Iterator[str]:
     spark.sql(f"DROP SCHEMA {SCHEMA} CASCADE")
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_commands_give_same_output_in_catalog_and_directory(
     schema: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
@@ -144,6 +144,7 @@ def test_reopened_lake_continues_from_the_state_tables(
     assert_same_state(cached, loading.load_state(lake._context.tables.snapshot(), CHECKPOINTS, from_history=True).tables)
 
 
+@pytest.mark.integration
 def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(catalog_lake: str, spark: SparkSession) -> None:
     tables = Tables(spark, catalog_lake)
     storage = scratch.Scratch(tables)
@@ -156,7 +157,7 @@ def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(catalog_lake: 
     assert tables.list_tables(scratch.PREFIX) == []
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_compacted_files_are_read_after_external_vacuum(
     catalog_lake: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,6 +178,7 @@ def test_compacted_files_are_read_after_external_vacuum(
         assert [*lake.lines("state")]
 
 
+@pytest.mark.integration
 def test_sweep_drops_only_scratch_tables(catalog_lake: str, new_lake_path: Path, spark: SparkSession) -> None:
     for name in (f"{scratch.PREFIX}of_one_who_was_killed", "pfsparkxscratchxtheirs"):
         spark.sql(f"CREATE TABLE {catalog_lake}.{name} USING delta AS SELECT 1 AS n")
@@ -186,6 +188,7 @@ def test_sweep_drops_only_scratch_tables(catalog_lake: str, new_lake_path: Path,
     scratch.sweep(Tables.open(spark, new_lake_path))  # a directory lake has no scratch tables
 
 
+@pytest.mark.integration
 def test_catalog_error_reports_its_cause(spark: SparkSession, tmp_path: Path) -> None:
     """The error names the original failure, not the table that is missing as a result."""
     with pytest.raises(LakeError, match=r"Cannot create schema spark_catalog\.a\.b: .*REQUIRES_SINGLE_PART_NAMESPACE"):
@@ -200,6 +203,7 @@ def test_catalog_error_reports_its_cause(spark: SparkSession, tmp_path: Path) ->
         spark.sql("DROP SCHEMA spark_catalog.taken CASCADE")
 
 
+@pytest.mark.integration
 def test_failed_time_travel_reports_its_cause(schema: str, spark: SparkSession) -> None:
     """Covers a version missing from the history, a table without time travel and a missing table."""
     spark.sql(f"CREATE SCHEMA {schema}")
@@ -221,6 +225,7 @@ def test_failed_time_travel_reports_its_cause(schema: str, spark: SparkSession) 
         past.read("stores")
 
 
+@pytest.mark.integration
 def test_delete_retries_after_concurrent_append(schema: str, spark: SparkSession) -> None:
     """A concurrent append makes a Delta delete fail. The retry must keep the appended rows."""
     spark.sql(f"CREATE SCHEMA {schema}")

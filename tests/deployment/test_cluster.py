@@ -5,13 +5,12 @@ import shutil
 import pytest
 
 from pfspark.lake import Lake
-from tests.deployment.test_connect import server
 from tests.support import cluster
 from tests.support.lakes import failed_checks
 from tests.support.processes import ROOT, python
 from tests.support.s3 import s3_jars, s3_server
 
-__all__ = ["s3_jars", "s3_server", "server"]
+__all__ = ["s3_jars", "s3_server"]
 
 
 @pytest.fixture(scope="module")
@@ -85,8 +84,8 @@ cluster.run_backfill(sys.argv[1], spark)
 
 
 @pytest.mark.integration
-def test_backfill_through_spark_connect(server, directory, expected, spark):
-    run_script(THROUGH_CONNECT, directory, SPARK_REMOTE=server)
+def test_backfill_through_spark_connect(service, directory, expected, spark):
+    run_script(THROUGH_CONNECT, directory, SPARK_REMOTE=service)
     cluster.assert_same_lake(directory, expected, spark)
 
 

@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
-import subprocess
-import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,13 +12,13 @@ from pfspark.config.resources import conf_folder
 from pfspark.lake import Lake
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
-from pfspark.spark.runtime.tuning import SMALL_SETTINGS
-from tests.support.processes import ROOT, SHORT_LIVED, SPARK_HOME, environment, pfspark, python, spark_submit
+from tests.support.connect import FOR_SMALL_LAKES
+from tests.support.processes import ROOT, pfspark, python
+from tests.support.selection import only
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
-SERVER = "org.apache.spark.sql.connect.service.SparkConnectServer"
 SCENARIO = """
 name = "A post reaches the other store"
 profile = "exchange_2007"
@@ -45,24 +41,8 @@ post = { store = "PFS1", folder = "/Sales", count = 2 }
 at = "45m"
 show = ["state", "items"]
 """
-FOR_SMALL_LAKES = {
-    "spark.databricks.delta.snapshotPartitions": "1",
-    "spark.sql.sources.parallelPartitionDiscovery.parallelism": "4",
-}
-"""Server settings that the manual recommends. By default, reading a Delta log takes 50 tasks and a VACUUM 10,000."""
 MANUAL = (ROOT / "pfspark" / "docs" / "deployment.md").read_text()
-STARTUP_TIMEOUT = 120
 NOTEBOOKS = sorted((ROOT / "notebooks").glob("*.py"))
-SLOW_NOTEBOOKS = (
-    "01_first_round",
-    "03_three_generations",
-    "04_adding_and_removing_replicas",
-    "06_why_is_it_not_here",
-    "07_what_if",
-    "08_databricks",
-    "09_losing_a_site",
-)
-"""Notebooks that take minutes on a newly started server."""
 EXPECTED: dict[str, tuple[str, object]] = {
     "01_first_round": ("sorted(set(sets.values()))", ["PFS1:1-25"]),
     "02_change_numbers": ("tables['T6'].loc['PFS2', 'PFS3']", "PFS1:1-16,PFS2:1-28,PFS3:1-31"),
@@ -83,70 +63,13 @@ print(json.dumps(eval(sys.argv[2], seen)))
 """
 
 
-@pytest.fixture(scope="module")
-def server(spark: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a Spark Connect server with Delta. Depends on `spark`, which downloads the jars."""
-    port = free_port()
-    settings = {
-        **SHORT_LIVED, **SMALL_SETTINGS,
-        **FOR_SMALL_LAKES,
-        "spark.connect.grpc.binding.address": "127.0.0.1",
-        "spark.connect.grpc.binding.port": str(port),
-        "spark.driver.bindAddress": "127.0.0.1",
-    }  # fmt: skip
-    command = spark_submit("--class", SERVER, "spark-internal", settings=settings)
-    env = environment(SPARK_HOME=str(SPARK_HOME))
-    directory = tmp_path_factory.mktemp("server")
-    with (directory / "server.log").open("w") as log:
-        process = subprocess.Popen(command, env=env, cwd=directory, stdout=log, stderr=log)
-        try:
-            wait_for_port(port, process)
-            yield f"sc://127.0.0.1:{port}"
-        finally:
-            process.terminate()
-            process.wait()
-
-
-@pytest.fixture(scope="module")
-def service(spark: SparkSession) -> Iterator[str]:
-    """The URL of a Spark Connect service in the shared test JVM, which avoids starting another JVM."""
-    port = free_port()
-    context, java = spark._jsc.sc(), spark._jvm
-    settings = {"spark.connect.grpc.binding.address": "127.0.0.1", "spark.connect.grpc.binding.port": str(port)}
-    for name, value in settings.items():
-        context.conf().set(name, value)
-    connect_service = java.org.apache.spark.sql.connect.service.SparkConnectService
-    connect_service.start(context)
-    try:
-        yield f"sc://127.0.0.1:{port}"
-    finally:
-        connect_service.stop(java.scala.Option.empty(), java.scala.Option.empty())
-        for name in settings:
-            context.conf().remove(name)
-
-
-def free_port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return int(free.getsockname()[1])
-
-
-def wait_for_port(port: int, server: subprocess.Popen[bytes]) -> None:
-    for _ in range(STARTUP_TIMEOUT):
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) == 0:
-                return
-        assert server.poll() is None, "the server exited before it opened its port"
-        time.sleep(1)
-    pytest.fail(f"no server after {STARTUP_TIMEOUT} seconds")
-
-
 @pytest.mark.parametrize("name", FOR_SMALL_LAKES)
 def test_recommended_server_settings_match_manual_and_own_session(spark: SparkSession, name: str) -> None:
     assert f"`{name}={FOR_SMALL_LAKES[name]}`" in MANUAL
     assert spark.conf.get(name) == FOR_SMALL_LAKES[name]
 
 
+@pytest.mark.integration
 def test_spark_reads_a_lake_table_through_connect(service: str, tmp_path: Path) -> None:
     with Lake.create(tmp_path / "lake") as lake:
         lake.organization(profile="modern")
@@ -164,7 +87,7 @@ print(type(stores).__module__, *(row["store"] for row in stores.collect()))
     assert done.stdout.split() == ["pyspark.sql.connect.dataframe", "PFS1"]
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_scenario_through_connect_matches_classic_session(server: str, spark: SparkSession, tmp_path: Path) -> None:
     """The output records are identical, and the server can read the tables back."""
     lake, scenario_file = str(tmp_path / "lake"), tmp_path / "story.toml"
@@ -195,9 +118,9 @@ with Lake.open(sys.argv[1], spark) as lake:
 
 
 @pytest.mark.integration
-def test_catalog_lake_replicates_through_connect(server: str) -> None:
+def test_catalog_lake_replicates_through_connect(service: str) -> None:
     """delta-rs cannot open catalog tables, so every read and write goes through the server."""
-    done = python(CATALOG_LAKE, "spark_catalog.pfspark_connect", cwd=ROOT, SPARK_REMOTE=server)
+    done = python(CATALOG_LAKE, "spark_catalog.pfspark_connect", cwd=ROOT, SPARK_REMOTE=service)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout.splitlines()[-1]) == ["pyspark.sql.connect.dataframe", ["first"], True]
 
@@ -229,31 +152,26 @@ with Lake.create(place / "lake") as lake:
 """
 
 
-@pytest.mark.lakes
-def test_lake_api_through_connect_matches_classic_session(server: str, tmp_path: Path) -> None:
-    printed = []
-    for name, env in (("classic", {}), ("server", {"SPARK_REMOTE": server})):
-        directory = tmp_path / name
-        directory.mkdir()
-        (directory / "in.mbox").write_bytes(b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n")
-        done = python(api_script(directory), **env)
-        assert (done.returncode, done.stderr) == (0, "")
-        printed.append(done.stdout.splitlines())
+@pytest.mark.integration
+def test_lake_api_through_connect_matches_classic_session(
+    service: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for name in ("classic", "server"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "in.mbox").write_bytes(b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n")
+    exec(api_script(tmp_path / "classic"), {})  # noqa: S102  # this file's own script
+    done = python(api_script(tmp_path / "server"), SPARK_REMOTE=service)
+    assert (done.returncode, done.stderr) == (0, "")
+    printed = [capsys.readouterr().out.splitlines(), done.stdout.splitlines()]
     assert printed[0] == printed[1]
     assert len(printed[0]) == 8 and printed[0][4] == "[('after', False), ('one', False)]"
 
 
-@pytest.mark.parametrize(
-    "notebook",
-    [
-        pytest.param(file, id=file.stem, marks=pytest.mark.lakes if file.stem in SLOW_NOTEBOOKS else pytest.mark.integration)
-        for file in NOTEBOOKS
-    ],
-)
-def test_notebook_runs_through_connect(notebook: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    server = request.getfixturevalue("server" if notebook.stem in SLOW_NOTEBOOKS else "service")
-    expression, expected = EXPECTED[notebook.stem]
-    done = python(RUN, str(notebook), expression, cwd=tmp_path, SPARK_REMOTE=server)
+@pytest.mark.integration
+@pytest.mark.parametrize("notebook", only("05_restore", among=(file.stem for file in NOTEBOOKS)))
+def test_notebook_runs_through_connect(notebook: str, service: str, tmp_path: Path) -> None:
+    expression, expected = EXPECTED[notebook]
+    done = python(RUN, str(ROOT / "notebooks" / f"{notebook}.py"), expression, cwd=tmp_path, SPARK_REMOTE=service)
     assert done.returncode == 0, done.stderr
     assert "Warning" not in done.stderr
     kind, actual = done.stdout.splitlines()[-2:]

@@ -1,6 +1,6 @@
 """A round that loses an executor or its JVM fails without committing, and a retry gives the normal result.
 
-The integration set loses the executor at two fixed points of the round. `--lakes` covers the others.
+The integration set loses the executor at two fixed points of the round. `--exhaustive` covers the others.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def test_round_with_lost_executor_is_not_committed(
         spills = executors.during(lambda: reference.round(AT))
     assert spills > 3, "results should have been spilled"
     first, *others = range(1, spills // 2 + 1)
-    if not request.config.getoption("--lakes"):
+    if not request.config.getoption("--exhaustive"):
         others = [others[len(others) // 2]] if others else []
     lake = Lake.open(path, spark)
     last, _, _ = ledger_rows(lake)[-1]
@@ -127,7 +127,7 @@ with Lake.open(sys.argv[1], spark) as lake:
 """
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_round_with_killed_jvm_is_not_committed(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """The failure is reported in one line, and the next process runs the round."""
     path = copy_one_round_lake("ended")

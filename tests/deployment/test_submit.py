@@ -23,27 +23,32 @@ from tests.support.processes import PFSPARK, ROOT, SHORT_LIVED, SPARK_HOME, envi
 pytestmark = pytest.mark.integration
 
 SCENARIO = ROOT / "conf" / "scenarios" / "post_and_replicate.toml"
+SEPARATOR = "end of a command"
 
 
 def test_play_round_and_run_as_batch_jobs(spark: object, tmp_path: Path) -> None:
-    """Depends on `spark`, which downloads the Delta jars."""
+    """The commands share one job, to start one JVM. Depends on `spark`, which downloads the Delta jars."""
+    lake = ("--lake", str(tmp_path / "lake"), "--json")
+    earlier = [["play", str(SCENARIO), *lake], ["round", "--now", "2026-02-01", *lake]]
     script = tmp_path / "submit.py"
-    script.write_text(PFSPARK)
+    script.write_text(f"""
+from pfspark import cli
+for args in {earlier!r}:
+    assert cli.run(args) == 0
+    print({SEPARATOR!r}, flush=True)
+{PFSPARK}
+""")
     env = environment(PYSPARK_PYTHON=sys.executable, SPARK_HOME=str(SPARK_HOME))
-    lake = str(tmp_path / "lake")
-
-    def job_records(*args: str) -> list[dict[str, object]]:
-        done = subprocess.run(spark_submit(str(script), *args), env=env, cwd=tmp_path, capture_output=True, text=True)
-        assert done.returncode == 0, done.stderr[-3000:]
-        return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
-
-    [end] = [record for record in job_records("play", str(SCENARIO), "--lake", lake, "--json") if record["kind"] == "end"]
+    command = spark_submit(str(script), "run", "--until", "2026-02-03", *lake)
+    done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
+    played, one_round, run = (
+        [json.loads(line) for line in output.splitlines() if line.startswith("{")] for output in done.stdout.split(SEPARATOR)
+    )
+    [end] = [record for record in played if record["kind"] == "end"]
     assert end["converged"] and end["missing"] == 0
-    assert job_records("round", "--now", "2026-02-01", "--lake", lake, "--json")[-1]["kind"] == "round"
-    assert {line["kind"] for line in job_records("run", "--until", "2026-02-03", "--lake", lake, "--json")} <= {
-        "round",
-        "message",
-    }
+    assert one_round[-1]["kind"] == "round"
+    assert {record["kind"] for record in run} <= {"round", "message"}
 
 
 @pytest.mark.usefixtures("spark")  # downloads the Delta jars

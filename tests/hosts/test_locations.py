@@ -68,6 +68,7 @@ def unchanged(directory):
     assert listing() == before
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("reader", only("cache", among=["cache", "spark"]))
 def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reader):
     @contextmanager
@@ -90,7 +91,7 @@ def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reade
     assert host_warnings(caplog) == []
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_host_in_a_catalog_schema(spark, tmp_path, caplog):
     schema = "spark_catalog.paris"
     try:

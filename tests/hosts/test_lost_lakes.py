@@ -13,7 +13,7 @@ from pfspark.lake import Lake
 from tests.support.hosts import THREE, TWO, Sites, declaration, named
 from tests.support.lakes import SimulatedCrash, assert_state_is_consistent, crash_at, failed_checks
 
-pytestmark = pytest.mark.lakes
+pytestmark = pytest.mark.integration
 
 
 def settled(spark, root, stores):
@@ -52,7 +52,6 @@ def assert_all_hold(sites, *names):
     assert_one_meaning_per_number(sites)
 
 
-@pytest.mark.integration
 @pytest.mark.rule("R132")
 def test_rollback_is_noticed_before_a_number_is_reused(sites, caplog):
     sites.post("PFS1", "/Sales", "pending in the backup")
@@ -135,7 +134,6 @@ def test_lake_rejoins_twice_above_every_known_incarnation(sites, is_reachable):
     assert failed_checks(sites["redmond"]) == set()
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("slow", ["redmond", "paris"])
 def test_replica_is_erased_only_while_a_peer_confirms_a_copy(sites, slow):
     sites.now += timedelta(hours=1)

@@ -76,6 +76,7 @@ def names(sites, store, folder="/Sales"):
     return [name for name, _ in sites.bodies(store, folder)]
 
 
+@pytest.mark.integration
 def test_audit_needs_no_peer_and_states_its_scope(sites):
     with sites.unreachable("redmond"):
         *checks, _ = sites["paris"].audit()
@@ -91,6 +92,7 @@ def test_audit_needs_no_peer_and_states_its_scope(sites):
     }
 
 
+@pytest.mark.integration
 def test_repair_fetches_a_damaged_body_once_a_peer_is_reachable(sites, caplog):
     path, paris = file_with_noise(sites, "paris"), sites["paris"]
     path.write_bytes(path.read_bytes().replace(NOISE[1_000:1_100], bytes(100)))
@@ -105,7 +107,7 @@ def test_repair_fetches_a_damaged_body_once_a_peer_is_reachable(sites, caplog):
     assert sites.bodies("PFS2", "/Sales") == ITEMS
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 @pytest.mark.parametrize("damage", ["flipped", "truncated", "deleted"])
 def test_repair_command_recovers_from_a_disk_error(sites, capsys, damage):
     path = file_with_noise(sites, "paris")
@@ -123,7 +125,7 @@ def test_repair_command_recovers_from_a_disk_error(sites, capsys, damage):
     assert (path.parent / "_damaged" / path.name).exists() == (damage == "truncated")
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_maintenance_keeps_a_body_until_the_peer_has_pulled_it(sites, monkeypatch):
     monkeypatch.setattr(compaction, "BODY_GRACE", timedelta(0))
     redmond = sites["redmond"]
@@ -141,6 +143,7 @@ def test_maintenance_keeps_a_body_until_the_peer_has_pulled_it(sites, monkeypatc
     assert not has_body(redmond, b"brief")
 
 
+@pytest.mark.integration
 def test_losses_count_the_copies_at_peers_and_in_the_outbox(sites, capsys):
     redmond = sites["redmond"]
     point = last_round(redmond)
@@ -160,7 +163,7 @@ def test_losses_count_the_copies_at_peers_and_in_the_outbox(sites, capsys):
             redmond.restore("PFS1", point, again=True, now=sites.now)
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, caplog):
     redmond = sites["redmond"]
     redmond.folder_create("PFS1", "/Own", ["PFS1"], at=sites.now)
@@ -190,7 +193,7 @@ def test_import_knows_the_mail_that_a_peer_imported(sites, tmp_path):
     assert import_mail(sites, "PFS2", "/Sales", write_mailbox(tmp_path / "mail.mbox", "two")) == (1, 1)
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_last_copy_is_safe_at_a_peer_and_its_edits_cannot_be_resubmitted_there(sites):
     redmond, paris = sites["redmond"], sites["paris"]
     point = last_round(paris)
@@ -207,7 +210,7 @@ def test_last_copy_is_safe_at_a_peer_and_its_edits_cannot_be_resubmitted_there(s
         paris.restore("PFS2", point, again=True, now=sites.now)
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_maintenance_after_a_withdrawal_and_a_rejoin(spark, tmp_path):
     mail = write_mailbox(tmp_path / "mail.mbox", "mail")
     with Sites.create(spark, declaration(tmp_path, THREE, {"/Sales": ["PFS1", "PFS2", "PFS3"]})) as sites:

@@ -1,7 +1,7 @@
 """Three processes, one per lake, run rounds at the same time and are killed at the commit points of a round.
 
 The processes share the JVM of the test session. They commit small tables themselves, so SIGKILL also ends the commits that are in
-progress. The integration set kills them at three points, and `--lakes` at all.
+progress. The integration set kills them at three points, and `--exhaustive` at all.
 """
 
 import shutil
@@ -126,7 +126,7 @@ def test_hosts_converge_after_kills_around_the_commit_of_a_pull(sites):
     assert_recovers(sites)
 
 
-@pytest.mark.lakes
+@pytest.mark.exhaustive
 def test_hosts_converge_after_kills_at_every_commit_point(sites):
     """The hosts take turns with the points, and each new process starts from the files that the last one left."""
     points, *others = (commit_points(sites, host) for host in THREE)

@@ -73,6 +73,7 @@ def test_idle_hosts_commit_nothing(template):
     assert {host: template[host].version() for host in THREE} == before
 
 
+@pytest.mark.integration
 def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(sites, caplog):
     sites.post("PFS1", "/Sales", "c")
     with sites.unreachable("paris"):
@@ -97,6 +98,7 @@ def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(sites, c
         assert reopened.round(sites.now + timedelta(seconds=1)).counts["changes"] == 1
 
 
+@pytest.mark.integration
 def test_peer_that_does_not_respond_times_out(sites, caplog, monkeypatch):
     blocking = min((sites.path("paris") / "rounds").glob("*.parquet"))
     blocking.unlink()
@@ -113,6 +115,7 @@ def test_peer_that_does_not_respond_times_out(sites, caplog, monkeypatch):
     assert any("Host paris is unreachable" in each and "did not respond within 3s" in each for each in caplog.messages)
 
 
+@pytest.mark.integration
 def test_damaged_body_is_refused_and_backfilled_from_an_intact_copy(sites):
     sites.post("PFS1", "/Sales", "c", "damaged", "missing")
     sites.step("redmond", "paris")
@@ -130,6 +133,7 @@ def test_damaged_body_is_refused_and_backfilled_from_an_intact_copy(sites):
     assert_state_is_consistent(sites["tokyo"])
 
 
+@pytest.mark.integration
 def test_superseded_version_needs_no_body_but_every_number_needs_its_row(sites):
     from deltalake import DeltaTable
 
@@ -154,7 +158,7 @@ def test_message_from_a_store_that_the_peer_does_not_host_is_refused(sites):
     assert refusals(sites["tokyo"]) == [("PFS1", "wrong_host"), ("PFS3", "wrong_host")]
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 @pytest.mark.parametrize("table", ["messages", "content"])
 def test_unreadable_table_of_a_peer_does_not_fail_the_round(sites, table, caplog):
     before = {*(sites.path("redmond") / table).glob("*.parquet")}

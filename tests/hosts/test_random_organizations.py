@@ -115,7 +115,7 @@ def content(lakes):
     return sorted(items), sorted(trees)
 
 
-@pytest.mark.lakes
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("seed", "lakes", "skew_hours"), [(1, 2, 1), (2, 3, 0), (3, 3, 1), (4, 2, 0)])
 def test_hosts_converge_like_one_lake(spark, tmp_path, pytestconfig, seed, lakes, skew_hours):
     hosts = ["redmond", "paris", "tokyo"][:lakes]

@@ -20,6 +20,8 @@ from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, Metrics, sample
 from tests.support.hosts import Sites, declaration, named
 from tests.support.output_validation import assert_declared
 
+pytestmark = pytest.mark.integration
+
 STORES = {"redmond": ["PFS1"], "paris": ["PFS2", "PFS3"]}
 FOLDERS = {"/Sales": ["PFS1", "PFS2"], "/Paris": ["PFS2"]}
 CYCLE = timedelta(minutes=15)
@@ -161,7 +163,6 @@ def test_whatif_is_refused(settled):
         settled["redmond"].whatif(until=timedelta(hours=1))
 
 
-@pytest.mark.lakes
 def test_commands_never_show_an_unread_peer_as_in_sync(settled, run, monkeypatch):
     lake = settled["redmond"]
     token = inspection._version_with_peers(lake, None)
@@ -181,7 +182,6 @@ def test_commands_never_show_an_unread_peer_as_in_sync(settled, run, monkeypatch
         run("status", "--lake", lake.where, stderr="0 other replicas in sync")
 
 
-@pytest.mark.lakes
 def test_report_separates_hosts(settled, lagging):
     page = lagging["redmond"].report().html
     assert element(page, "equal") == "Out of sync" and "1 round unread" in element(page, "hosts")
@@ -193,7 +193,6 @@ def test_report_separates_hosts(settled, lagging):
     assert "No changes are missing" not in page
 
 
-@pytest.mark.lakes
 def test_drain_of_a_remote_store(settled, lagging):
     lake = lagging["redmond"]
     read = lake.drain("PFS2")
@@ -210,7 +209,6 @@ def test_drain_of_a_remote_store(settled, lagging):
     assert text_of(local).endswith("could not read host redmond; other stores there last reported having PFS1:1 of /Sales")
 
 
-@pytest.mark.lakes
 def test_prune_keeps_remote_stores_that_are_listed_or_unread(settled, tmp_path):
     def pruned(lake):
         stores = {name: each for name, each in sites.declared["stores"].items() if name != "PFS3"}
@@ -226,7 +224,6 @@ def test_prune_keeps_remote_stores_that_are_listed_or_unread(settled, tmp_path):
         assert pruned(lake) == []
 
 
-@pytest.mark.lakes
 def test_damaged_peer_counts_as_unread(settled, tmp_path):
     with settled.copy(tmp_path) as sites:
         sites["paris"].close()
@@ -235,7 +232,6 @@ def test_damaged_peer_counts_as_unread(settled, tmp_path):
         assert sales_at(sites["redmond"])["lacks"] is None
 
 
-@pytest.mark.lakes
 def test_replica_moves_to_another_host(settled, tmp_path):
     awaited = []
 

@@ -82,7 +82,7 @@ def test_recovered_copy_of_unnamed_item_has_no_name() -> None:
     assert row["name"] is None
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_resolve_conflict_then_recover_deleted_folder(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.create(tmp_path / "lake", spark) as lake:
         two_stores(lake, "it")
@@ -138,7 +138,7 @@ def test_resolve_conflict_then_recover_deleted_folder(spark: SparkSession, tmp_p
         assert next((tmp_path / "out").iterdir()).read_bytes() == b"mine"
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 @pytest.mark.parametrize("method, copies", [(0, {b"near", b"there"}), (1, {b"there"})])
 def test_recovery_includes_items_from_every_store(spark: SparkSession, tmp_path: Path, method: int, copies: set[bytes]) -> None:
     """No store has all items: `late` was ingested with the deletion, and `far` at a store that had not received it.

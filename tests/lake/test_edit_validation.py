@@ -176,7 +176,7 @@ def reject_persist(frame: object) -> object:
     raise PySparkException("[NOT_SUPPORTED_WITH_SERVERLESS] PERSIST TABLE is not supported on serverless compute.")
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 @pytest.mark.parametrize("is_local", [True, False], ids=["driver", "executors"])
 def test_refused_import_can_be_repeated_at_a_replica(
     copy_new_lake: LakeCopier, spark: SparkSession, run: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
@@ -222,6 +222,7 @@ def test_refused_import_can_be_repeated_at_a_replica(
         assert lake.import_mail(tmp_path / "b.mbox", "PFS1", "/F") == {"posted": 0, "known": 1, "unkept": 0}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("is_local", [True, False], ids=["driver", "executors"])
 def test_duplicate_message_writes_its_body_again(
     copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
@@ -238,7 +239,7 @@ def test_duplicate_message_writes_its_body_again(
             lake._context.tables.delete("content", f"hash = '{sha256}'")
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_driver_and_executor_imports_write_same_rows(
     copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,7 +262,7 @@ def test_driver_and_executor_imports_write_same_rows(
     assert len({edit["edit_id"] for edit in results[0][0]}) == 127
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path) -> None:
     (tmp_path / "b.mbox").write_bytes(MBOX)
     with Lake.open(copy_new_lake("lake"), spark) as lake:
@@ -286,7 +287,7 @@ def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark
         assert lake.items("PFS2", "/Sales").where("name = 'one'").count() == 1
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_folders_with_same_path_are_distinguished_by_id(
     copy_new_lake: LakeCopier, spark: SparkSession, run: Any, tmp_path: Path
 ) -> None:
@@ -335,6 +336,7 @@ def test_folders_with_same_path_are_distinguished_by_id(
     assert '"/New"' in declaration and '"/Other"' in declaration
 
 
+@pytest.mark.integration
 def test_pending_edits_follow_a_folder_after_it_gets_an_id(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """After a round creates a folder, later pending edits still refer to it by the ID of the creating edit."""
     with Lake.open(copy_new_lake("lake"), spark) as lake:
@@ -352,7 +354,7 @@ def test_pending_edits_follow_a_folder_after_it_gets_an_id(copy_new_lake: LakeCo
         assert not lake.table("receipts").where("outcome = 'refused'").count()
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_replica_move_validates_source_and_completes(copy_new_lake: LakeCopier, spark: SparkSession, run: Any) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.store("PFS3", "Redmond")
@@ -388,7 +390,7 @@ def test_far_future_time_requires_ahead(new_lake_path: Path, spark: SparkSession
         assert lake.table("edits").count() == 2
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_dependent_edits_stay_ordered_when_clock_is_set_back(
     copy_new_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -416,7 +418,7 @@ def test_dependent_edits_stay_ordered_when_clock_is_set_back(
         assert set(outputs["receipts"]["reason"].to_pylist()) == {None}
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_far_future_edit_stays_pending_without_blocking(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """The edit does not advance the organization's clock. An external edit with an out-of-range time is refused."""
     with Lake.open(copy_new_lake("lake"), spark, ahead=True) as lake:
@@ -435,7 +437,7 @@ def test_far_future_edit_stays_pending_without_blocking(copy_new_lake: LakeCopie
         assert lake.status()["edits"] == 0
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: LakeCopier, spark: SparkSession, run: Any) -> None:
     path, now = copy_new_lake("lake"), datetime.now(UTC)
     with Lake.open(path, spark, ahead=True) as lake:
@@ -454,7 +456,7 @@ def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: La
     assert "clock is 1d" in run("status", "--lake", str(path))
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_run_until_now_runs_only_due_work(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.run("now")
@@ -473,6 +475,7 @@ def test_status_shows_organization_without_rounds(new_lake_path: Path, spark: Sp
     run("wait", "--lake", str(new_lake_path), "--at-most", "0m", code=1, stderr="not in sync after 0m")
 
 
+@pytest.mark.integration
 def test_consecutive_edits_load_hierarchy_once(
     idle_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -497,6 +500,7 @@ def test_consecutive_edits_load_hierarchy_once(
         assert read.count("folder_properties") == 1
 
 
+@pytest.mark.integration
 def test_last_edit_wins_when_clock_is_set_back(
     idle_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,8 +13,6 @@ from pfspark.lake import Lake
 from pfspark.spark.dag import RULES
 from tests.support.mutation import replace_rule
 
-pytestmark = pytest.mark.lakes
-
 DAY = "2026-01-05T"
 MBOX = (
     b"From a@example.com Mon Jan  5 08:00:00 2026\nFrom: a@example.com\nSubject: one\n\nhello\n\n"
@@ -109,6 +107,7 @@ def test_queries_as_of_earlier_round(lake: Lake) -> None:
     assert lake.rounds(as_of=rounds[0]).count() == rounds[0]
 
 
+@pytest.mark.integration
 def test_as_of_time_uses_each_organizations_clock(spark: SparkSession, tmp_path: Path) -> None:
     """Two organizations run one after the other over the same hours. Each is shown as it was at the requested time."""
     with Lake.create(tmp_path / "lake", spark) as lake:
@@ -191,6 +190,7 @@ def test_latest_directory_update_wins(lake: Lake) -> None:
     assert lake._context.organization_entry(None)["start"].isoformat() == f"{DAY}00:00:00+00:00"
 
 
+@pytest.mark.integration
 @pytest.mark.rule("R142")
 def test_replica_move_removes_source_after_target_catches_up(lake: Lake) -> None:
     """The `wait` callback is given the name of the store that is still behind."""
@@ -212,6 +212,7 @@ def test_replica_move_removes_source_after_target_catches_up(lake: Lake) -> None
     lake.close()
 
 
+@pytest.mark.integration
 def test_round_that_violates_invariant_is_not_committed(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Duplicate change numbers stop the round before its ledger row. A correct round then ingests the same edits."""
     at = f"{DAY}14:00:00Z"
@@ -240,6 +241,7 @@ NAMES = [
 ]  # fmt: skip
 
 
+@pytest.mark.integration
 def test_special_characters_in_names_are_preserved(lake: Lake, tmp_path: Path) -> None:
     """Folder and item names replicate unchanged, and are never interpreted as SQL or file paths."""
     at = f"{DAY}20:00:00Z"

@@ -373,6 +373,7 @@ def assert_matches(lake: Lake, declaration: dict[str, Any]) -> None:
         assert set(found["replicas"]) >= set(folder.get("replicas", ()))
 
 
+@pytest.mark.integration
 @given(any_organization(), any_organization())
 @settings(max_examples=20, deadline=None)
 def test_second_declaration_replaces_first(spark: SparkSession, one: dict[str, Any], other: dict[str, Any]) -> None:
@@ -411,7 +412,7 @@ def has_folders(pairs: list[tuple[dict[str, Any], dict[str, Any]]]) -> bool:
     return sum(bool(one["folders"] and other["folders"]) for one, other in pairs) > 3
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 @given(st.lists(st.tuples(any_organization(), any_organization()), min_size=12, max_size=12).filter(has_folders))
 @settings(max_examples=1, phases=[Phase.generate], database=None)  # each example runs for minutes
 def test_second_declaration_replaces_first_across_rounds(
@@ -478,6 +479,7 @@ def running_lake(tmp_path_factory: pytest.TempPathFactory, spark: SparkSession) 
         yield lake
 
 
+@pytest.mark.integration
 def test_organization_matches_file_after_rounds(running_lake: Lake, tmp_path: Path) -> None:
     path = tmp_path / "org.toml"
     path.write_text(FILE)
@@ -542,6 +544,7 @@ def test_retired_store_gets_no_new_replicas(running_lake: Lake) -> None:
     assert not running_lake.plan(declaration | {"folders": {"/Sales": {"replicas": ["PFS1", "PFS3"]}}}).rows["edits"]
 
 
+@pytest.mark.integration
 def test_remote_changes_are_neither_pruned_nor_recreated(running_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """The editing store PFS1 lacks the changes, both while they are pending at PFS3 and while they are in flight."""
     with Lake.open(shutil.copytree(running_lake.where, tmp_path / "lake"), spark) as lake:
@@ -616,7 +619,7 @@ def test_prune_keeps_store_with_incoming_folder(incoming_lake: Lake) -> None:
     assert "is due to receive 1 more folder" in str(unseen.says)
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_drain_reports_what_blocks_a_shutdown(
     running_lake: Lake, incoming_lake: Lake, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -652,6 +655,7 @@ def test_new_store_does_not_recreate_existing_folders(running_lake: Lake) -> Non
         running_lake.plan(declaration, prune=True)
 
 
+@pytest.mark.integration
 def test_unlink_removes_link(running_lake: Lake) -> None:
     before = {(row["from_site"], row["to_site"]) for row in running_lake.links().collect()}
     assert before == {("Redmond", "Paris"), ("Paris", "Redmond")}

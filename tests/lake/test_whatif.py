@@ -59,7 +59,7 @@ def real_rows(lake: Lake, since: datetime) -> Mapping[str, list[str]]:
     return {name: normalized(rows.filter(pc.greater(rows["at"], pa.scalar(since)))) for name, rows in tables.items()}
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_simulation_matches_real_run(gap_lake_path: Path, histories: list[whatif.History], spark: SparkSession) -> None:
     """The baseline matches the real run row by row, and a variant matches a run in which its steps are real edits."""
     with Lake.open(gap_lake_path, spark) as lake:  # changes that no round has read yet
@@ -110,7 +110,7 @@ def format_time(at: datetime) -> str:
     return at.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_variants_are_simulated_together(gap_lake_path: Path, spark: SparkSession) -> None:
     """Variants run in the same rounds. Each reports its first difference from the baseline and the rule that caused it."""
     with Lake.open(gap_lake_path, spark) as lake:
@@ -131,7 +131,7 @@ def test_variants_are_simulated_together(gap_lake_path: Path, spark: SparkSessio
     assert dict(rows["refused"]["refused"]) == {"no_replica_here": 1}
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_variant_timeouts_apply_to_existing_gaps(gap_lake_path: Path, spark: SparkSession) -> None:
     """PFS1's request is due in five minutes. The first difference is an event that happens, not one that is only scheduled."""
     with Lake.open(gap_lake_path, spark) as lake:
@@ -142,7 +142,7 @@ def test_variant_timeouts_apply_to_existing_gaps(gap_lake_path: Path, spark: Spa
     assert rows["15m"]["difference"]["says"] == "Only in the baseline: PFS1 asks PFS2 for missing changes in /Sales"
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_variant_can_change_link_delay(gap_lake_path: Path, spark: SparkSession) -> None:
     """A post reaches the other site within the hour, except in the variant whose link has a two-hour delay."""
     with Lake.open(gap_lake_path, spark) as lake:
@@ -183,7 +183,7 @@ def test_invalid_steps_are_rejected(gap_lake_path: Path, spark: SparkSession) ->
             [*lake.whatif_lines(until="2026-01-01T00:00:00Z")]
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_drain_reports_changes_that_only_the_store_has(gap_lake_path: Path, spark: SparkSession) -> None:
     """Only PFS2 has PFS2:1. Once removed, its replica waits until PFS1 has that change and is erased that night."""
     with Lake.open(gap_lake_path, spark) as lake:

@@ -360,6 +360,7 @@ def test_mbox_round_trips(mbox_rows, mbox_path, tmp_path):
     assert (tmp_path / "out.mbox").read_bytes() == mbox_path.read_bytes()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("layout", ["folder", "Maildir"])
 def test_single_message_files_round_trip(read_frame, tmp_path, samples, layout):
     write = mail_generator.write_folder if layout == "folder" else mail_generator.write_maildir
@@ -378,6 +379,7 @@ def test_single_message_files_round_trip(read_frame, tmp_path, samples, layout):
     frame.unpersist()
 
 
+@pytest.mark.integration
 def test_range_and_batch_sizes_do_not_affect_rows(read_frame, batches, spark, tmp_path):
     raws = [mail_generator.in_mbox(sample.raw) for sample in mail_generator.sample_mails(400) if len(sample.raw) < 10_000]
     mail_generator.write_mbox(tmp_path / "box", raws)
@@ -456,6 +458,7 @@ def executor_rows(spark, mbox_path):
     return read(spark, find([mbox_path])).orderBy("position").toArrow()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("max_inline_groups", [0, 10**6], ids=["workers", "inline"])
 def test_local_and_executor_reads_match(executor_rows, mbox_path, monkeypatch, max_inline_groups):
     """The order and all columns match, with or without worker processes."""

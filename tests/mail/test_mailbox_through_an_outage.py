@@ -12,7 +12,7 @@ from pyspark.sql import SparkSession
 from pfspark.lake import Lake
 from tests.support import mail_generator
 
-pytestmark = pytest.mark.lakes
+pytestmark = pytest.mark.integration
 
 DAY = "2026-01-05T"
 STORES = {"PFS1": "Redmond", "PFS2": "Redmond", "PFS3": "Paris", "PFS4": "Paris"}

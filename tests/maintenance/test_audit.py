@@ -58,12 +58,9 @@ DAMAGES: dict[str, tuple[Callable[[Path], Path], Callable[[Path], None]]] = {
 READERS = {"changes": ["log", "edits"], "receipts": ["log", "edits"], "edits": ["log", "edits"], "messages": ["log", "messages"]}
 """A command that reads each history table."""
 
-DEFAULT_DAMAGES = ("data file deleted", "data file corrupted", "last ledger commit deleted")
 
-
-@pytest.mark.parametrize(
-    "damage", [pytest.param(each, marks=() if each in DEFAULT_DAMAGES else pytest.mark.lakes) for each in DAMAGES]
-)
+@pytest.mark.integration
+@pytest.mark.parametrize("damage", DAMAGES)
 def test_damaged_file_is_reported(damage: str, copy_one_round_lake: LakeCopier, run: Callable[..., str]) -> None:
     """The audit names the file and runs the other checks. Other commands fail with a short error."""
     root = copy_one_round_lake("lake")
@@ -100,7 +97,7 @@ FORGED = hashlib.sha256(b"forged").hexdigest()
     ],
     ids=["a body and its change", "a name", "all edits", "a message and a size", "a state table"],
 )  # fmt: skip
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_tampering_is_detected(
     statements: list[str], expected_checks: set[str], copy_one_round_lake: LakeCopier, spark: SparkSession
 ) -> None:
@@ -110,7 +107,7 @@ def test_tampering_is_detected(
     assert failed_checks(lake) == expected_checks
 
 
-@pytest.mark.parametrize("compacted", [False, pytest.param(True, marks=pytest.mark.lakes)], ids=["appended", "compacted"])
+@pytest.mark.parametrize("compacted", [False, pytest.param(True, marks=pytest.mark.integration)], ids=["appended", "compacted"])
 def test_rows_with_invalid_round_number_are_detected(
     compacted: bool, copy_one_round_lake: LakeCopier, spark: SparkSession
 ) -> None:
@@ -141,7 +138,7 @@ def test_rows_of_round_in_progress_are_not_a_mismatch(copy_one_round_lake: LakeC
             assert mismatches(before, Evaluator(spark)) == found
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_compaction_records_digests_of_rewritten_tables(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """A compacted row that is altered later is reported under the maintenance round. Later rounds are checked separately."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:

@@ -37,6 +37,7 @@ def pending_edit_ids(root: Path, spark: SparkSession) -> set[str]:
     return set(Runner(Tables.open(spark, root)).head().state.tables["edits"]["edit_id"].to_pylist())
 
 
+@pytest.mark.integration
 def test_pending_edits_outlive_table_history(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """The lake is idle until the files of the last round and of the edits have been vacuumed."""
     root = copy_new_lake("lake")
@@ -50,7 +51,7 @@ def test_pending_edits_outlive_table_history(copy_new_lake: LakeCopier, spark: S
     assert set(head().state.tables["edits"]["edit_id"].to_pylist()) == waiting | {"late"}  # a runner that stayed open
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Path, spark: SparkSession) -> None:
     """The files of an idle lake's last round may be gone, with their rows in other files."""
     with Lake.open(idle_lake_path, spark) as lake:
@@ -69,7 +70,7 @@ def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Pat
         assert lake.items().where("name = 'more'").count() == 2 and lake.status()["converged"]
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSession) -> None:
     """Otherwise committed round numbers would be reused, with their rows still in place. Restoring the ledger fixes it."""
     with Lake.open(idle_lake_path, spark) as lake:
@@ -86,7 +87,7 @@ def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSessio
         assert lake.run(until_quiet=True) and lake.items().where("name = 'more'").count() == 2
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """Earlier changes by users are still read, and the compacted versions are recorded."""
     with Lake.open(copy_new_lake("lake"), spark) as lake:
@@ -132,6 +133,7 @@ def test_interrupted_maintenance_is_rolled_back(copy_one_round_lake: LakeCopier,
         assert failed_checks(lake) == set()
 
 
+@pytest.mark.integration
 def test_rollback_works_after_history_retention_has_passed(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """After a month without writes, an uncommitted rewrite leaves the committed version older than the history retention."""
     root = copy_one_round_lake("lake")
@@ -151,6 +153,7 @@ def test_rollback_works_after_history_retention_has_passed(copy_one_round_lake: 
         assert failed_checks(lake) == set()
 
 
+@pytest.mark.integration
 def test_reader_sees_one_round_during_compaction(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """Compaction raises rows to the highest round that they replace. An earlier snapshot must still see all of them."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
@@ -162,6 +165,7 @@ def test_reader_sees_one_round_during_compaction(copy_one_round_lake: LakeCopier
         assert sorted(map(str, tables.snapshot().read("state").collect())) == expected  # before the ledger records the rewrite
 
 
+@pytest.mark.integration
 def test_rewrite_and_delete_work_in_bulk(
     copy_one_round_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -236,7 +240,7 @@ def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path:
         assert failed_checks(lake) == set()
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_bodies_of_deleted_items_are_kept_for_folder_retention(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.create(tmp_path / "lake", spark) as lake:
         lake.organization("main", profile="modern", start=f"{DAY}00:00:00Z")

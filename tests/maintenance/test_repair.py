@@ -12,7 +12,7 @@ from pfspark.lake import Lake
 from pfspark.spark.conversion import rows_of
 from tests.support.lakes import DAY
 
-pytestmark = pytest.mark.lakes
+pytestmark = pytest.mark.integration
 
 
 def failed_checks(lake: Lake) -> set[str]:

@@ -19,7 +19,7 @@ from tests.support.lakes import (
     stored_state,
 )
 
-pytestmark = pytest.mark.lakes
+pytestmark = pytest.mark.integration
 
 
 def applied(lake: Lake, store: str) -> str:

@@ -6,11 +6,14 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 from pfspark.model.output_schemas import JsonRecord
 from tests.support.lakes import DAY, LakeCopier
+
+pytestmark = pytest.mark.integration
 
 
 def commits(lake: Path) -> set[Path]:

@@ -1,7 +1,7 @@
 """Crash recovery: after a process stops at a commit or is killed at any time, the next one reaches the same result.
 
-The integration set interrupts a round at its first commit, at its last, and after it writes `state` and `in_flight`.
-`--lakes` covers every commit, and kills a process at each of them and at `--kills` random times.
+The integration set interrupts a round after each of its commits and a command at five, and kills a process at `--kills` random
+times. `--exhaustive` covers every commit point, and kills a process at each point of a round.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from tests.support.lakes import (
     stored_state,
 )
 from tests.support.processes import kill, start_python
+from tests.support.selection import sample
 
 BUSY, NEXT = f"{DAY}00:20:00Z", f"{DAY}00:25:00Z"
 FIRST_POINT, LAST_POINT = ("before rounds", 1), ("after rounds", 2)
@@ -86,7 +87,7 @@ def test_writer_recovers_from_interruption_at_any_commit(
 ) -> None:
     """One lake is interrupted at one commit after another. Only the last commit changes what readers see."""
     # Tables commit concurrently, so stopping before one is stopping after some others.
-    implied = [] if request.config.getoption("--lakes") else [f"before {name}" for name in ROUND_TABLES]
+    implied = [] if request.config.getoption("--exhaustive") else [f"before {name}" for name in ROUND_TABLES]
     inner = [point for point in INNER_POINTS if point[0] not in implied]
     disturbed = Lake.open(shutil.copytree(busy, tmp_path / "lake"), spark)
     tables = disturbed._context.tables
@@ -125,7 +126,7 @@ Lake.open(where, hook=run_at((point, int(nth)), pause)).round(now)
 """
 
 
-@pytest.mark.lakes
+@pytest.mark.exhaustive
 def test_driver_killed_at_every_commit_point(busy: Path, reference: Lake, spark: SparkSession, tmp_path: Path) -> None:
     """Each driver and its JVM get SIGKILL, and the next one starts from the files that they left."""
     path = shutil.copytree(busy, tmp_path / "lake")
@@ -141,7 +142,7 @@ def test_driver_killed_at_every_commit_point(busy: Path, reference: Lake, spark:
     assert_finishes_like(reference, Lake.open(path, spark))
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_interrupted_post_can_be_retried(copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
     """A retry with the same edit ID is ingested once."""
     lake = Lake.open(copy_busy_lake("lake"), spark)
@@ -212,10 +213,14 @@ def interrupted_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory:
     return path
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 @pytest.mark.parametrize("command", [apply_config, recover_folder, import_mail, maintain])
 def test_interrupted_command_can_be_retried(
-    interrupted_lake: Path, spark: SparkSession, tmp_path: Path, command: Callable[[Lake, Path], None]
+    interrupted_lake: Path,
+    spark: SparkSession,
+    tmp_path: Path,
+    pytestconfig: pytest.Config,
+    command: Callable[[Lake, Path], None],
 ) -> None:
     """The retry has its effect once, and the result equals that of an uninterrupted command."""
     box, points = tmp_path / "box", list[CommitPoint]()
@@ -234,7 +239,7 @@ def test_interrupted_command_can_be_retried(
         command(lake, box)
     expected = final_state(Path(shutil.copytree(interrupted_lake, tmp_path / "whole")))
     assert len(points) >= 4
-    for nth, point in enumerate(points):
+    for nth, point in enumerate(sample(pytestconfig, points, 5)):
         path = Path(shutil.copytree(interrupted_lake, tmp_path / f"ended {nth}"))
         with Lake.open(path, spark, hook=crash_at(point)) as lake, pytest.raises(SimulatedCrash):
             command(lake, box)
@@ -263,7 +268,7 @@ def running_process(path: Path, until: str) -> Iterator[subprocess.Popen[str]]:
         kill(child)
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_run_recovers_from_kills_at_random_times(
     copy_busy_lake: LakeCopier, spark: SparkSession, request: pytest.FixtureRequest
 ) -> None:

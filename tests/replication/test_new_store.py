@@ -9,8 +9,6 @@ from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 
-pytestmark = pytest.mark.lakes
-
 DAY = "2026-01-05T"
 
 

@@ -283,6 +283,7 @@ def differences(actual: Mapping[str, pa.Table], expected: Mapping[str, pa.Table]
     return diffs
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("partitions", only(2, among=[1, 2, 8]))
 def test_order_and_partitions_do_not_matter(spark: SparkSession, run: Run, partitions: int) -> None:
     """Shuffle and repartition every input and intermediate result. No step is skipped, so every rule is planned."""
@@ -306,6 +307,7 @@ def test_order_and_partitions_do_not_matter(spark: SparkSession, run: Run, parti
     assert not differences(rows, run.outputs)
 
 
+@pytest.mark.integration
 def test_uncached_execution_gives_the_same_rows(spark: SparkSession, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the cache off, every non-empty result that Spark computes stays on the executors."""
     on_executors = []
@@ -327,6 +329,7 @@ def to_arrow(spark: SparkSession, relation: Relation) -> pa.Table:
     return relation.frame(spark).toArrow() if relation.rows is None else relation.rows
 
 
+@pytest.mark.integration
 def test_rules_match_their_declarations(spark: SparkSession, run: Run) -> None:
     """Each rule has its declared columns, and skipping it is safe.
 
@@ -389,6 +392,7 @@ def test_building_the_graph_does_not_start_spark() -> None:
     assert done.stdout == "None\n"
 
 
+@pytest.mark.integration
 def test_each_store_in_isolation_gives_the_same_outputs(spark: SparkSession, run: Run) -> None:
     """Each store sees only its own rows, its inbox, the changes that it holds or receives, and the directory."""
     alone = [isolated_inputs(run.inputs, store) for store in STORES]

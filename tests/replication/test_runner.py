@@ -24,9 +24,10 @@ from pfspark.storage.ledger import HISTORY_TABLES
 from tests.support.lakes import DAY, assert_state_is_consistent, small_disk, two_stores
 
 CHECKED_ROUNDS = ("00:10", "00:30", "00:50")
-"""The rounds after which the state is reloaded and compared. `--lakes` checks every round."""
+"""The rounds after which the state is reloaded and compared. `--exhaustive` checks every round."""
 
 
+@pytest.mark.integration
 def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """Covers messages, backfill, conflicts, folder edits, replica removal, a new store and duplicate edits."""
     lake = Lake.create(tmp_path / "lake", spark)
@@ -76,7 +77,7 @@ def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path,
         for name, count in result.counts.items():
             row_totals[name] += count
         row_totals["backfill_array"] += result.world["backfill_array"].num_rows
-        if clock in CHECKED_ROUNDS or request.config.getoption("--lakes"):
+        if clock in CHECKED_ROUNDS or request.config.getoption("--exhaustive"):
             assert_state_is_consistent(lake)
     assert set(row_totals) == {*HISTORY_TABLES, "backfill_array"}
     assert all(row_totals.values())
@@ -90,6 +91,7 @@ def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path,
     lake.close()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("reopened", [False, True])
 def test_directory_change_stays_pending_until_its_organization_runs(spark: SparkSession, tmp_path: Path, reopened: bool) -> None:
     """The change survives rounds and restores of other organizations, and reopening the lake."""
@@ -129,6 +131,7 @@ def test_directory_change_stays_pending_until_its_organization_runs(spark: Spark
     lake.close()
 
 
+@pytest.mark.integration
 def test_two_rounds_requested_at_one_time_get_distinct_times(copy_new_lake: Callable[[str], Path], spark: SparkSession) -> None:
     """The clock always advances, so the second round's messages get their own IDs and are delivered."""
     path, at = copy_new_lake("lake"), f"{DAY}00:05:00Z"
@@ -184,6 +187,7 @@ def test_idle_polling_takes_no_lock_and_loads_state_once(
     assert len(loads) == len(idle_calls) == 1
 
 
+@pytest.mark.integration
 def test_cached_state_picks_up_rounds_of_other_writers(idle_lake_path: Path, spark: SparkSession) -> None:
     with Lake.open(idle_lake_path, spark) as one, Lake.open(idle_lake_path, spark) as other:
         assert one.run(until_quiet=True) == 0
@@ -196,6 +200,7 @@ def test_cached_state_picks_up_rounds_of_other_writers(idle_lake_path: Path, spa
         assert one.run(until_quiet=True) > 0, f"messages of round {number} are in flight"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("first", ["query", "round"])
 def test_cached_state_is_dropped_when_the_lake_is_replaced(
     copy_new_lake: Callable[[str], Path], spark: SparkSession, first: str
@@ -303,6 +308,7 @@ def test_full_disk_is_reported_and_loses_nothing(new_lake_path: Path, spark: Spa
         lake.close()
 
 
+@pytest.mark.integration
 def test_changing_the_merge_policy_rebuilds_the_trees(spark: SparkSession, tmp_path: Path) -> None:
     """Two stores change one folder concurrently. Merging by property keeps both changes; by object, only the later one."""
     with Lake.create(tmp_path / "lake", spark) as lake:
@@ -329,7 +335,8 @@ def test_changing_the_merge_policy_rebuilds_the_trees(spark: SparkSession, tmp_p
             assert_state_is_consistent(lake)
 
 
-@pytest.mark.parametrize("reopened", [pytest.param(False, marks=pytest.mark.lakes), True])
+@pytest.mark.integration
+@pytest.mark.parametrize("reopened", [False, True])
 def test_configuration_changes_take_effect_in_a_quiet_organization(spark: SparkSession, tmp_path: Path, reopened: bool) -> None:
     """A new age limit expires items (F58), and a store back from retirement requests status (R131), also after reopening."""
     path = tmp_path / "lake"

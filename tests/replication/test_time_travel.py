@@ -28,7 +28,7 @@ def moved(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Iter
         yield lake
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["state", "replicas", "items", "folders", "gaps", "referrals"])
 def test_folder_filter_matches_any_path_or_id(moved: Lake, kind: str) -> None:
     """In round 4, the stores see a moved folder at different paths."""

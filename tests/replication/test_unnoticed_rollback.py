@@ -58,6 +58,7 @@ def replica(state: ReplicationState, store: str, folder: str) -> tuple[int, str]
     return incarnation, cntext.show(cntext.parse(",".join("{origin}:{cn_min}-{cn_max}".format_map(row) for row in ranges)))
 
 
+@pytest.mark.integration
 @pytest.mark.rule("R31")
 def test_rolled_back_store_starts_a_new_incarnation(spark: SparkSession) -> None:
     scenario = parse(TEXT, "forgetful.toml", conf_folder())

@@ -28,6 +28,7 @@ def with_spark(run: Callable[..., str]) -> Callable[..., str]:
     return lambda lake, *args, **expected: run(*args, "--lake", str(lake), **expected)
 
 
+@pytest.mark.integration
 def test_idle_round_needs_no_jvm(idle_lake_path: Path, spark: SparkSession) -> None:
     """An idle round writes nothing and needs no JVM. Posting needs none either, but the round that ingests the post does."""
     with Lake.open(idle_lake_path, spark) as lake:
@@ -44,6 +45,7 @@ def test_idle_round_needs_no_jvm(idle_lake_path: Path, spark: SparkSession) -> N
         assert lake.round(now).counts["changes"] == 1
 
 
+@pytest.mark.integration
 def test_post_needs_no_jvm_after_an_interrupted_round(
     with_spark: Callable[..., str], idle_lake_path: Path, spark: SparkSession
 ) -> None:
@@ -177,6 +179,7 @@ def test_edit_after_an_import_is_ordered_after_it(with_spark: Callable[..., str]
     assert names == ["mail 0", "mail 1", "mail 2", "later"]
 
 
+@pytest.mark.integration
 def test_lake_created_without_java_works_with_spark(
     with_spark: Callable[..., str], without_java: Path, spark: SparkSession, tmp_path: Path
 ) -> None:
@@ -207,6 +210,7 @@ def test_lake_created_without_java_works_with_spark(
     assert posted.startswith("edit post:")
 
 
+@pytest.mark.integration
 def test_edits_of_existing_items_look_them_up_with_spark(
     with_spark: Callable[..., str], capsys: pytest.CaptureFixture[str], copy_busy_lake: LakeCopier, spark: SparkSession
 ) -> None:

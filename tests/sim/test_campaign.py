@@ -3,6 +3,9 @@
     pytest -m campaign --campaign-orgs 100 --campaign-rounds 64 --seed 101
     pytest -m planted                               # all mutations, and the checks that caught each
 
+All organizations run in scoped rounds, as in a large lake. A fifth of them, and the regression seeds, also run in the default
+set, whose rounds read all folders.
+
 Every run applies `DEFAULT_BUGS`. Each bug runs in scenarios that expose it regardless of `--seed` and the number of scenarios.
 """
 
@@ -11,12 +14,10 @@ from __future__ import annotations
 import random
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import Future, ProcessPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache, partial
-from multiprocessing import get_context
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,7 @@ from pfspark.errors import ScenarioError
 from pfspark.model.constants import HIERARCHY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import parse_duration, show_duration
+from pfspark.replication import advance
 from pfspark.sim import player
 from pfspark.sim.scenario import Scenario, parse
 from pfspark.sim.steps import Step
@@ -37,7 +39,7 @@ from tests.sim.oracle_comparison import by_org, first_difference, without_org
 from tests.sim.random_scenarios import ACTIVE_MINUTES, conflict_scenario, expiry_scenario, random_scenario
 from tests.sim.shrink import shrink
 from tests.sim.situations import count_situations
-from tests.support.shared_run import RECORDED_TABLES
+from tests.support.shared_run import RECORDED_TABLES, RowRecorder
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -123,10 +125,11 @@ REGRESSION_SEEDS = (1177, 2248, 2293, 2700, 2919, 3408, 3920, 4208, 9236, 40827,
 """
 
 
-def seeds(config: pytest.Config) -> list[int]:
+def seeds(config: pytest.Config, *, scoped: bool = True) -> list[int]:
     first = config.getoption("--seed")
     requested = range(first, first + config.getoption("--campaign-orgs"))
-    return [*requested, *(seed for seed in REGRESSION_SEEDS if seed not in requested and len(requested) > 1)]
+    chosen = requested if scoped else requested[::5]
+    return [*chosen, *(seed for seed in REGRESSION_SEEDS if seed not in chosen and len(requested) > 1)]
 
 
 @cache
@@ -179,7 +182,7 @@ def shared_run_scenarios(config: pytest.Config) -> list[Scenario]:
     rounds = config.getoption("--campaign-rounds")
     controls = [scenario for bug in selected_bugs(config) for scenario in scenarios_for(bug, config)]
     return (
-        [organization(seed, rounds) for seed in seeds(config)]
+        [organization(seed, rounds) for seed in seeds(config, scoped=False)]
         + controls
         + mutated_scenarios(selected_bugs(config)[:BUGS_PER_RUN], config)
     )
@@ -187,10 +190,13 @@ def shared_run_scenarios(config: pytest.Config) -> list[Scenario]:
 
 @contextmanager
 def shared_run_context(config: pytest.Config) -> Iterator[None]:
-    """Plant the first bugs, and start the oracle's convergence check in another process."""
-    convergence_checks(config)
+    """Plant the first bugs."""
     with with_mutations(selected_bugs(config)[:BUGS_PER_RUN]):
         yield
+
+
+def scoped_run_scenarios(config: pytest.Config) -> list[Scenario]:
+    return [organization(seed, config.getoption("--campaign-rounds")) for seed in seeds(config)]
 
 
 @pytest.fixture(scope="module")
@@ -210,68 +216,73 @@ def campaign_records(
     return records
 
 
-@pytest.mark.campaign
-def test_engine_matches_oracle(
-    pytestconfig: pytest.Config, campaign_records: Mapping[str, list[JsonRecord]], spark: SparkSession, tmp_path: Path
+def assert_matches_oracle(
+    records: Mapping[str, list[JsonRecord]], played: Sequence[int], config: pytest.Config, spark: SparkSession, directory: Path
 ) -> None:
     """On failure, write the first diverging scenario to a file, shrunk with `--shrink`, and print how to rerun it."""
-    rounds = pytestconfig.getoption("--campaign-rounds")
-    diverged = {
-        seed: found
-        for seed in seeds(pytestconfig)
-        if (found := difference(campaign_records[f"world {seed}"], seed, rounds)) is not None
-    }
+    rounds = config.getoption("--campaign-rounds")
+    diverged = {seed: found for seed in played if (found := difference(records[f"world {seed}"], seed, rounds)) is not None}
     for seed in list(diverged)[:1]:
-        file = tmp_path / f"world_{seed}.toml"
+        file = directory / f"world_{seed}.toml"
         text = scenario_text(seed, rounds)
-        file.write_text(shrink(text, partial(diverges, spark=spark)) if pytestconfig.getoption("--shrink") else text)
+        file.write_text(shrink(text, partial(diverges, spark=spark)) if config.getoption("--shrink") else text)
         rerun = f"python -m pytest -m campaign --seed {seed} --campaign-orgs 1 --campaign-rounds {rounds} --shrink"
         pytest.fail(
             f"{len(diverged)} diverge: {sorted(diverged)}\nworld {seed}, {diverged[seed]}\n{rerun}\npfspark play {file} --json"
         )
 
 
+def broken_invariants(records: Mapping[str, list[JsonRecord]], played: Sequence[int]) -> dict[int, object]:
+    ends = {seed: records[f"world {seed}"][-1] for seed in played}
+    return {seed: end["broken"] for seed, end in ends.items() if end["violations"]}
+
+
 @pytest.mark.campaign
-def test_no_invariant_is_violated(pytestconfig: pytest.Config, campaign_records: Mapping[str, list[JsonRecord]]) -> None:
-    ends = {f"world {seed}": campaign_records[f"world {seed}"][-1] for seed in seeds(pytestconfig)}
-    assert not {name: end["broken"] for name, end in ends.items() if end["violations"]}
+def test_engine_matches_oracle_and_keeps_invariants(
+    pytestconfig: pytest.Config, campaign_records: Mapping[str, list[JsonRecord]], spark: SparkSession, tmp_path: Path
+) -> None:
+    assert_matches_oracle(campaign_records, seeds(pytestconfig, scoped=False), pytestconfig, spark, tmp_path)
+    assert not broken_invariants(campaign_records, seeds(pytestconfig, scoped=False))
 
 
+@pytest.mark.integration
+@pytest.mark.campaign
+def test_scoped_rounds_match_oracle_and_keep_invariants(
+    pytestconfig: pytest.Config, scoped_records: Mapping[str, list[JsonRecord]], spark: SparkSession, tmp_path: Path
+) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(advance, "UNSCOPED_ROWS", 0)  # for `--shrink`
+        assert_matches_oracle(scoped_records, seeds(pytestconfig), pytestconfig, spark, tmp_path)
+    assert not broken_invariants(scoped_records, seeds(pytestconfig))
+
+
+@pytest.mark.integration
 @pytest.mark.campaign
 def test_scenarios_cover_every_situation(
     pytestconfig: pytest.Config,
-    campaign_records: Mapping[str, list[JsonRecord]],
-    scenario_rows: Mapping[str, Mapping[str, list[JsonRecord]]],
+    scoped_run: tuple[Mapping[str, list[JsonRecord]], RowRecorder],
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """A situation that no scenario reaches is not tested."""
+    records, recorder = scoped_run
     seen: Counter[str] = Counter()
     for name in (f"world {seed}" for seed in seeds(pytestconfig)):
-        rows = {table: scenario_rows[table][name] for table in RECORDED_TABLES}
-        seen.update({situation: count > 0 for situation, count in count_situations(rows, campaign_records[name]).items()})
+        rows = {table: recorder.rows[table][name] for table in RECORDED_TABLES}
+        seen.update({situation: count > 0 for situation, count in count_situations(rows, records[name]).items()})
     with capsys.disabled():
         print(f"\ncoverage in {len(seeds(pytestconfig))} scenarios")
         print("".join(f"{situation:50} {count}\n" for situation, count in seen.items()))
     assert not [situation for situation, count in seen.items() if not count]
 
 
+@pytest.mark.integration
 @pytest.mark.campaign
 def test_replicas_converge_in_time(pytestconfig: pytest.Config) -> None:
     """Replicas converge within a week and two rounds of healing, plus any clock stall, with Exchange's timeouts.
 
     This checks the oracle. It also holds for the engine if `--campaign-rounds` reaches that far.
     """
-    unconverged = {seed: records for seed, future in convergence_checks(pytestconfig).items() if (records := future.result())}
-    assert not unconverged
-
-
-@cache
-def convergence_checks(config: pytest.Config) -> dict[int, Future[list[JsonRecord]]]:
-    """Start the convergence check of each seed in a separate process, since Spark leaves cores idle."""
-    pool = ProcessPoolExecutor(1, get_context("spawn"))
-    futures = {seed: pool.submit(unconverged_states, seed) for seed in seeds(config)}
-    pool.shutdown(wait=False)
-    return futures
+    assert not {seed: records for seed in seeds(pytestconfig) if (records := unconverged_states(seed))}
 
 
 def unconverged_states(seed: int) -> list[JsonRecord]:

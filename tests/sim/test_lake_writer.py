@@ -15,6 +15,8 @@ from pfspark.sim.lake_writer import open_lake_writer
 from pfspark.sim.player import play
 from pfspark.sim.scenario import parse
 
+pytestmark = pytest.mark.integration
+
 SUSPENDED = """
 start = 2026-01-05T00:00:00Z
 end = "1h30m"

@@ -1042,6 +1042,7 @@ def test_random_scenarios_converge_without_loss(first: int) -> None:
         check_end(plain, run(plain)[-1], all_kept=True)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("first", only(80, among=range(80, 160, SEEDS_PER_CASE)))
 def test_random_scenarios_converge_without_loss_on_unreliable_transport(first: int) -> None:
     for seed in range(first, first + SEEDS_PER_CASE):
@@ -1049,6 +1050,7 @@ def test_random_scenarios_converge_without_loss_on_unreliable_transport(first: i
         check_end(unreliable, run(unreliable)[-1], all_kept=True)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("first", only(160, among=range(160, 240, SEEDS_PER_CASE)))
 def test_random_scenarios_with_restores_converge(first: int) -> None:
     """Changes that only the restored store held are lost, and everything else converges."""

@@ -28,6 +28,10 @@ def shared_run_scenarios(config: pytest.Config) -> list[Scenario]:
     return read(FILES, conf_folder())
 
 
+def scoped_run_scenarios(config: pytest.Config) -> list[Scenario]:
+    return read(FILES, conf_folder())
+
+
 def scenario(file: Path) -> Scenario:
     (found,) = read([file], conf_folder())
     return found
@@ -37,6 +41,13 @@ def scenario(file: Path) -> Scenario:
 def test_engine_matches_oracle(scenario_records: RecordsByOrg, file: Path) -> None:
     organization = scenario(file)
     assert first_difference(scenario_records[organization.name], list(oracle.play(organization))) is None
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
+def test_scoped_rounds_match_oracle(scoped_records: RecordsByOrg, file: Path) -> None:
+    organization = scenario(file)
+    assert first_difference(scoped_records[organization.name], list(oracle.play(organization))) is None
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)

@@ -1,4 +1,4 @@
-"""Tests that the engine, which reads only the branches in scope, matches the oracle on deep, concurrently edited trees."""
+"""The engine matches the oracle on deep, concurrently edited trees, whether it reads all folders or the branches in scope."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from pfspark.config.resources import conf_folder
 from pfspark.replication import advance
 from pfspark.rules import scope
 from pfspark.sim.scenario import Scenario, parse, read
+from pfspark.spark.dag import RULES
 from pfspark.spark.evaluator import Evaluator
 from tests.sim import oracle
 from tests.sim.oracle_comparison import first_difference
-from tests.support.mutation import replace_rule
 
 SEEDS = range(20)
 STORES = ("P1", "P2", "P3")
@@ -88,12 +88,16 @@ def mispredicted_scenario() -> Scenario:
 
 
 def shared_run_scenarios(config: pytest.Config) -> list[Scenario]:
+    return [*map(scenario, SEEDS)]
+
+
+def scoped_run_scenarios(config: pytest.Config) -> list[Scenario]:
     return [*map(scenario, SEEDS), mispredicted_scenario()]
 
 
 @contextmanager
-def shared_run_context(config: pytest.Config) -> Iterator[None]:
-    """Compute a scope in every round and record its effect. Hide the flags of one organization's messages from it."""
+def scoped_run_context(config: pytest.Config) -> Iterator[None]:
+    """Record the effect of each round's scope. Hide the flags of one organization's messages from it."""
     run_all = Evaluator.run_all
 
     def recording(evaluator, outputs, inputs=None):
@@ -110,9 +114,9 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
         return scope.mentioned_folders(hidden, agenda, edits, clock=clock)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(advance, "UNSCOPED_ROWS", 0)
         patch.setattr(Evaluator, "run_all", recording)
-        replace_rule(patch, "scope.mentioned_folders", without_flags)
+        # Only the graph calls this rule, and its body is part of a plan's key, so the prepared plans stay valid.
+        patch.setitem(vars(RULES["scope.mentioned_folders"]), "body", without_flags)
         yield
 
 
@@ -121,13 +125,21 @@ def test_engine_matches_oracle_on_deep_trees(scenario_records: Mapping[str, list
     assert first_difference(scenario_records[f"tree {seed}"], list(oracle.play(scenario(seed)))) is None
 
 
-def test_rounds_read_only_branches_in_scope(scenario_records: Mapping[str, list[dict[str, Any]]]) -> None:
+@pytest.mark.integration
+@pytest.mark.parametrize("seed", SEEDS)
+def test_scoped_rounds_match_oracle_on_deep_trees(scoped_records: Mapping[str, list[dict[str, Any]]], seed: int) -> None:
+    assert first_difference(scoped_records[f"tree {seed}"], list(oracle.play(scenario(seed)))) is None
+
+
+@pytest.mark.integration
+def test_rounds_read_only_branches_in_scope(scoped_records: Mapping[str, list[dict[str, Any]]]) -> None:
     """The scope suffices for every organization but the mispredicted one, and is smaller than the whole hierarchy."""
-    assert scenario_records and READ_COUNTS and {MISPREDICTED_ORG} >= RETRIED_ORGS
+    assert scoped_records and READ_COUNTS and {MISPREDICTED_ORG} >= RETRIED_ORGS
     assert sum(READ_COUNTS) < sum(STORED_COUNTS)
 
 
-def test_change_outside_scope_retries_round(scenario_records: Mapping[str, list[dict[str, Any]]]) -> None:
+@pytest.mark.integration
+def test_change_outside_scope_retries_round(scoped_records: Mapping[str, list[dict[str, Any]]]) -> None:
     """The retry reads the whole hierarchy and gives the same result as a correct scope."""
-    assert first_difference(scenario_records[MISPREDICTED_ORG], list(oracle.play(mispredicted_scenario()))) is None
+    assert first_difference(scoped_records[MISPREDICTED_ORG], list(oracle.play(mispredicted_scenario()))) is None
     assert MISPREDICTED_ORG in RETRIED_ORGS

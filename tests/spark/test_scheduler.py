@@ -27,6 +27,7 @@ from pfspark.spark.runtime import file_systems
 from pfspark.spark.scheduler import MAX_CONCURRENT_STEPS, Execution, collect, evaluate
 from pfspark.spark.spill import FILE_MATERIALIZER
 from tests.sim.organizations import organization
+from tests.support import step_results
 from tests.support.frames import collected
 
 TIMEOUT_S = 30.0
@@ -347,7 +348,7 @@ def test_first_error_is_raised_unchanged(spark: SparkSession) -> None:
         frame = above(frame, least=0)
     with pytest.raises(ValueError, match="no such thing") as raised:
         evaluate(spark, {"wanted": frame}, {"given": numbers(1)})
-    names = [each.name for each in raised.traceback]
+    names = [each.name for each in raised.traceback if str(each.path) != step_results.__file__]
     assert "faulty" in names and len(names) < 15
 
 

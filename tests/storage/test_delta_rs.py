@@ -71,6 +71,7 @@ def tables(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Tab
     return Tables.create(spark, tmp_path_factory.mktemp("native") / "lake")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", sorted(TABLES.keys() - {LEDGER}))
 def test_spark_and_delta_rs_read_each_others_writes(tables: Tables, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also after compaction. Spark gets the rows by the path for large inputs; other tests cover small inputs."""
@@ -139,6 +140,7 @@ def test_round_is_claimed_in_ledger_with_column_mapping(spark: SparkSession, tmp
     assert tables.snapshot().row.round == 2
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "alteration",
     ["CLUSTER BY (org)", "SET TBLPROPERTIES ('delta.enableRowTracking' = 'true', 'delta.enableInCommitTimestamps' = 'true')"],
@@ -165,6 +167,7 @@ def test_delta_rs_write_failure_raises_lake_error(tables: Tables, monkeypatch: p
         tables.append("state", rows_of("state", [], ["round"]), 8)
 
 
+@pytest.mark.integration
 def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both paths exclude uncommitted rows and rows of later rounds."""
     snapshot = gap_lake.answers(5).snapshot
@@ -182,6 +185,7 @@ def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypat
             assert "LocalRelation" in plans[0] and "parquet" in plans[1].lower(), name
 
 
+@pytest.mark.integration
 def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rows, the history and the digest chain are preserved, and no round number is reused."""
 
@@ -204,6 +208,7 @@ def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSessi
     assert Tables.open(spark, gap_lake_path).snapshot(before[-1]["round"]).row.round == before[-1]["round"]
 
 
+@pytest.mark.integration
 def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """User tables are not compacted. Current and past query results match those of an uncompacted lake."""
     files: list[int] = []
@@ -319,6 +324,7 @@ def test_small_table_is_optimized_and_vacuumed_without_spark(spark: SparkSession
     assert tables.count("edits") == Tables.open(spark, tmp_path / "lake").read_raw("edits").count() == 4
 
 
+@pytest.mark.integration
 def test_table_with_deletion_vectors_falls_back_to_spark(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -399,7 +405,7 @@ def test_delta_rs_is_not_used_for_paths_it_misreads(name: str, tmp_path: Path) -
     assert not delta_rs.can_access(tmp_path / "link" / "lake")  # delta-rs resolves symbolic links
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_lake_works_at_path_that_delta_rs_misreads(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.create(tmp_path / "C# [1] 50%25?", spark) as lake:
         lake.organization("o", start="2026-01-05T00:00:00Z")

@@ -31,9 +31,10 @@ from tests.support.lakes import (
     run_at,
     stored_state,
 )
-from tests.support.processes import kill, start_python
+from tests.support.processes import kill
+from tests.support.shared_jvm import start_attached
 
-pytestmark = pytest.mark.lakes
+pytestmark = pytest.mark.integration
 
 QUERIES = ("state", "gaps", "items", "folders", "messages", "replicas")
 
@@ -48,9 +49,9 @@ def query_results(lake: Lake, as_of: int | str | None = None) -> dict[str, list[
 
 CONTENDING = """
 import sys, time
-from pfspark.storage.ledger import FORMAT
 from pfspark.errors import OtherWriterError
 from pfspark.lake import Lake
+from tests.support.shared_jvm import attach
 where, me = sys.argv[1:]
 
 def report(*args):
@@ -61,7 +62,7 @@ def first_commit(point):
     lake._context.tables.hook = lambda point: None
     report("plays")
 
-lake = Lake.open(where, hook=first_commit)
+lake = Lake.open(where, attach(), hook=first_commit)
 lake.status()
 report("ready")
 try:
@@ -92,7 +93,7 @@ def test_only_one_of_many_writers_runs_at_a_time(
     """`--writers` processes start together. Then each one posts and retries until it gets the lock."""
     path = copy_busy_lake("lake")
     names = [f"writer {nth}" for nth in range(request.config.getoption("--writers"))]
-    children = [start_python(CONTENDING, str(path), name) for name in names]
+    children = [start_attached(spark, CONTENDING, str(path), name) for name in names]
     try:
         assert {read_line(child) for child in children} == {"ready"}
         resume(children)

@@ -81,7 +81,7 @@ def test_run_requires_an_organization(spark: SparkSession, tmp_path: Path) -> No
         lake.run(until=timedelta(hours=1))
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_invalid_rows_do_not_block_valid_edits(spark: SparkSession, tmp_path: Path) -> None:
     """Invalid edits are rejected with a reason, while valid posts replicate."""
     with Lake.create(tmp_path / "lake", spark) as lake:

@@ -1,6 +1,6 @@
 """Any mix of Spark and delta-rs writes, with crashes and retries, gives the same result as an undisturbed run.
 
-The test is slow and needs `--lakes`. `--seed` selects the writers and the crash points.
+The test is slow and needs `--exhaustive`. `--seed` selects the writers and the crash points.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from pfspark.storage.ledger import HISTORY_TABLES
 from tests.support import mail_generator
 from tests.support.lakes import DAY, LakeCopier, SimulatedCrash, crash_at, failed_checks, history_rows
 
-pytestmark = pytest.mark.lakes
+pytestmark = pytest.mark.exhaustive
 
 Action = Callable[[Lake], object]
 EDIT_POINTS = [f"{when} {name}" for when in ("before", "after") for name in ("content", "edits")]

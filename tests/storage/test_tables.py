@@ -234,6 +234,7 @@ def skewed_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -
     return tables
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("org", "as_of", "round"),
     [
@@ -286,6 +287,7 @@ def test_edits_between_returns_edits_of_version_range(lake: Tables) -> None:
     assert [row["edit_id"] for row in lake.edits_between(first + 1, first + 2).to_pylist()] == ["c"]
 
 
+@pytest.mark.integration
 def test_edits_between_rejects_range_with_restore(lake: Tables, spark: SparkSession) -> None:
     """The change feed reports restored rows as inserts, so the caller must read the table instead."""
     lake.append("edits", edit("b"))
@@ -302,6 +304,7 @@ def test_edits_between_rejects_range_with_restore(lake: Tables, spark: SparkSess
     assert [row["edit_id"] for row in lake.edits_between(last, lake.version("edits")).to_pylist()] == ["e"]
 
 
+@pytest.mark.integration
 def test_rolled_back_ledger_blocks_new_rounds(spark: SparkSession, tmp_path: Path) -> None:
     """The error is not about another writer. After the ledger is restored, rounds continue with the next number."""
     tables = Tables.create(spark, tmp_path / "lake")
@@ -346,6 +349,7 @@ def test_table_without_log_is_reported_as_damaged(lake: Tables, spark: SparkSess
         Tables.open(spark, path).versions(["links"])
 
 
+@pytest.mark.integration
 def test_overtaken_writer_in_catalog_cannot_commit(spark: SparkSession) -> None:
     """A catalog has no lock file, so the round number fences a writer that stalled while another opened the ledger."""
     spark.sql("DROP SCHEMA IF EXISTS spark_catalog.a_lake CASCADE")

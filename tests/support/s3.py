@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.deployment.test_connect import free_port, wait_for_port
+from tests.support.connect import free_port, wait_for_port
 from tests.support.processes import SPARK_HOME
 
 KEY, REGION = "test", "us-east-1"

@@ -1,29 +1,36 @@
-"""The fixed test sets: default (no marker), `integration`, the optional long tests (`lakes`), and `s3`."""
+"""The fixed test sets: default (no marker), `integration`, the optional campaigns and sweeps (`exhaustive`), and `s3`."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import pytest
 
 
-def only(default: object, *, among: Iterable[object]) -> list[object]:
-    """Return test parameters of which one is in the default set and the others require `--lakes`."""
+def only(regular: object, *, among: Iterable[object]) -> list[object]:
+    """Return test parameters of which all but one require `--exhaustive`."""
     values = list(among)
-    assert default in values
-    return [pytest.param(value, marks=() if value == default else pytest.mark.lakes) for value in values]
+    assert regular in values
+    return [pytest.param(value, marks=() if value == regular else pytest.mark.exhaustive) for value in values]
+
+
+def sample(config: pytest.Config, values: Sequence, count: int) -> list:
+    """Return `count` evenly spaced values, including the first and the last, or all of them with `--exhaustive`."""
+    if config.getoption("--exhaustive") or len(values) <= count:
+        return list(values)
+    return [values[round(nth * (len(values) - 1) / (count - 1))] for nth in range(count)]
 
 
 def is_selected(item: pytest.Item) -> bool:
-    """Return whether the command line selects the test's set or names the test. The closest marker determines the set."""
-    config = item.config
-    if item.get_closest_marker("s3"):  # they need extra packages, so nothing else selects them
+    """Return whether the command line selects the test's set, or names the test or one of its markers."""
+    config, markers = item.config, {mark.name for mark in item.iter_markers()}
+    if "s3" in markers:  # they need extra packages, so nothing else selects them
         return bool(config.getoption("--s3"))
-    marker = next((mark.name for mark in item.iter_markers() if mark.name in ("integration", "lakes")), None)
-    if marker is None or config.getoption("--lakes") or config.getoption(f"--{marker}"):
+    test_set = next((name for name in ("exhaustive", "integration") if name in markers), None)
+    if test_set is None or config.getoption("--exhaustive") or config.getoption(f"--{test_set}"):
         return True
-    if marker in re.findall(r"\w+", config.getoption("-m")):
+    if {test_set, *markers & {"campaign"}} & {*re.findall(r"\w+", config.getoption("-m"))}:
         return True
     name = item.nodeid.partition("::")[2]
     return any(

@@ -11,6 +11,8 @@ from pyspark import SparkConf, SparkContext
 from pyspark.java_gateway import launch_gateway
 from pyspark.sql import SparkSession
 
+from pfspark.spark.runtime.jvm_lookups import cache_lookups
+from pfspark.spark.small import enable_plan_cache
 from tests.support.processes import start_python
 
 
@@ -23,10 +25,13 @@ def start_attached(spark: SparkSession, script: str, *args: str) -> subprocess.P
 
 
 def attach() -> SparkSession:
-    """Return a new session on the SparkContext of the process that called `start_attached`."""
+    """Return a session like one that pfspark starts, on the SparkContext of the process that called `start_attached`."""
     port, token = json.loads(sys.stdin.readline())
     os.environ.update(PYSPARK_GATEWAY_PORT=str(port), PYSPARK_GATEWAY_SECRET=token)
     gateway = launch_gateway()
+    cache_lookups(gateway.jvm)
     running = gateway.jvm.org.apache.spark.SparkContext.getOrCreate()
     context = SparkContext(gateway=gateway, jsc=gateway.jvm.JavaSparkContext(running), conf=SparkConf(_jconf=running.getConf()))
-    return SparkSession(context).newSession()
+    session = SparkSession(context).newSession()
+    enable_plan_cache(session)
+    return session

@@ -1,4 +1,8 @@
-"""One scenario run shared by many tests, because a round costs about the same for one organization as for fifty."""
+"""Two scenario runs shared by many tests, because a round costs about the same for one organization as for fifty.
+
+In `scenario_run`, every round reads all folders, as in a small lake. In `scoped_run`, every round reads only the folders in its
+scope, as in a large one.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pfspark.replication import advance
 from pfspark.sim import player
+from pfspark.spark import limits
 from pfspark.spark.spill import FILE_MATERIALIZER
 from tests.sim.oracle_comparison import by_org
 
@@ -49,21 +55,45 @@ class RowRecorder:
                 self.rows[name][row["org"]].append(row)
 
 
-@pytest.fixture(scope="session")
-def scenario_run(request: pytest.FixtureRequest, spark: SparkSession) -> tuple[dict[str, list[Row]], RowRecorder]:
-    """Run the scenarios of all selected modules together, and return their output records and committed rows.
+def play_together(request: pytest.FixtureRequest, spark: SparkSession, prefix: str) -> tuple[dict[str, list[Row]], RowRecorder]:
+    """Run the scenarios of all selected modules that use a fixture, and return their output records and committed rows.
 
-    A module lists its scenarios in `shared_run_scenarios(config)`. It can wrap the run in `shared_run_context(config)`.
+    A module lists its scenarios in `<prefix>_scenarios(config)`. It can wrap the run in `<prefix>_context(config)`.
     """
-    modules = {item.module for item in request.session.items if isinstance(item, pytest.Function)}
-    providers = [module.shared_run_scenarios for module in modules if hasattr(module, "shared_run_scenarios")]
-    scenarios = {scenario.name: scenario for each in providers for scenario in each(request.config)}
+    modules = dict.fromkeys(item.module for item in request.session.items if request.fixturename in item.fixturenames)
+
+    def results_of(hook: str) -> list[Any]:
+        return [getattr(module, hook)(request.config) for module in modules if hasattr(module, hook)]
+
+    scenarios = {scenario.name: scenario for each in results_of(f"{prefix}_scenarios") for scenario in each}
     recorder = RowRecorder()
     with ExitStack() as stack:
-        for module in modules:
-            if hasattr(module, "shared_run_context"):
-                stack.enter_context(module.shared_run_context(request.config))
+        for context in results_of(f"{prefix}_context"):
+            stack.enter_context(context)
         return by_org(player.play([scenarios[name] for name in sorted(scenarios)], spark, recorder, FILE_MATERIALIZER)), recorder
+
+
+@pytest.fixture(scope="session")
+def scenario_run(request: pytest.FixtureRequest, spark: SparkSession) -> tuple[dict[str, list[Row]], RowRecorder]:
+    """The result of all `shared_run_scenarios`, in rounds without a scope."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(advance, "UNSCOPED_ROWS", limits.MAX_ROWS)
+        patch.setattr(advance, "find_scope", lambda: pytest.fail("A round of the unscoped run computed a scope."))
+        return play_together(request, spark, "shared_run")
+
+
+@pytest.fixture(scope="session")
+def scoped_run(request: pytest.FixtureRequest, spark: SparkSession) -> tuple[dict[str, list[Row]], RowRecorder]:
+    """The result of all `scoped_run_scenarios`, in rounds that each compute a scope."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(advance, "UNSCOPED_ROWS", 0)
+        return play_together(request, spark, "scoped_run")
+
+
+@pytest.fixture(scope="session")
+def scoped_records(scoped_run: tuple[dict[str, list[Row]], RowRecorder]) -> dict[str, list[Row]]:
+    """The output records of each organization in `scoped_run`."""
+    return scoped_run[0]
 
 
 @pytest.fixture(scope="session")

@@ -28,6 +28,8 @@ from pfspark.cli.daemon.protocol import Channel
 from pfspark.config.resources import build_fingerprint
 from tests.support.processes import environment
 
+pytestmark = pytest.mark.integration
+
 MAIN = "from pfspark.__main__ import main; from pfspark.cli.daemon import client; client.QUEUE_TIMEOUT_S = 300; main()"
 FAKE_DAEMON = """
 import sys, time
@@ -480,7 +482,6 @@ def test_needs_spark_is_decided_from_arguments(monkeypatch: pytest.MonkeyPatch) 
             assert client.run_in_daemon(["why"]) is None
 
 
-@pytest.mark.integration
 def test_concurrent_commands_start_one_daemon(sandbox: Sandbox, gap_lake_path: Path) -> None:
     """Uses a real daemon, which also writes to the client's directory and stops on request."""
     lake_args = ("--lake", str(gap_lake_path))
@@ -499,7 +500,6 @@ def test_concurrent_commands_start_one_daemon(sandbox: Sandbox, gap_lake_path: P
     assert sandbox.run("engine", "status")[1] == "No engine is running.\n"
 
 
-@pytest.mark.lakes
 def test_daemon_matches_in_process_behavior(sandbox: Sandbox, gap_lake_path: Path, tmp_path: Path) -> None:
     """Covers results, refusals, usage errors, relative paths and concurrent clients."""
     lake_args = ("--lake", str(gap_lake_path))

@@ -59,7 +59,7 @@ def test_metrics_match_lake_queries(lake: Lake) -> None:
     assert {name.removeprefix("pfspark_") for name, _ in values} == set(GAUGES)
 
 
-@pytest.mark.lakes
+@pytest.mark.integration
 def test_update_replaces_old_values(lake: Lake) -> None:
     """After later rounds the same gauges have only the new values."""
     metrics = Metrics()
