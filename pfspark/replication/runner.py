@@ -345,9 +345,10 @@ class Runner:
             next_due = head.due_times()
             appended = append_round(tables, head.state.evaluator, number, outputs)
         # A catalog needs one query per table, so refresh all versions only periodically. The refresh is still needed, because
-        # external maintenance removes the files of old versions.
+        # external maintenance removes the files of old versions. After a long pause, it may already have done so.
         digests = appended.digests | {name: digest for name, (_, digest) in removals.items()}
-        tables_to_refresh = ROUND_TABLES if tables.local_dir is not None or number % VERSION_REFRESH_ROUNDS == 0 else digests
+        refreshes_all = tables.local_dir is not None or head.snapshot.follows_compaction or number % VERSION_REFRESH_ROUNDS == 0
+        tables_to_refresh = ROUND_TABLES if refreshes_all else digests
         edits_cursor = {} if restored else {"edits": user_versions["edits"]}  # a restore ingests nothing
         row = LedgerRow(
             round=number,
