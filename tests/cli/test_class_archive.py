@@ -13,7 +13,7 @@ from pyspark.sql import SparkSession
 from pfspark.spark.runtime import installation
 from tests.support.processes import pfspark, python
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 PRINT_ARCHIVE_ARGS = """
 from pfspark.spark.session import open_session

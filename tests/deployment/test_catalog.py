@@ -68,7 +68,7 @@ def schema(spark: SparkSession) -> Iterator[str]:
     spark.sql(f"DROP SCHEMA {SCHEMA} CASCADE")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_commands_give_same_output_in_catalog_and_directory(
     schema: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

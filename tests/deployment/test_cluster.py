@@ -89,7 +89,7 @@ def test_backfill_through_spark_connect(service, directory, expected, spark):
     cluster.assert_same_lake(directory, expected, spark)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_backfill_without_the_cache(directory, expected, spark, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setenv("PFSPARK_CACHE_ROWS", "0")

@@ -152,7 +152,7 @@ with Lake.create(place / "lake") as lake:
 """
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_lake_api_through_connect_matches_classic_session(
     service: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

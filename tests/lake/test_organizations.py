@@ -412,7 +412,7 @@ def has_folders(pairs: list[tuple[dict[str, Any], dict[str, Any]]]) -> bool:
     return sum(bool(one["folders"] and other["folders"]) for one, other in pairs) > 3
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @given(st.lists(st.tuples(any_organization(), any_organization()), min_size=12, max_size=12).filter(has_folders))
 @settings(max_examples=1, phases=[Phase.generate], database=None)  # each example runs for minutes
 def test_second_declaration_replaces_first_across_rounds(

@@ -1,6 +1,6 @@
 """Crash recovery: after a process stops at a commit or is killed at any time, the next one reaches the same result.
 
-The integration set interrupts a round after each of its commits and a command at five, and kills a process at `--kills` random
+The integration set interrupts a round after each of its commits and a command at three, and kills a process at `--kills` random
 times. `--exhaustive` covers every commit point, and kills a process at each point of a round.
 """
 
@@ -239,7 +239,7 @@ def test_interrupted_command_can_be_retried(
         command(lake, box)
     expected = final_state(Path(shutil.copytree(interrupted_lake, tmp_path / "whole")))
     assert len(points) >= 4
-    for nth, point in enumerate(sample(pytestconfig, points, 5)):
+    for nth, point in enumerate(sample(pytestconfig, points, 3)):
         path = Path(shutil.copytree(interrupted_lake, tmp_path / f"ended {nth}"))
         with Lake.open(path, spark, hook=crash_at(point)) as lake, pytest.raises(SimulatedCrash):
             command(lake, box)

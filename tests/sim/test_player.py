@@ -43,7 +43,7 @@ def test_engine_matches_oracle(scenario_records: RecordsByOrg, file: Path) -> No
     assert first_difference(scenario_records[organization.name], list(oracle.play(organization))) is None
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
 def test_scoped_rounds_match_oracle(scoped_records: RecordsByOrg, file: Path) -> None:
     organization = scenario(file)
