@@ -91,6 +91,9 @@ def test_mixed_writers_with_crashes_match_undisturbed_run(
             except SimulatedCrash:
                 crashes += 1
                 print(f"ended {point[0]}: {action}")
+            else:
+                if points is ROUND_POINTS:
+                    continue  # the round did not write that table, and repeating it would run the next cycle
             monkeypatch.setattr(delta_rs, "IS_INSTALLED", rng.random() < 0.5)
         with Lake.open(paths["mixed"], spark) as lake:
             action(lake)
