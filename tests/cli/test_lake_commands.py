@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from collections.abc import Callable
 from pathlib import Path
@@ -155,11 +156,13 @@ def test_demo_text_output_matches_tutorial(run: Callable[..., str], tmp_path: Pa
     assert any("PFS3 → PFS2 0x8 backfill request /Launch requests PFS2:1-9" in line for line in lines)
     [gap] = [line for line in lines if "not yet" in line]
     assert gap == "PFS3 /Launch PFS2:1-9 2026-01-06 00:00 not yet 2026-01-06 12:00"
-    tutorial = (SCENARIOS.parents[1] / "pfspark" / "docs" / "tutorial.md").read_text()
-    excerpt = tutorial[tutorial.index("4. Reconnect and detect the gap") :].partition("\n```")[0]
-    expected, actual = ([line.rstrip() for line in text.splitlines() if line.strip()] for text in (excerpt, output))
-    first = actual.index(expected[0])
-    assert expected == actual[first : first + len(expected)]
+    actual = [line.rstrip() for line in output.splitlines() if line.strip()]
+    for page in ("README.md", "pfspark/docs/tutorial.md"):
+        text = (SCENARIOS.parents[1] / page).read_text()
+        [excerpt] = re.findall(r"compares this excerpt with the output of the demo -->\n```console\n(.+?)\n```", text, re.DOTALL)
+        expected = [line.rstrip() for line in excerpt.splitlines() if line.strip()]
+        first = actual.index(expected[0])
+        assert expected == actual[first : first + len(expected)], page
     past = lines[lines.index("6. Query a past round") :]
     assert "PFS3 Paris PFS1:1-14 14 emails" in past  # as of the last disconnected round
     suggestions = [shlex.split(line) for line in lines if line.startswith("pfspark ")][-3:]
