@@ -19,6 +19,7 @@ from pfspark.replication.recovery import admit
 from pfspark.replication.state import ReplicationState
 from pfspark.replication.state_table import combine_updates
 from pfspark.spark.relation import ArrowTables, Relation
+from pfspark.spark.session import jvm_has_exited
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 
 
@@ -81,8 +82,9 @@ def _round_failed(error: BaseException) -> LakeError:
 
 def _error_text(error: BaseException) -> str:
     """Return the error's message. If the JVM has exited, there is none, and the usual cause is a lack of memory."""
+    was_cut_off = type(error) is Py4JError and jvm_has_exited()  # a call that was in progress has no more specific error
     with suppress(Py4JError, OSError):  # formatting a Java exception calls the JVM
-        if not isinstance(error, (Py4JNetworkError, ConnectionError, BrokenExecutor)):
+        if not was_cut_off and not isinstance(error, (Py4JNetworkError, ConnectionError, BrokenExecutor)):
             return str(error)
     return (
         f"The JVM exited ({type(error).__name__}), possibly because it ran out of memory. To increase the heap, set "

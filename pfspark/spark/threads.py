@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
+from py4j.protocol import Py4JError
 from pyspark import inheritable_thread_target
 from pyspark.sql import SparkSession
 
@@ -31,7 +33,7 @@ class _InheritingPool(ThreadPoolExecutor):
     def __init__(self, spark: SparkSession, max_workers: int) -> None:
         # Threads that share one wrapper share one mutable set of properties, and would overwrite each other's job labels.
         initializers: list[Callable[[], None]] = []
-        super().__init__(max_workers, initializer=lambda: initializers.pop()())
+        super().__init__(max_workers, initializer=lambda: _initialize(initializers.pop()))
         self._spark, self._initializers, self._unprepared = spark, initializers, max_workers
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
@@ -39,3 +41,14 @@ class _InheritingPool(ThreadPoolExecutor):
             self._unprepared -= 1
             self._initializers.append(inheritable_thread_target(self._spark)(lambda: None))
         return super().submit(fn, *args, **kwargs)
+
+
+def _initialize(set_properties: Callable[[], None]) -> None:
+    """Prepare a new thread. If the JVM has exited, leave the error to the thread's task, which needs the JVM too.
+
+    A pool whose initializer fails empties its queue, including the signal to shut down, and then waits for its threads forever.
+    """
+    try:
+        set_properties()
+    except (Py4JError, OSError) as error:
+        logging.getLogger(__name__).info("Could not set the Spark properties of a thread: %r", error)
