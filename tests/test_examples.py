@@ -81,5 +81,5 @@ def test_package_docstring_examples_run(
             ("PFS1", "PFS1:1"), ("PFS2", "PFS1:1"),
         }  # fmt: skip
     output = capsys.readouterr().out
-    assert len(re.findall(r"^\| *org\|", output, re.MULTILINE)) == script.count(".show(")
+    assert len(re.findall(r"^\| *org *\|", output, re.MULTILINE)) == script.count(".show(")
     assert [phrase for phrase in expected if phrase not in output] == []
