@@ -20,7 +20,6 @@ from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
 from pfspark.spark.runtime.external_session import external_session_variable
 from pfspark.spark.runtime.installation import class_archive, delta_jars, find_java, last_lines, require_pyspark, spark_home
-from pfspark.spark.runtime.jvm_lookups import cache_lookups
 from pfspark.spark.runtime.lazy_pandas import enable_pandas
 from pfspark.spark.runtime.quiet_logging import LOGGERS, suppress_error_logs
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS, prepare_session, require_arrow
@@ -261,6 +260,8 @@ def _start(settings: dict[str, str], log: Path) -> SparkSession:
     from pyspark.java_gateway import launch_gateway
     from pyspark.logger import PySparkLogger
     from pyspark.sql import SparkSession
+
+    from pfspark.spark.runtime.jvm_lookups import cache_lookups
 
     os.environ["PYSPARK_PYTHON"] = sys.executable  # otherwise workers use `python3`, which may lack our packages
     os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"

@@ -13,13 +13,11 @@ from threading import Lock
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
-from pfspark.spark import prepared
-from pfspark.spark.prepared import PlanCache
-
 if TYPE_CHECKING:
     import pyarrow as pa
     from pyspark.sql import SparkSession
 
+    from pfspark.spark.prepared import PlanCache
     from pfspark.spark.step import Step
 
 SKIPPED_RULES = (
@@ -82,8 +80,10 @@ def collect(spark: SparkSession, step: Step) -> pa.Table:
 
 def enable_plan_cache(spark: SparkSession) -> None:
     """Reuse the physical plans of small steps. This uses private JVM API: call it only for a session that pfspark started."""
+    from pfspark.spark import prepared  # imports PySpark, which `session` must be able to report as missing
+
     if spark.version.startswith(prepared.SPARK_VERSION):
-        _PLAN_CACHES[spark] = PlanCache(child_session(spark, SINGLE_PARTITION | prepared.SETTINGS))
+        _PLAN_CACHES[spark] = prepared.PlanCache(child_session(spark, SINGLE_PARTITION | prepared.SETTINGS))
     else:
         logging.getLogger(__name__).info("Plans are not reused: Spark %s is not %sx.", spark.version, prepared.SPARK_VERSION)
 

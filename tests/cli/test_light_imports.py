@@ -56,3 +56,8 @@ def test_entry_point_imports_no_large_package() -> None:
 def test_pandas_support_can_be_restored() -> None:
     """Once pandas is restored, Arrow converts its missing values to null instead of NaN."""
     assert python(PANDAS_SCRIPT).stdout.splitlines() == ["False 1", "1 1"]
+
+
+def test_session_module_imports_pyspark_only_when_a_session_is_needed() -> None:
+    done = python("import sys, pfspark.spark.session; print(sorted({'pyspark', 'py4j'} & sys.modules.keys()))")
+    assert done.stdout == "[]\n", done.stderr
