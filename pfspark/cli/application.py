@@ -99,7 +99,8 @@ def run(words: Sequence[str]) -> int:
     logging.getLogger().addHandler(logging.NullHandler())  # otherwise py4j logs three tracebacks on Ctrl-C
     try:
         command = next((arg for arg in words if not arg.startswith("-")), None)
-        code = app(command)(list(words) or ["--help"], prog_name="pfspark", standalone_mode=False)
+        with options.printing_warnings():
+            code = app(command)(list(words) or ["--help"], prog_name="pfspark", standalone_mode=False)
         sys.stdout.flush()
     except BrokenPipeError:  # the reader closed the pipe
         devnull = os.open(os.devnull, os.O_WRONLY)

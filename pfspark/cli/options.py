@@ -100,7 +100,7 @@ def open_lake(lake: str | None, activity: str = "reading", *, examine: bool = Fa
         UsageError: If no lake is specified. The JVM is not started.
     """
     where = require_lake(lake)
-    with progress.activity(activity), printing_warnings():
+    with progress.activity(activity):
         from pfspark.lake import Lake
         from pfspark.lake.maintenance import tables_for_audit
 
@@ -116,7 +116,10 @@ def selects_several_orgs(lake: Lake, org: str | None) -> bool:
 
 @contextmanager
 def printing_warnings() -> Iterator[None]:
-    """Print warnings about hosts and every NameWarning as plain lines on stderr, even if this process issued them before."""
+    """Print the warnings of the `pfspark` logger and every NameWarning on stderr, even if this process issued them before.
+
+    `application.run` enters this once for each command. Entering it again would print each logged warning twice.
+    """
     show_default = warnings.showwarning
 
     def show(message: Warning | str, category: type[Warning], *args: Any, **kwargs: Any) -> None:
@@ -127,7 +130,7 @@ def printing_warnings() -> Iterator[None]:
 
     with warnings.catch_warnings(action="always", category=NameWarning):
         warnings.showwarning = show
-        logger, handler = logging.getLogger("pfspark"), _HostWarnings(logging.WARNING)
+        logger, handler = logging.getLogger("pfspark"), _WarningPrinter(logging.WARNING)
         logger.addHandler(handler)
         try:
             yield
@@ -135,10 +138,9 @@ def printing_warnings() -> Iterator[None]:
             logger.removeHandler(handler)
 
 
-class _HostWarnings(logging.Handler):
+class _WarningPrinter(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
-        if "hosts" in record.name.split("."):
-            screen.note((f"Warning: {record.getMessage()}", "yellow"))
+        screen.note((f"Warning: {record.getMessage()}", "yellow"))
 
 
 def start_session(where: str) -> SparkSession:

@@ -9,7 +9,6 @@ from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from pfspark.cli import options
 from pfspark.cli.output import screen
 from pfspark.cli.output.narrator import Narrator
 from pfspark.config.resources import conf_folder
@@ -76,7 +75,7 @@ def run(where: str, *, json: bool) -> None:
         f"rounds on Delta tables in {directory} and skips the time between them.",
     )
     screen.note(("starting Spark …", "dim"))
-    with options.printing_warnings(), ExitStack() as open_lakes:
+    with ExitStack() as open_lakes:
         walkthrough = _Walkthrough(directory, open_lakes, narrator)
         walkthrough.import_emails()
         walkthrough.replicate()

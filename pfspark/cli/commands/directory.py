@@ -106,7 +106,7 @@ def _init_from(file: str, lake: str | None, org: str | None, *, host: str | None
     location = host_planning.resolve_location(where, Path.cwd())
     hosting = host_planning.plan(declared, None, {}, where=location, directory=directory, host=host, rejoin=rejoin)
     validate_new(declared, name, hosting)  # validate before creating anything
-    with progress.activity("creating the lake"), _open_or_create(where) as opened, options.printing_warnings():
+    with progress.activity("creating the lake"), _open_or_create(where) as opened:
         from pfspark.lake.organizations import plan_declaration
 
         _expect_new(opened, name)
@@ -122,7 +122,7 @@ def _expect_new(lake: Lake, org: str) -> None:
 def _open_or_create(where: str) -> Lake:
     from pfspark.lake import Lake
     from pfspark.spark import session
-    from pfspark.storage import locations, session_checks
+    from pfspark.storage import locations
 
     is_external, start = session.has_existing_session(), partial(options.start_session, where)
     try:
@@ -130,10 +130,7 @@ def _open_or_create(where: str) -> Lake:
     except NoLakeError:
         if not is_external:
             locations.require_persistent(where, start)
-        created = Lake.create(where, start)
-    if risk := session_checks.storage_risk(created._context.where, start):
-        screen.note((f"Warning: {risk}", "yellow"))
-    return created
+        return Lake.create(where, start)
 
 
 @store.command("add")
