@@ -39,7 +39,11 @@ class HostQueries:
 
 
 def _read_peers(context: LakeContext, org: str, hosting: Hosting) -> list[Peer]:
-    return context.runner.exchange.reader.read({org: hosting.hosts}, {}) if hosting.hosts else []
+    """Read the peers in service. The folders that only a retired host knows may never arrive."""
+    if (hosts := hosting.hosts) is None:
+        return []
+    in_service = {store: host for store, host in hosts.stores.items() if store not in hosts.retired}
+    return context.runner.exchange.reader.read({org: replace(hosts, stores=in_service)}, {})
 
 
 def check_peers(context: LakeContext, org: str, hosting: Hosting, *, is_new: bool) -> Hosting:

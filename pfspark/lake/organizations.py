@@ -247,7 +247,7 @@ def _blockers(context: LakeContext, lookup: Lookup, org: str, pruning: str | Non
     head = context.runner.head()
     if (hosts := head.hosts.get(org)) is None:
         return _retirement_blockers(lookup, org, pruning)
-    # A host is not normally read once its last store is retired, but that store may still have replicas.
+    # The state of a host is normally ignored once its last store is retired, but that store may still have replicas.
     peers = context.runner.exchange.reader.read({org: replace(hosts, retired=frozenset())}, head.snapshot.row.cursors)
     state = host_queries.with_peers(lookup.state, peers, host_queries.PLACEMENT, organizations([org]))
     remote = hosts.stores.keys() - {*hosts.stores_of(hosts.local)}

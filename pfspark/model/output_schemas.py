@@ -326,7 +326,7 @@ equal_locally? | boolean | whether the replicas in this lake are in sync with ea
 equal_everywhere? | boolean? | whether the replicas of all hosts are in sync, as just read from their lakes; null if unknown
 kept? | bigint | number of released replicas that are not erased until a readable host has a copy of all their changes
 peers? | array<struct<host:string,reachable:boolean?,read_until:time?,lag_rounds:bigint?,lag_s:bigint?,awaited:boolean?,\
-error:string?>> | the other hosts that have a store in service, as in `host` records
+error:string?>> | the other hosts that have a store in service or undelivered changes, as in `host` records
 """),
         _record(
             "host", "a lake that runs some of an organization's stores", "host list", """
@@ -335,7 +335,7 @@ host | string | host name
 lake | string | location at which other hosts read its lake
 local | boolean | whether the host is this lake
 stores | array<string> | its stores, including retired ones
-reachable | boolean? | whether its ledger could be read just now; null if it was not tried, as when all its stores are retired
+reachable | boolean? | whether its ledger could be read just now; null if it was not tried, as for a past round
 round | bigint? | its last round; null if unknown
 round_read | bigint? | its last round that this lake has read; null if none
 read_until | time? | when that round ended, by its system clock

@@ -10,8 +10,9 @@ import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, Entry, ReplicaStatus
-from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY, STORE_KEY
+from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import store_state
 from pfspark.query.json_records import format_time
@@ -21,6 +22,7 @@ from pfspark.replication.loading import load_state
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.rules import removal
+from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
@@ -61,7 +63,7 @@ def _cursor_fields(peer: Peer) -> JsonRecord:
 
 
 def _live_fields(peer: Peer, local: str, snapshot: Snapshot) -> JsonRecord:
-    is_awaited = peer.record.sent > peer.acknowledged
+    is_awaited = peer.record.sent > peer.acknowledged and not peer.is_retired
     outgoing = _lag(snapshot, cursors.key("sent", peer.org, peer.host), peer.acknowledged) if is_awaited else _NO_LAG
     record = {
         "reachable": peer.snapshot is not None, "awaited": is_awaited, "awaited_s": outgoing["lag_s"],
@@ -100,11 +102,11 @@ def _lag(snapshot: Snapshot, sent_key: str, after: int) -> JsonRecord:
 
 
 def readable_states(state: ReplicationState, org: str, peers: Sequence[Peer]) -> dict[str, ReplicationState]:
-    """Return the organization's state at each peer whose messages are accepted, as of its last committed round."""
+    """Return the organization's state at each peer whose replicas count as copies, as of its last committed round."""
     return {
         peer.host: load_state(peer.snapshot, state.materializer).restricted(organizations([org]))
         for peer in peers
-        if peer.org == org and peer.snapshot is not None and peer.error is None and not peer.is_ahead
+        if peer.org == org and peer.snapshot is not None and peer.has_copies and not peer.is_ahead
     }
 
 
@@ -173,6 +175,35 @@ def equal_everywhere(state: ReplicationState, org: str, hosts: Hosts, peers: Seq
     return True if peer_states.keys() == {*hosts.peers} else None
 
 
+def undrained(state: ReplicationState, org: str, hosts: Hosts, peers: Sequence[Peer]) -> dict[str, str]:
+    """Return a message for each readable retired host whose edits or changes have yet to reach the stores in service."""
+    messages = {}
+    for peer in peers:
+        if peer.org != org or not peer.is_retired or peer.snapshot is None or peer.error is not None:
+            continue
+        try:
+            if peer.has_unread or _has_undelivered(state, peer.snapshot, org, peers):
+                messages[peer.host] = (
+                    f"Host {peer.host} is retired, but has edits or changes that have not reached the stores in service. Keep "
+                    "its lake, and run rounds there and here. If that does not deliver them, put its stores "
+                    f"({', '.join(hosts.stores_of(peer.host))}) back in service at every host until all are in sync."
+                )
+        except READ_ERRORS as error:
+            logger.info("Cannot check whether the retired host %s is drained: %s", peer.host, short_cause(error))
+    return messages
+
+
+def _has_undelivered(state: ReplicationState, retired: Snapshot, org: str, peers: Sequence[Peer]) -> bool:
+    """Compare CNSets instead of looking for send tasks, because a retired store has no recipients for its folder changes."""
+    scope = organizations([org])
+    source = load_state(retired, state.materializer).restricted(scope)
+    targets = [state.restricted(scope), *readable_states(state, org, peers).values()]
+    replicas, held = (union_all(*map(query, targets)) for query in (store_state.replicas, store_state.held))
+    entries = state_rules.own_rows(source.node("state"), replicas=source.node("replicas"))
+    missing = _undelivered(state_rules.ranges_of(entries, entry=Entry.APPLIED), held=held, replicas=replicas)
+    return not state.evaluator.run(_any_row(missing, source.node("edits"))).is_empty
+
+
 def has_unknown_folders(state: ReplicationState, peer: Snapshot, org: str) -> bool:
     """Return whether a peer has a folder that no local store knows."""
     peer_state = load_state(peer, state.materializer).restricted(organizations([org]))
@@ -192,6 +223,14 @@ def _folder_keys(replicas: DataFrame) -> DataFrame:
 @rule("org string, store string")
 def _without_hierarchy(stores: DataFrame, *, replicas: DataFrame) -> DataFrame:
     return stores.join(replicas.where(F.col("folder") == HIERARCHY), list(STORE_KEY), "left_anti")
+
+
+@rule("orgs", needs=("applied", "replicas"))
+def _undelivered(applied: DataFrame, *, held: DataFrame, replicas: DataFrame) -> DataFrame:
+    """Select the stores' own changes that are not `held`, in the folders of which `replicas` has an active one."""
+    folders = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*FOLDER_KEY)
+    own = applied.where(cnset.store_of("origin") == F.col("store")).join(folders, list(FOLDER_KEY), "left_semi")
+    return cnset.subtract(own, held, ORIGIN_KEY).select("org")
 
 
 @rule("orgs")

@@ -66,11 +66,16 @@ class SnapshotReader(WithAliases):
     def host_records(self, org: str | None = None) -> Iterator[JsonRecord]:
         """Yield a record for each host of one organization or of all."""
         for name in sorted(self.hosts) if org is None else {org} & self.hosts.keys():
-            yield from hosts.records(name, self.hosts[name], self.snapshot, self.peers)
+            for record in hosts.records(name, self.hosts[name], self.snapshot, self.peers):
+                yield record | {"error": self._undrained[name].get(record["host"], record["error"])}
+
+    @cached_property
+    def _undrained(self) -> Mapping[str, Mapping[str, str]]:
+        return {org: hosts.undrained(self.replication, org, each, self.peers) for org, each in self.hosts.items()}
 
     def peer_records(self, org: str) -> list[JsonRecord]:
-        """Return the `host` records of the other hosts that have a store in service."""
-        return [each for each in self.host_records(org) if each["host"] in self.hosts[org].peers]
+        """Return the `host` records of the other hosts that have a store in service, or that are retired and not drained."""
+        return [each for each in self.host_records(org) if each["host"] in (*self.hosts[org].peers, *self._undrained[org])]
 
     def with_peers(self, tables: Collection[str], scope: Relation) -> ReplicationState:
         """Return the state within `scope`, with `tables` extended by the readable peers; see `hosts.with_peers`."""
@@ -78,7 +83,7 @@ class SnapshotReader(WithAliases):
 
     def equal_everywhere(self, org: str) -> bool | None:
         """Return whether the replicas of an organization's hosts are in sync, or None if a peer cannot be read."""
-        return hosts.equal_everywhere(self.replication, org, self.hosts[org], self.peers)
+        return not self._undrained[org] and hosts.equal_everywhere(self.replication, org, self.hosts[org], self.peers)
 
     @cached_property
     def next_due(self) -> Mapping[str, datetime]:

@@ -41,6 +41,10 @@ class PeerRecord:
         acknowledged: The last local round that the peer is known to have read.
         abandoned: The digest under a cursor of the peer that points into history that this lake has lost.
         resume_after: The local round after which the peer continues instead. It started new incarnations.
+        abandoned_lake: The lake to which that cursor belongs, which may be another lake of this host.
+        abandoned_round: The round of that cursor.
+        refused_lake: The lake at the peer's location, if it was refused because `cursor` belongs to another one.
+        is_gone: Whether the peer is retired and could not be read.
     """
 
     cursor: Cursor | None = None
@@ -51,6 +55,10 @@ class PeerRecord:
     acknowledged: int = 0
     abandoned: str = ""
     resume_after: int = 0
+    abandoned_lake: str = ""
+    abandoned_round: int = 0
+    refused_lake: str = ""
+    is_gone: bool = False
 
 
 _NUMBERS = ("read_at", "echo", "sent", "sent_at", "acknowledged")
@@ -95,7 +103,11 @@ def peer_record(cursors: Cursors, org: str, host: str) -> PeerRecord:
         cursor = Cursor(lake, number, digest)
     abandoned, resume_after = entries.get("resume_after", ("", 0))
     numbers = {name: entries[name][1] for name in _NUMBERS if name in entries}
-    return PeerRecord(cursor, abandoned=abandoned, resume_after=resume_after, **numbers)
+    abandoned_lake, abandoned_round = entries.get("abandoned_in", ("", 0))
+    return PeerRecord(
+        cursor, abandoned=abandoned, resume_after=resume_after, abandoned_lake=abandoned_lake, abandoned_round=abandoned_round,
+        refused_lake=entries.get("refused", ("", 0))[0], is_gone="gone" in entries, **numbers,
+    )  # fmt: skip
 
 
 def with_peer_record(cursors: Cursors, org: str, host: str, record: PeerRecord) -> dict[str, int]:
@@ -106,6 +118,12 @@ def with_peer_record(cursors: Cursors, org: str, host: str, record: PeerRecord) 
         entries[key("read", org, host, f"{record.cursor.lake}/{record.cursor.digest}")] = record.cursor.round
     if record.abandoned:
         entries[key("resume_after", org, host, record.abandoned)] = record.resume_after
+    if record.abandoned_lake:
+        entries[key("abandoned_in", org, host, record.abandoned_lake)] = record.abandoned_round
+    if record.refused_lake:
+        entries[key("refused", org, host, record.refused_lake)] = 1
+    if record.is_gone:
+        entries[key("gone", org, host)] = 1
     return entries
 
 

@@ -38,6 +38,10 @@ def replica(lake, folder="/Sales"):
     return next((each for each in lake.lines("state") if each["folder"] == folder), None)
 
 
+def errors(lake):
+    return [record["error"] for record in lake.hosts() if record["error"]]
+
+
 def assert_one_meaning_per_number(sites):
     meanings = defaultdict(set)
     for host in sites.declared["hosts"]:
@@ -158,3 +162,92 @@ def test_replica_is_erased_only_while_a_peer_confirms_a_copy(sites, slow):
     sites.roll_back("paris", current)
     sites.step("redmond", wait=timedelta(days=1))
     assert replica(sites["redmond"]) is None
+
+
+def test_backup_older_than_the_rejoin_of_a_peer_is_accepted(sites):
+    backup = sites.backup("paris")
+    sites.post("PFS1", "/Sales", "before the loss")
+    sites.step()
+    sites.destroy("redmond")
+    sites.init("redmond", rejoin=True)
+    sites.step()
+    sites.roll_back("paris", backup)
+    sites.step("redmond", "paris")
+    assert errors(sites["redmond"]) == errors(sites["paris"]) == []
+
+
+@pytest.mark.exhaustive
+def test_backup_older_than_the_rejoin_of_a_peer_converges(sites):
+    backup = sites.backup("paris")
+    sites.post("PFS1", "/Sales", "before the loss")
+    sites.step()
+    sites.destroy("redmond")
+    sites.init("redmond", rejoin=True)
+    sites.settle()
+    sites.roll_back("paris", backup)
+    sites.settle()
+    assert_all_hold(sites, "old", "before the loss")
+    assert errors(sites["redmond"]) == errors(sites["paris"]) == []
+
+
+@pytest.mark.exhaustive
+def test_superseded_lake_is_refused_until_it_is_back_in_place(sites):
+    old = sites.backup("redmond")
+    sites.destroy("redmond")
+    sites.init("redmond", rejoin=True)
+    sites.step()
+    with Lake.open(old, sites.spark) as superseded:
+        superseded.post("PFS1", "/Sales", b"last copy", name="last copy", at=sites.now)
+        superseded.round(sites.now)
+        assert errors(superseded) == []
+        sites["redmond"].folder_create("PFS1", "/Other", ["PFS1"], at=sites.now)
+        sites.step()
+        [error] = errors(superseded)
+        assert "replicates with another running lake" in error and "Keep this lake" in error
+    sites.roll_back("redmond", old)
+    sites.step("paris", "redmond", "paris")
+    assert errors(sites["redmond"]) == errors(sites["paris"]) == []
+    sites.settle()
+    assert_all_hold(sites, "old", "last copy")
+
+
+@pytest.mark.parametrize("retiring", [("redmond", "paris"), pytest.param(("paris",), marks=pytest.mark.exhaustive)])
+def test_retired_host_is_drained_and_then_ignored(sites, retiring, caplog):
+    def status():
+        [record] = sites["paris"].status_lines()
+        return record["equal"], [peer["error"].split(",")[0] for peer in record["peers"]]
+
+    sites.post("PFS1", "/Sales", "waiting")
+    for host in retiring:
+        sites[host].store("PFS1", retired=True)
+    sites["paris"].replica_remove("PFS2", "/Sales", "PFS1", at=sites.now)
+    sites.step("paris")
+    assert status() == (False, ["Host redmond is retired"])
+    with sites.unreachable("redmond"):
+        assert status() == (True, [])
+    sites.step("redmond")
+    assert status() == (False, ["Host redmond is retired"])
+    sites.step("paris")
+    assert sites.bodies("PFS2", "/Sales") == named("old", "waiting")
+    assert status() == (True, [])
+
+    sites.destroy("redmond")
+    sites.post("PFS2", "/Sales", "later")
+    sites.step("paris")
+    runner = sites["paris"]._context.runner
+    [peer] = runner.exchange.peers(runner.head())
+    assert (peer.record.is_gone, peer.is_awaited, peer.has_copies) == (True, False, False)
+    assert not [message for message in caplog.messages if "Host redmond" in message]
+
+
+@pytest.mark.exhaustive
+def test_folder_change_of_a_retired_store_is_reported_until_it_is_delivered(sites):
+    sites["redmond"].folder_create("PFS1", "/New", ["PFS2"], at=sites.now)
+    for host in TWO:
+        sites[host].store("PFS1", retired=True)
+    sites.step()
+    assert "back in service" in errors(sites["paris"])[0]
+    for host in TWO:
+        sites[host].store("PFS1", retired=False)
+    sites.settle()
+    assert replica(sites["paris"], "/New") is not None

@@ -81,7 +81,7 @@ class Exchange:
         return [unreachable(peer, failures[peer.host]) if peer.host in failures else peer for peer in peers if peer.org == org]
 
     def _warn(self, peer: Peer) -> None:
-        problems = {each for each in (peer.error, peer.mismatch) if each}
+        problems = {each for each in (peer.error, peer.mismatch) if each and not peer.is_retired}
         for problem in sorted(problems - self._warnings.get((peer.org, peer.host), set())):
             logger.warning("%s", problem)
         self._warnings[peer.org, peer.host] = problems
@@ -146,7 +146,7 @@ def peer_work(head: Head, peers: Iterable[Peer]) -> PeerWork:
     unread: dict[str, datetime] = {}
     waiting = set()
     for peer in peers:
-        if peer.has_unread or peer.is_ahead:
+        if peer.has_unread or peer.is_ahead or peer.needs_confirmation:
             # A lake that was idle for days should not date new mail days before it was sent. No rule depends on this time.
             sent_at = min(cursors.from_micros(peer.their_record.sent_at), datetime.now(UTC))
             unread[peer.org] = max(sent_at, unread.get(peer.org, MIN_TIME), head.time_of(peer.org))
@@ -162,7 +162,8 @@ def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: M
         return entries
     addressed = state.evaluator.collect(transfer.recipient_hosts(sent.node, remote=state.node("remote"))).to_pylist()
     for peer in incoming.peers:
-        record = replace(peer.record, acknowledged=peer.acknowledged)
+        is_gone = peer.is_retired and peer.snapshot is None
+        record = replace(peer.record, acknowledged=peer.acknowledged, refused_lake=peer.refused_lake, is_gone=is_gone)
         if peer.snapshot is not None and peer.error is None:
             record = replace(
                 record, cursor=peer.position, read_at=cursors.to_micros(peer.snapshot.row.ended), echo=peer.their_record.sent_at
@@ -187,7 +188,7 @@ def _confirmed_ranges(state: ReplicationState, peers: Sequence[Peer], erasing: M
         return confirmed
     folders = evaluator.run(transfer.folders_to_erase(state.node("agenda"), clocks=times(erasing).node))
     for peer in peers:
-        if peer.snapshot is not None and peer.error is None and peer.org in erasing:
+        if peer.snapshot is not None and peer.has_copies and peer.org in erasing:
             peer_state = load_state(peer.snapshot, state.materializer).restricted(folders)
             try:
                 own_entries = state_rules.own_rows(

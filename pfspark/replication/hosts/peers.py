@@ -29,7 +29,7 @@ from pfspark.storage.tables import Tables
 TIMEOUT_VARIABLE, DEFAULT_TIMEOUT = "PFSPARK_PEER_TIMEOUT", "60s"
 """How long to wait for the ledgers of the peers. A session's first Delta query on an object store can take half a minute."""
 RETRY_TIMEOUT_S = 2.0
-"""How long to wait for a peer whose last attempt timed out and then failed. The attempt continues in the background."""
+"""How long to wait for a peer whose last attempt timed out and then failed, or that is retired and has failed before."""
 READ_ERRORS = (LakeError, OSError, *SPARK_ERRORS)
 """The errors of a peer that is missing, damaged or unreachable."""
 
@@ -51,6 +51,7 @@ class Peer(WithAliases):
         differences: The parts of its policy and directory that differ from this lake's.
         is_ahead: Whether the peer has read rounds that this lake has lost, so that new incarnations must start.
         knows_another_lake: Whether the peer has read another lake under this host's name.
+        is_retired: Whether all its stores are retired. Its messages are still pulled, but nothing waits for it or relies on it.
     """
 
     org: str
@@ -65,6 +66,25 @@ class Peer(WithAliases):
     differences: tuple[str, ...] = ()
     is_ahead: bool = False
     knows_another_lake: bool = False
+    is_retired: bool = False
+
+    @property
+    def has_copies(self) -> bool:
+        """Whether its replicas count as copies: it is in service, and its messages are accepted."""
+        return self.snapshot is not None and self.error is None and not self.is_retired
+
+    @property
+    def refused_lake(self) -> str:
+        """The lake at the peer's location, if it is refused because this lake has read another one. Otherwise empty."""
+        cursor, position = self.record.cursor, self.position
+        return position.lake if self.error and cursor and position and position.lake != cursor.lake else ""
+
+    @property
+    def needs_confirmation(self) -> bool:
+        """Whether the peer may take itself for superseded until a round here records that it is the lake at its location."""
+        cursor = self.record.cursor
+        has_abandoned = cursor is not None and self.their_record.abandoned_lake == cursor.lake
+        return has_abandoned and self.refused_lake not in ("", self.record.refused_lake)
 
     @property
     def withdrawn(self) -> int:
@@ -94,12 +114,12 @@ class Peer(WithAliases):
     @property
     def is_awaited(self) -> bool:
         """Whether replies may be outstanding: the peer cannot be read, or has not pulled all messages for it."""
-        return self.error is not None or self.record.sent > self.acknowledged
+        return not self.is_retired and (self.error is not None or self.record.sent > self.acknowledged)
 
     @property
     def mismatch(self) -> str | None:
         """A description of the `differences` with the next step, or None if there are none."""
-        if not self.differences:
+        if not self.differences or self.is_retired:
             return None
         listed = ", ".join([*self.differences[:5], *["…"] * (len(self.differences) > 5)])
         return f"Host {self.host} is configured differently ({listed}). Run `pfspark apply` with the same file at every host."
@@ -130,6 +150,8 @@ class PeerReader:
     ) -> list[Peer]:
         """Return the peers of the organizations, sorted by organization and name. An unreadable peer has an `error`.
 
+        Retired hosts are included, because their lakes may have the only copy of their last changes.
+
         Args:
             organizations: The hosts of each organization.
             recorded: The `cursors` of this lake's last round.
@@ -139,9 +161,9 @@ class PeerReader:
             UsageError: If `TIMEOUT_VARIABLE` is invalid.
         """
         peers = [
-            Peer(org, host, hosts.lakes[host], cursors.peer_record(recorded, org, host))
+            Peer(org, host, hosts.lakes[host], cursors.peer_record(recorded, org, host), is_retired=host not in hosts.peers)
             for org, hosts in sorted(organizations.items())
-            for host in hosts.peers
+            for host in sorted(hosts.peers + hosts.retired_peers)
         ]
         if not peers:
             return []
@@ -170,7 +192,8 @@ class PeerReader:
         earlier = self._overdue.pop((peer.org, peer.lake), None)
         if earlier is not None and not earlier.done():
             return earlier, None
-        return _in_background(partial(self._read_ledger, peer)), earlier is None or earlier.exception() is None
+        has_failed = (peer.is_retired and peer.record.is_gone) if earlier is None else earlier.exception() is not None
+        return _in_background(partial(self._read_ledger, peer)), not has_failed
 
     def _read_ledger(self, peer: Peer) -> _Ledger:
         if (tables := self._opened.get(peer.lake)) is None:
@@ -201,9 +224,9 @@ class PeerReader:
             their_record=cursors.peer_record(row.cursors, peer.org, hosts.local),
             differences=tuple(_differences(peer.org, entries, ledger.entries)) if entries else (),
         )
-        return self._check_their_cursor(_check_our_cursor(peer, ledger.digests), hosts)
+        return self._check_their_cursor(_check_our_cursor(peer, ledger.digests), hosts, ledger.digests)
 
-    def _check_their_cursor(self, peer: Peer, hosts: Hosts) -> Peer:
+    def _check_their_cursor(self, peer: Peer, hosts: Hosts, their_digests: Mapping[int, str]) -> Peer:
         cursor = peer.their_record.cursor
         if cursor is None or cursor.digest == peer.record.abandoned:
             return peer
@@ -211,9 +234,24 @@ class PeerReader:
         digests = ledger_digests(self._tables.snapshot(), {1, cursor.round})
         if digests.get(cursor.round) == cursor.digest:
             return peer
-        if digests.get(1) == cursor.lake or (hosts.rejoined and not peer.record.abandoned):
+        if digests.get(1) == cursor.lake:
             return replace(peer, is_ahead=True)
-        return replace(peer, error=_name_in_use(peer.host, hosts.local), knows_another_lake=True)
+        # The peer has read another lake of this host. Either lake may be the older one, because backups can be restored.
+        if not hosts.rejoined and peer.record.cursor is None:
+            return replace(peer, error=_name_in_use(peer.host, hosts.local), knows_another_lake=True)
+        if _follows_another_lake(peer, cursor, their_digests) and peer.their_record.refused_lake != digests.get(1):
+            return replace(peer, error=_superseded(peer.host, hosts.local), knows_another_lake=True)
+        return replace(peer, is_ahead=True)
+
+
+def _follows_another_lake(peer: Peer, their_cursor: Cursor, their_digests: Mapping[int, str]) -> bool:
+    """Return whether a peer went on reading another lake of this host after this lake had told it to resume here.
+
+    The cursor of a peer that was rolled back proves nothing, because it may be older than that.
+    """
+    record = peer.record
+    has_advanced = their_cursor.lake == record.abandoned_lake and their_cursor.round > record.abandoned_round
+    return has_advanced and record.cursor is not None and their_digests.get(record.cursor.round) == record.cursor.digest
 
 
 def _check_our_cursor(peer: Peer, digests: Mapping[int, str]) -> Peer:
@@ -229,8 +267,9 @@ def _check_our_cursor(peer: Peer, digests: Mapping[int, str]) -> Peer:
         )
     else:
         problem = (
-            "is not the lake that this host knows under that name, so its messages are refused. If it replaces a lost lake, "
-            f"create it with `pfspark init --from FILE --host {peer.host} --rejoin` and run a round there."
+            "is not the lake that this host knows under that name, so its messages are refused. Run a round there while it "
+            "can read this lake. A restored backup or a lake created with --rejoin then recovers, "
+            "and any other names the next step."
         )
     return replace(peer, error=f"Host {peer.host} at {peer.lake} {problem}")
 
@@ -239,7 +278,17 @@ def _name_in_use(peer: str, local: str) -> str:
     """Return the message for a new lake whose host name a peer knows from another lake."""
     return (
         f"Host {peer} knows another lake under the name {local}, so this lake cannot replicate with it. To replace a lost lake, "
-        f"create it in an empty location with `pfspark init --from FILE --host {local} --rejoin`."
+        f"run `pfspark init --from FILE --host {local} --rejoin` in an empty location. If this lake already has items, keep it: "
+        "they may be the only copies. Transfer them with `pfspark export` and `pfspark import`."
+    )
+
+
+def _superseded(peer: str, local: str) -> str:
+    """Return the message for a lake that runs beside the one that a peer reads under its host name."""
+    return (
+        f"Host {peer} replicates with another running lake under the name {local}, so this lake's edits do not reach it. Keep "
+        "this lake, and transfer the items that only it has with `pfspark export` and `pfspark import`. If the other lake is "
+        f"lost, make this one the `lake` of {local} at {peer}, and run a round there."
     )
 
 
@@ -248,8 +297,9 @@ def unreachable(peer: Peer, cause: BaseException | str) -> Peer:
     if isinstance(cause, NoLakeError):
         cause = "there is no lake"
     reason = cause if isinstance(cause, str) else short_cause(cause)
-    message = f"Host {peer.host} is unreachable at {peer.lake}: {reason}. Replication with it resumes when it can be read."
-    return Peer(peer.org, peer.host, peer.lake, peer.record, error=message)
+    outlook = "It is retired, so nothing waits for it" if peer.is_retired else "Replication with it resumes when it can be read"
+    message = f"Host {peer.host} is unreachable at {peer.lake}: {reason}. {outlook}."
+    return Peer(peer.org, peer.host, peer.lake, peer.record, error=message, is_retired=peer.is_retired)
 
 
 def ledger_digests(snapshot: Snapshot, rounds: Collection[int]) -> dict[int, str]:

@@ -108,8 +108,9 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
             if datetime.now(UTC) - tables.snapshot(number).row.ended < head.policies[peer.org].policy.edit_memory:
                 raise
             logger.warning(
-                "Host %s withdrew changes in its round %d, which can no longer be read: %s. If this lake received them, rebuild "
-                "it with `pfspark init --rejoin`.", peer.host, number, short_cause(error),
+                "Host %s withdrew changes in its round %d, which can no longer be read: %s. Run `pfspark audit --peers` to "
+                "find out whether this lake received them, and see `pfspark docs hosts` if it did.",
+                peer.host, number, short_cause(error),
             )  # fmt: skip
 
 
@@ -126,7 +127,7 @@ def _incarnation_floor(head: Head, org: str, peers: Sequence[Peer], *, is_comple
     highest = rollback.highest_incarnation(union_all(*labels), remote=head.state.node("remote"))
     known = head.state.evaluator.collect(highest)["life"].drop_null()
     floors = [1, head.snapshot.row.cursors.get(cursors.key(cursors.LIFE_FLOOR, org), 0), *known.to_pylist()]
-    if not is_complete and len(others) < len(head.hosts[org].peers):
+    if not is_complete and {*head.hosts[org].peers} - {peer.host for peer in peers if peer.snapshot}:
         floors.append(int((datetime.now(UTC) - INCARNATION_EPOCH).total_seconds()))
     return int(max(floors))
 
@@ -188,9 +189,9 @@ def _undone_since(snapshot: Snapshot, org: str, number: int) -> int:
 def _with_resume_points(entries: cursors.Cursors, peers: Sequence[Peer], number: int) -> dict[str, int]:
     """Tell each peer that is ahead to resume after round `number`. A rejoined lake skips the messages to its predecessor."""
     for peer in peers:
-        if peer.is_ahead and peer.their_record.cursor:
-            record = replace(peer.record, abandoned=peer.their_record.cursor.digest, resume_after=number, acknowledged=0)
-            record = replace(record, cursor=record.cursor or peer.position)
+        if peer.is_ahead and (theirs := peer.their_record.cursor):
+            record = replace(peer.record, abandoned=theirs.digest, abandoned_lake=theirs.lake, abandoned_round=theirs.round)
+            record = replace(record, cursor=record.cursor or peer.position, resume_after=number, acknowledged=0)
             entries = cursors.with_peer_record(entries, peer.org, peer.host, record)
     return dict(entries)
 

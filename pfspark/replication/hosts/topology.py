@@ -38,6 +38,11 @@ class Hosts:
         """The other hosts that have a store in service, sorted by name."""
         return sorted({host for store, host in self.stores.items() if store not in self.retired} - {self.local})
 
+    @property
+    def retired_peers(self) -> list[str]:
+        """The other hosts whose stores are all retired, sorted by name."""
+        return sorted({*self.stores.values()} - {self.local, *self.peers})
+
     def stores_of(self, host: str) -> list[str]:
         """Return the stores of a host, including retired ones, sorted by name."""
         return sorted(store for store, owner in self.stores.items() if owner == host)
