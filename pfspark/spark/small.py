@@ -88,6 +88,11 @@ def enable_plan_cache(spark: SparkSession) -> None:
         logging.getLogger(__name__).info("Plans are not reused: Spark %s is not %sx.", spark.version, prepared.SPARK_VERSION)
 
 
+def is_classic(spark: SparkSession) -> bool:
+    """Return whether a session has its own JVM. A Spark Connect client has none, although it may offer `newSession`."""
+    return getattr(spark, "_jsc", None) is not None
+
+
 def child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:
     """Create a session with the given SQL settings on the SparkContext of `spark`."""
     child = spark.newSession()
@@ -109,7 +114,7 @@ def keeping_active_session() -> Iterator[None]:
 
 
 def _session_for_small_steps(spark: SparkSession) -> SparkSession:
-    if not hasattr(spark, "newSession"):  # Spark Connect
+    if not is_classic(spark):
         return spark
     with _LOCK:
         if spark not in _CHILDREN:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import TYPE_CHECKING
 
-from pfspark.spark.small import INTERPRETED, child_session
+from pfspark.spark.small import INTERPRETED, child_session, is_classic
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -54,7 +54,7 @@ def session_for_rows(spark: SparkSession, rows: int) -> SparkSession:
     From `BULK_ROWS` on, a session tuned for small data is replaced by a child session with code generation. Any other session
     is returned unchanged.
     """
-    return _bulk_session(spark) if rows >= BULK_ROWS and hasattr(spark, "newSession") and _has_small_settings(spark) else spark
+    return _bulk_session(spark) if rows >= BULK_ROWS and is_classic(spark) and _has_small_settings(spark) else spark
 
 
 @cache
