@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import logging
+import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TypeVar
 
@@ -25,7 +26,7 @@ from pfspark.spark import labels
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.requirements import validate_session
-from pfspark.storage import cursors
+from pfspark.storage import cursors, locations
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.ledger import ROUND_TABLES, LedgerRow, RestoredStore
 from pfspark.storage.round_commit import LedgerWriter
@@ -37,8 +38,12 @@ from pfspark.storage.tables import Tables
 logger = logging.getLogger(__name__)
 POLL_INTERVAL_S = 2.0
 """Seconds between checks for new edits and directory changes when rounds run in real time."""
-VERSION_REFRESH_ROUNDS = 100
-"""The number of rounds between refreshes of all table versions in a catalog lake."""
+REMOTE_POLL_INTERVAL_S = 30.0
+"""The same if the lake or a peer is not a local directory. Each check then lists Delta logs or queries a catalog."""
+VERSION_REFRESH_INTERVAL = timedelta(hours=1)
+"""The time between refreshes of all table versions in a lake that is not local."""
+VERSIONS_REFRESHED = "versions_refreshed"
+"""The entry of the ledger's `cursors` with the system time of the last such refresh. A colon would mark the lake as a host."""
 
 LakeVersions = tuple[Snapshot, Mapping[str, int]]
 """The snapshot of a lake's last round, and the current versions of the tables that users write."""
@@ -121,7 +126,8 @@ class Runner:
             return
         last_reported: object = None
         while True:
-            result = self._run_round(datetime.now(UTC))
+            checked_at = datetime.now(UTC)
+            result = self._run_round(checked_at)
             if result.turns:
                 yield result
                 continue
@@ -129,7 +135,7 @@ class Runner:
             if (current := (due, self.exchange.problems)) != last_reported:
                 last_reported = current
                 on_idle(due)
-            time.sleep(POLL_INTERVAL_S)
+            time.sleep(self._seconds_to_next_check(due, checked_at))
 
     @contextmanager
     def exclusive(self) -> Iterator[tuple[Head, LedgerWriter]]:
@@ -180,6 +186,14 @@ class Runner:
             not snapshot.row.next_due or self._is_idle(snapshot, snapshot.user_table_versions, end)
         )
         return is_idle and not self._has_unread(head)
+
+    def _seconds_to_next_check(self, due: Mapping[str, datetime], checked_at: datetime) -> float:
+        """Return the poll interval, or less if work is due sooner. Work that was due but did not run at `checked_at` waits."""
+        hosts = self._head.hosts.values() if self._head else ()
+        peers_are_local = all(os.path.isabs(locations.normalize_path(each.lakes[peer])) for each in hosts for peer in each.peers)
+        interval = POLL_INTERVAL_S if self.tables.local_dir is not None and peers_are_local else REMOTE_POLL_INTERVAL_S
+        now = datetime.now(UTC)
+        return min([interval, *(max((at - now).total_seconds(), 0) for at in due.values() if at > checked_at)])
 
     def _has_unread(self, head: Head) -> bool:
         return bool(exchange.peer_work(head, self.exchange.peers(head)).unread)
@@ -347,8 +361,10 @@ class Runner:
         # A catalog needs one query per table, so refresh all versions only periodically. The refresh is still needed, because
         # external maintenance removes the files of old versions. After a long pause, it may already have done so.
         digests = appended.digests | {name: digest for name, (_, digest) in removals.items()}
-        refreshes_all = tables.local_dir is not None or head.snapshot.follows_compaction or number % VERSION_REFRESH_ROUNDS == 0
-        tables_to_refresh = ROUND_TABLES if refreshes_all else digests
+        age = began - cursors.from_micros(previous.cursors.get(VERSIONS_REFRESHED, 0))
+        is_stale = tables.local_dir is None and abs(age) > VERSION_REFRESH_INTERVAL  # the clock may have been set back
+        tables_to_refresh = ROUND_TABLES if tables.local_dir is not None or is_stale else digests
+        refreshed = {VERSIONS_REFRESHED: cursors.to_micros(began)} if is_stale else {}
         edits_cursor = {} if restored else {"edits": user_versions["edits"]}  # a restore ingests nothing
         row = LedgerRow(
             round=number,
@@ -358,7 +374,7 @@ class Runner:
             began=began,
             versions={**previous.versions, **tables.versions([*tables_to_refresh, "content"]), **user_versions},
             ended=datetime.now(UTC),
-            cursors={**(new_cursors or previous.cursors), **edits_cursor},
+            cursors={**(new_cursors or previous.cursors), **edits_cursor, **refreshed},
             counts=appended.counts | {name: -rows for name, (rows, _) in removals.items()},
             next_due=next_due,
             restored=restored,

@@ -16,10 +16,10 @@ from pfspark import cli
 from pfspark.errors import DamageError, LakeError
 from pfspark.lake import Lake
 from pfspark.model.constants import RoundKind
-from pfspark.replication import loading
+from pfspark.replication import loading, runner
 from pfspark.spark.checkpoint import CHECKPOINTS
 from pfspark.spark.conversion import rows_of
-from pfspark.storage import locations, quoting, scratch, table_creation
+from pfspark.storage import cursors, locations, quoting, scratch, table_creation
 from pfspark.storage import tables as delta_tables
 from pfspark.storage.ledger import HISTORY_TABLES, LedgerRow
 from pfspark.storage.snapshot import Snapshot
@@ -163,16 +163,21 @@ def test_compacted_files_are_read_after_external_vacuum(
 ) -> None:
     """Long after the last round, external maintenance may have replaced the files of the pinned versions."""
     with Lake.open(catalog_lake, spark) as lake:
+        refreshed = lake._context.tables.snapshot().row.cursors[runner.VERSIONS_REFRESHED]
         post_and_run_round(lake)
+        assert lake._context.tables.snapshot().row.cursors[runner.VERSIONS_REFRESHED] == refreshed
         counts = {name: lake.table(name).count() for name in HISTORY_TABLES}
     for name in HISTORY_TABLES:
         vacuum_history(spark, lake, name)
     with Lake.open(catalog_lake, spark) as lake, pytest.raises(DamageError, match=r"its file .*\.parquet is missing"):
         [*lake.lines("state")]
     monkeypatch.setattr(delta_tables, "MIN_FILE_RETENTION", timedelta(0))
+    monkeypatch.setattr(runner, "VERSION_REFRESH_INTERVAL", timedelta(0))
     with Lake.open(catalog_lake, spark) as lake:
         assert {name: lake.table(name).count() for name in HISTORY_TABLES} == counts
         post_and_run_round(lake)
+        row = lake._context.tables.snapshot().row
+        assert row.cursors[runner.VERSIONS_REFRESHED] == cursors.to_micros(row.began) and not cursors.has_peers(row.cursors)
     monkeypatch.undo()
     with Lake.open(catalog_lake, spark) as lake:
         assert [*lake.lines("state")]
