@@ -28,7 +28,9 @@ def storage_risk(where: str, session: Callable[[], SparkSession]) -> str | None:
     if "://" in where and scheme in S3_SCHEMES and _has_single_driver_log_store(session(), scheme):
         return (
             f"Delta can lose commits if several Spark drivers write to {where} at once. Submit all edits and rounds from one "
-            f"driver at a time, or set spark.delta.logStore.{scheme}.impl to io.delta.storage.S3DynamoDBLogStore."
+            f"driver at a time, or set spark.delta.logStore.{scheme}.impl to io.delta.storage.S3DynamoDBLogStore, which needs "
+            "the jars io.delta:delta-storage-s3-dynamodb and com.amazonaws:aws-java-sdk-bundle, and write access to DynamoDB and "
+            "the Delta log even in readers (see `pfspark docs deployment`)."
         )
     if (
         locations.SCHEMA.fullmatch(where)

@@ -21,6 +21,8 @@ def test_s3_needs_a_multi_driver_log_store(spark: SparkSession, store: str | Non
     if store:
         spark.conf.set(setting, f"io.delta.storage.{store}")
     try:
-        assert ("can lose commits" in (storage_risk("s3a://bucket/lake", lambda: spark) or "")) == warns
+        risk = storage_risk("s3a://bucket/lake", lambda: spark) or ""
+        for part in ("can lose commits", "delta-storage-s3-dynamodb", "aws-java-sdk-bundle", "even in readers"):
+            assert (part in risk) == warns
     finally:
         spark.conf.unset(setting)
