@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import difflib
+import logging
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import chain, islice
 from typing import Any
 
+from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cntext
@@ -21,16 +23,19 @@ from pfspark.lake.planning import unique_folder
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
 from pfspark.model.paths import escape_name, slash_path, unescape_name
-from pfspark.model.units import did_you_mean
-from pfspark.query import deleted_folders, folder_refs, store_state
+from pfspark.model.units import counted, did_you_mean
+from pfspark.query import deleted_folders, folder_refs, refused_posts, store_state
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.item_lookup import SUGGESTED_NAMES
 from pfspark.replication.loading import scan
 from pfspark.rules import items
+from pfspark.rules import state as state_rules
 from pfspark.spark import limits
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
 from pfspark.spark.relation import Relation
+
+logger = logging.getLogger(__name__)
 
 
 class Folders:
@@ -173,7 +178,7 @@ class Folders:
             folder: ID or former path of the deleted folder.
             name: Name of the copy. Defaults to the original name followed by "recovered".
             as_of: Round or time to copy from. Defaults to the last round before the deletion, plus later changes at stores
-                that had not yet received the deletion.
+                that had not yet received the deletion, and the posts and modifications that were refused because of it.
             org: Organization name. Optional if the lake has only one.
             at: Time of the edit. Defaults to the system time.
 
@@ -188,7 +193,8 @@ class Folders:
         context = self._context
         org = context.resolve_org(org, store)
         target, source_round = _find_deleted(context, org, folder) if as_of is None else (folder, round_or_time(as_of))
-        versions, path = _recoverable_items(context, org, target, source_round, include_later=as_of is None)
+        content = context.tables.read("content", source_round, org).unionByName(context.tables.read("content"))
+        versions, path = _recoverable_items(context, org, target, source_round, content, include_later=as_of is None)
         rows = copying.recovery_edits(
             versions,
             org=org, store=store, name=path_segment(name or f"{path.rpartition('/')[2]} recovered"), parent=ROOT,
@@ -198,12 +204,7 @@ class Folders:
         check_edit(context, creation, "")
         edits = _spooled(evaluator, chain([creation], rows))
         edits_with_bodies = edits.frame(evaluator.spark).where("hash is not null")
-        old_content, new_content = context.tables.read("content", source_round, org), context.tables.read("content")
-        bodies = (
-            old_content.unionByName(new_content)
-            .join(edits_with_bodies.select("hash"), "hash", "left_semi")
-            .dropDuplicates(["hash"])
-        )
+        bodies = content.join(edits_with_bodies.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
         missing = edits_with_bodies.join(bodies.select("hash"), "hash", "left_anti")
         [(missing_count, example)] = missing.agg(F.count("hash"), F.min_by(F.coalesce("name", "edit_id"), "place")).collect()
         if missing_count:
@@ -218,30 +219,54 @@ class Folders:
 
 
 def _recoverable_items(
-    context: LakeContext, org: str, folder: str, as_of: When, *, include_later: bool
+    context: LakeContext, org: str, folder: str, as_of: When, content: DataFrame, *, include_later: bool
 ) -> tuple[Iterator[dict[str, Any]], str]:
-    """Return the item versions that were visible at any replica of a folder as of `as_of`, and the folder's path.
+    """Return the item versions that any replica of a folder held as of `as_of`, and the folder's path.
 
-    If `include_later` is set, changes made after that round are included.
+    If `include_later` is set, `folder` is an ID. The changes made after that round are then included, and so are the edits that
+    were refused because of the deletion if `content` has their bodies.
     """
     reader = open_reader(context, as_of, org)
-    folder_ids = sorted(folder_refs.resolve_folders(reader.replication, org, None, folder))
+    folder_ids = [folder] if include_later else sorted(folder_refs.resolve_folders(reader.replication, org, None, folder))
     keys = Relation.of(({"org": org, "folder": each} for each in folder_ids), "org string, folder string")
     state, names = reader.replication.restricted(keys), FolderNames(reader.replication, org)
     evaluator = state.evaluator
-    later_changes = evaluator.matching(
+    changes = evaluator.matching(
         scan(context.tables.snapshot(), "changes"), keys if include_later else Relation.empty(keys.columns)
     )
     after = Relation.of([{"after": reader.snapshot.row.round}], "after bigint")
-    versions = items.versions(
-        deleted_folders.merge_versions(store_state.item_versions(state), later_changes.node, after=after.node)
-    )
+    applied = state_rules.contents_of(state.node("state"), replicas=state.node("replicas"))
+    held = items.held_versions(state.node("changes"), applied=applied)
+    merged = deleted_folders.merge_versions(held, changes.node, after=after.node)
+    if include_later:
+        refused = _refused_versions(context, evaluator, keys, changes, content)
+        merged = refused_posts.added_to(merged, refused=refused, held=held)
+    versions = items.versions(merged)
     last_writer_stores = store_state.last_writer_only(state, {name: policy.conflict for name, policy in reader.policies.items()})
     winners_only = any(store in names.active_stores for store in evaluator.collect(last_writer_stores)["store"].to_pylist())
     replicas = evaluator.collect(store_state.replicas(state)).to_pylist()
     paths = sorted(names.path(row["store"], row["folder"]) for row in replicas)
+    if not paths:  # no store had a replica yet
+        latest = FolderNames(context.state(), org)
+        paths = sorted(latest.path(store, folder_ids[0]) for store in latest.active_stores)
     copies = evaluator.records(deleted_folders.versions_to_copy(versions, winners_only=winners_only), ["position"])
     return copies, next((path for path in paths if path.startswith("/")), folder)
+
+
+def _refused_versions(
+    context: LakeContext, evaluator: Evaluator, keys: Relation, changes: Relation, content: DataFrame
+) -> DataFrame:
+    """Return the refused posts and modifications of a folder as versions. Warn about those whose body is not in `content`."""
+    snapshot = context.tables.snapshot()
+    edits = evaluator.matching(refused_posts.refused_edits(evaluator, snapshot, scan(snapshot, "receipts")), keys)
+    versions = evaluator.run(refused_posts.as_versions(edits.node, changes=changes.node))
+    available = evaluator.run(deleted_folders.with_bodies(versions.node, content=Relation.lazy(content.select("hash")).node))
+    if missing := versions.estimated_rows - available.estimated_rows:
+        logger.warning(
+            "The copy lacks %s whose body maintenance has removed. Run `pfspark log edits --refused` to list refused edits.",
+            counted(missing, "refused edit"),
+        )
+    return available.node
 
 
 def _find_deleted(context: LakeContext, org: str, folder: str) -> tuple[str, int]:
@@ -263,6 +288,11 @@ def _find_deleted(context: LakeContext, org: str, folder: str) -> tuple[str, int
             for each in [folder] if is_id else folder_refs.folders_at_path(before, org, viewer, folder):
                 if row["object"] in names.ancestors(viewer, each):  # subfolders are deleted with their ancestor
                     return each, row["round"] - 1
+    if is_id:  # a subfolder that was created or moved there by a store that had not received the deletion
+        names = FolderNames(lookup.state, org)
+        ancestors = {each for viewer in names.active_stores for each in names.ancestors(viewer, folder)}
+        if rounds := [row["round"] for row in lookup.records(deletions, object=ancestors)]:
+            return folder, min(rounds) - 1
     ids = {row["name"]: row["object"] for row in lookup.first(SUGGESTED_NAMES, former_names).to_pylist()}
     detail = "" if is_plausible else " No deleted folder ever had that name."
     hint = "".join(f" Did you mean {each!r} (ID {ids[each]})?" for each in difflib.get_close_matches(_basename(folder), ids, 1))

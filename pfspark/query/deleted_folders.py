@@ -35,6 +35,12 @@ def merge_versions(versions: DataFrame, changes: DataFrame, *, after: DataFrame)
     return held.unionByName(later).dropDuplicates(list(CHANGE_KEY)).withColumn("store", F.lit(""))
 
 
+@rule(like="versions")
+def with_bodies(versions: DataFrame, *, content: DataFrame) -> DataFrame:
+    """Drop the versions that have a body which is not in `content`."""
+    return versions.join(content, "hash", "left_semi").unionByName(versions.where("hash is null"))
+
+
 @rule("versions_held", adds="position int")
 def versions_to_copy(versions: DataFrame, *, winners_only: bool) -> DataFrame:
     """Select the item versions to copy, and number them (`position`) in order of item and change number.
