@@ -6,7 +6,8 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import LIVE
-from pfspark.model.keys import FOLDER_KEY, OBJECT_KEY, REPLICA_KEY
+from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY
+from pfspark.query import refused_posts
 from pfspark.rules import items, state
 from pfspark.spark.dag import rule
 
@@ -48,6 +49,17 @@ def retained(changes: DataFrame, *, policies: DataFrame, folders: DataFrame) -> 
         "now is null or (unix_micros(now) - unix_micros(at)) / 1000000 <= coalesce(folder_retention_s, retention_s)"
     )
     return changes.join(recent.select(*OBJECT_KEY), list(OBJECT_KEY), "left_semi").select("hash")
+
+
+def recoverable(edits: DataFrame, *, receipts: DataFrame, policies: DataFrame, folders: DataFrame) -> DataFrame:
+    """Return the body hashes of the edits that a folder's deletion refused within its retention period, for `folder recover`."""
+    return retained(_as_changes(refused_posts.refusals(receipts), edits=edits), policies=policies, folders=folders)
+
+
+@rule("org string, folder string, object string, at timestamp, hash string")
+def _as_changes(refusals: DataFrame, *, edits: DataFrame) -> DataFrame:
+    bodies = edits.where("hash is not null").select(*EDIT_KEY, "hash")
+    return refusals.join(bodies, list(EDIT_KEY)).select(*FOLDER_KEY, F.col("edit_id").alias("object"), "at", "hash")
 
 
 @rule("hash string")
