@@ -181,10 +181,12 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
     )
     policies, changes, replicas = Relation.of(defaults, retention.POLICIES).node, state.node("changes"), state.node("replicas")
     folders = retention.folder_retention(state.node("folder_properties"), replicas=replicas, policies=policies)
+    edits, receipts = scan(latest, "edits").node, scan(latest, "receipts").node
     return (
         retention.retained(changes, policies=policies, folders=folders),
+        retention.recoverable(edits, receipts=receipts, policies=policies, folders=folders),
         retention.in_use(changes, state_table=state.node("state"), replicas=replicas),
-        pending_edits(scan(latest, "edits").node, receipts=scan(latest, "receipts").node),
+        pending_edits(edits, receipts=receipts),
         unpulled_bodies(head),
     )
 
