@@ -8,6 +8,7 @@ from typing import Any
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When, time_of
+from pfspark.lake.deletion_warnings import warn_about_lost_posts
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.output_schemas import JsonRecord
@@ -27,7 +28,8 @@ class Rounds:
         """Run one replication round for all organizations that have work due.
 
         An idle round commits nothing. An organization whose clock is ahead of `now` runs at its next due time.
-        A host first pulls from its peers, and logs a warning for each one that it cannot read.
+        A host first pulls from its peers, and logs a warning for each one that it cannot read. A warning is also logged
+        for each folder whose deletion discarded local posts or modifications that the deleting store had not seen.
 
         Args:
             now: Time of the round. Defaults to the system time.
@@ -45,7 +47,9 @@ class Rounds:
         """
         context = self._context
         context.runner.disconnected = frozenset(cut)
-        return context.runner.round(context.checked_time(now), dry_run=dry_run)
+        result = context.runner.round(context.checked_time(now), dry_run=dry_run)
+        warn_about_lost_posts(context, result)
+        return result
 
     def explain_round(self, now: When = None, cut: Iterable[str] = ()) -> list[JsonRecord]:
         """Return the Spark plans of gap detection and source ranking for the round that would run. Commits nothing.
@@ -101,6 +105,7 @@ class Rounds:
         count = 0
         for result in context.runner.run(end, until_quiet, by_now=until_now, on_idle=resting):
             count += 1
+            warn_about_lost_posts(context, result)
             if progress:
                 progress(result)
         return count
