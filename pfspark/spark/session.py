@@ -1,8 +1,8 @@
 """Creation of the Spark session, or reuse of an existing one.
 
 On a cluster, under `spark-submit`, with Spark Connect or if a session is already active, that session is used. It must
-support Delta and use UTC, and the only change to it is to allow reading old table versions. Otherwise a tuned local session
-is started, which binds to the loopback interface and logs to a file.
+support Delta and use UTC, and the only lasting change to it is to allow reading old table versions. Otherwise a tuned local
+session is started, which binds to the loopback interface and logs to a file.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from weakref import finalize
 
 import pyarrow as pa
 
-from pfspark.spark import limits
+from pfspark.spark import limits, row_groups
 from pfspark.spark.checkpoint import Materialized, Materializer, checkpoint
 from pfspark.spark.conversion import local_frame
 from pfspark.spark.runtime import file_systems, temp_dirs, tuning
@@ -63,8 +63,9 @@ def materialize_in_files(frame: DataFrame, parent: Path) -> Materialized:
     """Materialize in a new directory under `parent`, which is deleted when the result is no longer referenced."""
     import pyarrow.dataset as ds
 
+    options = {"parquet.block.size": str(ROW_GROUP_BYTES), **row_groups.parquet_settings(frame.schema)}
     with _new_directory(parent) as directory:
-        frame.write.mode("append").option("parquet.block.size", ROW_GROUP_BYTES).parquet(f"file:{directory}")
+        frame.write.mode("append").options(**options).parquet(f"file:{directory}")
     written = ds.dataset(directory, format=ds.ParquetFileFormat(coerce_int96_timestamp_unit="us"))
     return Materialized(_read(frame.sparkSession, directory, frame.schema), written.count_rows(), partial(_fetch, written))
 

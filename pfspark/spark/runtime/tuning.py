@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Iterator
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pfspark.spark.small import INTERPRETED, child_session, is_classic
 
@@ -30,6 +31,10 @@ BULK_ROWS = 30_000
 Measured on whole rounds, not on single steps. Small versus bulk settings: 7.5 s versus 8.1 s for 10,000 edits, 7.2 s versus
 5.9 s for 30,000, and 16 s versus 9.7 s for 100,000.
 """
+HEAP_PER_BODY_BYTE = 32
+"""The heap to allow a task for each byte of its largest body. Its buffers were measured at 12 to 25 times the body."""
+TASK_SETTINGS = ("spark.sql.files.maxPartitionNum", "spark.sql.shuffle.partitions", "spark.databricks.delta.optimize.maxThreads")
+"""The settings that limit the concurrent tasks of MERGE, DELETE and OPTIMIZE, which take no options."""
 
 
 @contextlib.contextmanager
@@ -46,6 +51,31 @@ def persisted(frame: DataFrame) -> Iterator[DataFrame]:
         yield cached
     finally:
         cached.unpersist()
+
+
+def max_tasks(spark: SparkSession, largest_body: int) -> int | None:
+    """Return how many tasks with bodies of this size fit into the heap of a local master, or None if all its threads do."""
+    jvm: Any = spark._jvm
+    runtime = jvm.java.lang.Runtime.getRuntime()
+    threads = re.match(r"local\[(\d+)", spark.sparkContext.master or "")
+    tasks = max(1, int(runtime.maxMemory()) // (HEAP_PER_BODY_BYTE * max(1, largest_body)))
+    return tasks if tasks < int(threads[1] if threads else runtime.availableProcessors()) else None
+
+
+@contextlib.contextmanager
+def limiting_tasks(spark: SparkSession, tasks: int | None) -> Iterator[None]:
+    """Limit the concurrent tasks of the Delta statements in the block, and restore the session's settings afterwards."""
+    previous = {} if tasks is None else {name: spark.conf.get(name, None) for name in TASK_SETTINGS}
+    for name in previous:
+        spark.conf.set(name, str(tasks))
+    try:
+        yield
+    finally:
+        for name, value in previous.items():
+            if value is None:
+                spark.conf.unset(name)
+            else:
+                spark.conf.set(name, value)
 
 
 def session_for_rows(spark: SparkSession, rows: int) -> SparkSession:
