@@ -26,7 +26,7 @@ from pfspark.storage.hard_links import require_hard_links
 
 if TYPE_CHECKING:
     import pyarrow.dataset as ds
-    from deltalake import CommitProperties, DeltaTable, PostCommitHookProperties
+    from deltalake import CommitProperties, DeltaTable, PostCommitHookProperties, WriterProperties
 
 logger = logging.getLogger(__name__)
 
@@ -103,9 +103,20 @@ def append_once(table_dir: Path, rows: pa.Table, user_metadata: str, app: str, n
 def _append(table_dir: Path, table: DeltaTable, rows: pa.Table, properties: CommitProperties) -> None:
     from deltalake import write_deltalake
 
-    mode, hooks = _schema_mode(table, rows), _no_hooks()
-    write_deltalake(table, rows, mode="append", schema_mode=mode, commit_properties=properties, post_commithook_properties=hooks)
+    write_deltalake(
+        table, rows, mode="append", schema_mode=_schema_mode(table, rows), writer_properties=_row_group_limit(rows),
+        commit_properties=properties, post_commithook_properties=_no_hooks(),
+    )  # fmt: skip
     _after_commit(table_dir, table)
+
+
+def _row_group_limit(rows: pa.Table) -> WriterProperties | None:
+    """Split a large append into row groups that Spark can decode at once. delta-rs limits them only by their row count."""
+    from deltalake import WriterProperties
+
+    if (size := rows.get_total_buffer_size()) <= limits.MAX_BYTES:
+        return None
+    return WriterProperties(max_row_group_size=max(1, rows.num_rows * limits.MAX_BYTES // size), compression="SNAPPY")
 
 
 def last_transaction(table_dir: Path, app: str) -> int:
@@ -254,6 +265,17 @@ def measure(table_dir: Path, version: int | None) -> tuple[int, int] | None:
     return None
 
 
+def maximum(table_dir: Path, version: int | None, column: str) -> int | None:
+    """Return the largest value of an integer column from a table's log, 0 if it is empty, or None if statistics are missing."""
+    with attempt("read the statistics of", table_dir), open_table(table_dir, version) as table:
+        files = pa.table(table.get_add_actions(flatten=True))
+        if not files.num_rows:
+            return 0
+        if (name := f"max.{column}") in files.column_names and not files[name].null_count:
+            return int(pc.max(files[name]).as_py())
+    return None
+
+
 def file_count(table_dir: Path) -> int:
     """Return the number of data files of a table, or 0 if its log cannot be read."""
     with attempt("count the files of", table_dir), open_table(table_dir) as table:
@@ -386,7 +408,10 @@ def create(
         log.rmdir()  # Spark would take it for an existing table
         raise
     with_comments = pa.schema([field.with_metadata({"comment": comments[field.name]}) for field in schema])
-    DeltaTable.create(table_dir, Schema.from_arrow(with_comments), description=description, configuration=dict(properties))
+    DeltaTable.create(
+        table_dir, Schema.from_arrow(with_comments), description=description, configuration=dict(properties),
+        raise_if_key_not_exists=False,
+    )  # fmt: skip
 
 
 def _conform(rows: pa.Table, schema: pa.Schema) -> pa.Table:

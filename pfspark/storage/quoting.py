@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 
 def identifier(*parts: str) -> str:
@@ -27,3 +27,9 @@ def in_list(column: str, values: Iterable[str]) -> str:
     """Return an SQL `IN` condition. The values are hex-encoded, so they cannot break out of their quotes."""
     literals = [f"CAST(X'{text.encode().hex()}' AS STRING)" for text in values]
     return f"{column} IN ({', '.join(literals)})"
+
+
+def table_properties(properties: Mapping[str, str]) -> str:
+    """Return a TBLPROPERTIES clause."""
+    pairs = ", ".join(f"{literal(key)} = {literal(value)}" for key, value in properties.items())
+    return f"TBLPROPERTIES ({pairs})"

@@ -22,7 +22,7 @@ from weakref import ref
 
 from pyspark.errors import PySparkException
 
-from pfspark.spark import spill
+from pfspark.spark import row_groups, spill
 from pfspark.spark.checkpoint import Materialized, Materializer, fetch_if_small
 from pfspark.spark.runtime import file_systems, tuning
 from pfspark.storage.failures import SPARK_ERRORS
@@ -88,7 +88,7 @@ class Scratch:
             frame.write.format("delta").saveAsTable(tables.name(name))
             stored = frame.sparkSession.table(tables.name(name))
         else:
-            frame.write.parquet(_path(tables, name))
+            frame.write.options(**row_groups.parquet_settings(frame.schema)).parquet(_path(tables, name))
             stored = frame.sparkSession.read.schema(frame.schema).parquet(_path(tables, name))
         materialized = Materialized(stored, stored.count(), partial(fetch_if_small, stored))
         self._stored[name] = ref(materialized)

@@ -14,7 +14,8 @@ from pyspark.errors import PySparkException
 
 from pfspark.errors import LakeError
 from pfspark.model.schemas import TABLES
-from pfspark.spark.conversion import arrow_schema_of
+from pfspark.spark import row_groups
+from pfspark.spark.conversion import arrow_schema_of, schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, delta_rs_cache, quoting, sidecar_files
 from pfspark.storage.failures import SPARK_ERRORS, damage_error, is_missing, read_error, write_error
@@ -44,8 +45,8 @@ def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
         "delta.checkpointInterval": "100",
         **retention,
         "delta.enableChangeDataFeed": str(name == "edits").lower(),
+        **row_groups.parquet_settings(schema_of(name)),
     }
-    properties_sql = ", ".join(f"{quoting.literal(key)} = {quoting.literal(value)}" for key, value in properties.items())
     try:
         if (table_dir := tables.local_path(name)) and not table_dir.exists():
             comments = {each.name: each.description for each in table.columns}
@@ -57,7 +58,7 @@ def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
         _create_with_spark(
             tables,
             name,
-            f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} TBLPROPERTIES ({properties_sql})",
+            f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} {quoting.table_properties(properties)}",
         )
     except Exception as error:
         if isinstance(error, LakeError) or not (isinstance(error, SPARK_ERRORS) or is_storage_error(error)):
@@ -72,7 +73,7 @@ def add_tables(tables: TableIO, names: Iterable[str]) -> None:
         LakeError: If a name is taken by something else, in which case nothing is created, or a table cannot be written.
     """
     missing = [name for name in names if not _already_exists(tables, name)]
-    retention = {key: value for key, value in _properties(tables, LEDGER).items() if key in RETENTION}
+    retention = {key: value for key, value in tables.properties(LEDGER).items() if key in RETENTION}
     for name in missing:
         tables.hook(f"before creating {name}")
         _create(tables, name, retention)
@@ -120,16 +121,6 @@ def _already_exists(tables: TableIO, name: str) -> bool:
     if columns and columns != TABLES[name].names:
         raise name_taken(tables, name)
     return bool(columns)
-
-
-def _properties(tables: TableIO, name: str) -> dict[str, str]:
-    if table_dir := tables.local_path(name):
-        with attempt("read the properties of", table_dir), delta_rs_cache.open_table(table_dir) as table:
-            return dict(table.metadata().configuration)
-    try:
-        return {row["key"]: row["value"] for row in tables.spark.sql(f"SHOW TBLPROPERTIES {tables.name(name)}").collect()}
-    except SPARK_ERRORS as error:
-        raise read_error(tables.where, name, error) from error
 
 
 def _create_with_spark(tables: TableIO, name: str, definition: str) -> None:

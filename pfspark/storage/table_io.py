@@ -12,7 +12,7 @@ import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from threading import Lock
 from typing import Any
@@ -26,11 +26,12 @@ from pyspark.sql import functions as F
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.schemas import ADDED_COLUMNS, TABLES
-from pfspark.spark import limits
+from pfspark.spark import limits, row_groups
 from pfspark.spark.conversion import Session, arrow_schema_of, schema_of
-from pfspark.spark.runtime.file_systems import files_are_local
+from pfspark.spark.runtime.file_systems import executors_are_local, files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.requirements import prepare_session, require_arrow
+from pfspark.spark.runtime.tuning import limiting_tasks, max_tasks
 from pfspark.spark.spill import to_frame
 from pfspark.spark.threads import inheriting_thread_pool
 from pfspark.storage import delta_log, delta_rs, delta_rs_cache, locations, quoting
@@ -46,7 +47,7 @@ from pfspark.storage.failures import (
     short_cause,
     write_error,
 )
-from pfspark.storage.fallback import DeltaRsUnsupportedError, is_storage_error
+from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, CachedLedger
 from pfspark.storage.locks import lock, open_lock_file, unlock
 from pfspark.storage.sidecar_files import APPEND_LOCK
@@ -80,6 +81,10 @@ def _is_append_only(commit: Mapping[str, Any]) -> bool:
     return commit["operation"] in APPEND_OPERATIONS and not _overwrites(commit)
 
 
+def _has_bodies(name: str) -> bool:
+    return name in TABLES and row_groups.has_bodies(schema_of(name))  # maintenance also handles a table of an older format
+
+
 class TableIO(WithAliases):
     """Reader and writer for the tables of one lake, in a directory or a catalog schema."""
 
@@ -101,6 +106,7 @@ class TableIO(WithAliases):
         self._spark = spark if callable(spark) else prepare_session(spark)
         self._cached_ledger: tuple[tuple[int, delta_rs_cache.Fingerprint | None], CachedLedger] | None = None
         """The cached ledger, with its version and the fingerprint of that commit."""
+        self._limited_tables: set[str] = set()
         self._session_lock = Lock()
         self.hook = hook
         location = os.fspath(where)
@@ -191,6 +197,49 @@ class TableIO(WithAliases):
         table_names = list(names)
         with self.threads() as threads:
             return dict(zip(table_names, threads.map(self.version, table_names), strict=True))
+
+    def properties(self, name: str) -> dict[str, str]:
+        """Return the properties of a table.
+
+        Raises:
+            LakeError: If the table cannot be read.
+        """
+        if table_dir := self.local_path(name):
+            with attempt("read the properties of", table_dir), delta_rs_cache.open_table(table_dir) as table:
+                return dict(table.metadata().configuration)
+        try:
+            return {row["key"]: row["value"] for row in self.spark.sql(f"SHOW TBLPROPERTIES {self.name(name)}").collect()}
+        except SPARK_ERRORS as error:
+            raise read_error(self.where, name, error) from error
+
+    def _limit_row_groups(self, name: str) -> None:
+        """Before Spark writes bodies, add the Parquet settings that a table from an older release lacks."""
+        if not _has_bodies(name) or name in self._limited_tables:
+            return
+        settings = row_groups.PARQUET_SETTINGS
+        try:
+            if missing := {key: settings[key] for key in sorted(settings.keys() - self.properties(name).keys())}:
+                with self._append_lock(name):
+                    self.spark.sql(f"ALTER TABLE {self.name(name)} SET {quoting.table_properties(missing)}")
+        except (LakeError, *SPARK_ERRORS) as error:  # a user may be allowed to write the table, but not to alter it
+            logger.warning("Large bodies may need more memory: cannot set the properties of `%s`: %s", name, short_cause(error))
+        self._limited_tables.add(name)
+
+    def _max_tasks(self, name: str, version: int | None = None) -> int | None:
+        """Return how many tasks may hold the table's bodies at once, or None for no limit. A cluster has its own memory."""
+        if not _has_bodies(name) or not executors_are_local(self.spark):
+            return None
+        largest = delta_rs.maximum(table_dir, version, "size") if (table_dir := self.local_path(name)) else None
+        if largest is None:
+            try:
+                with suppress_error_logs():
+                    [(largest,)] = self.spark.sql(f"SELECT max(size) FROM {self._name_at(name, version)}").collect()
+            except SPARK_ERRORS as error:  # the read that follows reports the damage
+                logger.info("Cannot find the largest body in %s: %r", self.where, error)
+        return max_tasks(self.spark, largest or 0)
+
+    def _name_at(self, name: str, version: int | None) -> str:
+        return self.name(name) + ("" if version is None else f" VERSION AS OF {version}")
 
     def threads(self) -> ThreadPoolExecutor:
         """Return a thread pool for concurrent table operations. Spark jobs in it inherit the caller's properties."""
@@ -296,6 +345,8 @@ class TableIO(WithAliases):
         Raises:
             LakeError: If the rows cannot be written, in which case none are committed.
         """
+        if isinstance(rows, DataFrame):
+            self._limit_row_groups(name)
         with self._append_lock(name), self._cleanup_on_failure(name):
             precondition()
             if self.uses_delta_rs and not isinstance(rows, DataFrame):
@@ -329,40 +380,56 @@ class TableIO(WithAliases):
 
     def delete(self, name: str, condition: str) -> None:
         """Delete the rows that match an SQL condition. Put stored values into it only through `quoting.in_list`."""
+        self._limit_row_groups(name)
         with self._append_lock(name):
-            self._run_with_retry(name, lambda: self.spark.sql(f"DELETE FROM {self.name(name)} WHERE {condition}"))
+            self._modify(name, self.spark, f"DELETE FROM {self.name(name)} WHERE {condition}")
 
     def delete_matching(self, name: str, keys: DataFrame, condition: str) -> int:
         """Delete the rows that match a row of `keys` and satisfy `condition` in one commit, and return their number."""
         view_name = f"pfspark_{name}_to_delete"
         join = " AND ".join(f"{name}.{column} = {view_name}.{column}" for column in keys.columns)
         statement = f"MERGE INTO {self.name(name)} AS {name} USING {view_name} ON {join} AND {condition} WHEN MATCHED THEN DELETE"
+        self._limit_row_groups(name)
         with self._append_lock(name):
             keys.createOrReplaceTempView(view_name)
             try:
-                return int(self._run_with_retry(name, lambda: keys.sparkSession.sql(statement).collect()[0]["num_deleted_rows"]))
+                return int(self._modify(name, keys.sparkSession, statement).collect()[0]["num_deleted_rows"])
             finally:
                 keys.sparkSession.catalog.dropTempView(view_name)
 
     def optimize_and_vacuum(self, name: str, *, optimize: bool = True) -> bool:
         """Compact and vacuum a table. Return False if a step was skipped because only the table's catalog may run it."""
+        self._limit_row_groups(name)
         with self._append_lock(name):
             if (
                 (table_dir := self.local_path(name))
                 and delta_rs.fits_in_memory(table_dir)
+                and self._fits_in_one_row_group(name)
                 and delta_rs.optimize_and_vacuum(table_dir, optimize=optimize)
             ):
                 return True
             complete = True
             for statement in ("OPTIMIZE", "VACUUM") if optimize else ("VACUUM",):
                 try:
-                    self._run_with_retry(name, partial(self.spark.sql, f"{statement} {self.name(name)}"))
+                    self._modify(name, self.spark, f"{statement} {self.name(name)}")
                 except LakeError as error:
                     if not is_blocked_by_catalog(error.__cause__):
                         raise
                     logger.info("Skipping %s of the catalog-managed table %s: %r", statement, name, error.__cause__)
                     complete = False
             return complete
+
+    def _fits_in_one_row_group(self, name: str) -> bool:
+        """Return whether Spark could still read the table if delta-rs compacted it, which merges row groups of any size."""
+        if not _has_bodies(name):
+            return True
+        sizes = self.arrow(name, columns=["size"])
+        return sizes is not None and pc.sum(sizes["size"], min_count=0).as_py() <= limits.MAX_BYTES
+
+    def _modify(self, name: str, spark: SparkSession, statement: str) -> Any:
+        """Run an SQL statement that rewrites files of a table, with no more tasks at once than its bodies allow."""
+        with limiting_tasks(spark, self._max_tasks(name)):
+            return self._run_with_retry(name, lambda: spark.sql(statement))
 
     def _run_with_retry(self, name: str, statement: Callable[[], Any]) -> Any:
         """Run a statement that modifies a table and return its result, retrying after conflicts with concurrent appends.
@@ -447,10 +514,9 @@ class TableIO(WithAliases):
 
     def read_raw(self, name: str, version: int | None = None) -> DataFrame:
         """Return all rows of a table, including uncommitted ones."""
-        query = f"SELECT * FROM {self.name(name)}" + ("" if version is None else f" VERSION AS OF {version}")
         try:
             with suppress_error_logs():
-                rows = self.spark.sql(query)
+                rows = self.spark.sql(f"SELECT * FROM {self._name_at(name, version)}")
         except SPARK_ERRORS as error:
             damaged_files = self.damaged_log_files(name)
             if damaged_files or (self.local_dir is not None and not isinstance(error, PySparkException)):
@@ -458,6 +524,8 @@ class TableIO(WithAliases):
             if isinstance(error, PySparkException):
                 raise
             raise as_damage_error(error) or read_error(self.where, name, error) from error  # such as unreachable storage
+        if tasks := self._max_tasks(name, version):
+            rows = rows.coalesce(tasks)
         absent_columns = [column for column in ADDED_COLUMNS.get(name, ()) if column not in rows.columns]
         if not absent_columns:  # Spark Connect rejects withColumns({})
             return rows
