@@ -7,11 +7,13 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
+import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.replication.loading import scan
 from pfspark.rules import transfer
+from pfspark.spark import limits
 from pfspark.spark.conversion import struct
 from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.relation import Relation
@@ -19,6 +21,7 @@ from pfspark.storage.snapshot import Snapshot
 
 HASHES = struct(transfer.HASHES)
 LOCATIONS = struct("hash string, at timestamp")
+SIZED_LOCATIONS = struct("hash string, at timestamp, size bigint")
 
 
 def content_of(snapshot: Snapshot) -> Relation:
@@ -34,7 +37,7 @@ def stored_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) ->
 def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, *, dry_run: bool = False) -> Relation:
     """Append the intact bodies with these `hashes` to the target lake, in one commit. Return the hashes that were not copied.
 
-    More than `PUSHED_KEYS` bodies of a large table are read, verified and written in a single pass on the executors.
+    Bodies of a large table are read, verified and written in a single pass on the executors, unless they are few and small.
 
     Raises:
         LakeError: If the source cannot be read or the target cannot be written. Nothing is appended.
@@ -46,16 +49,19 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     if content.is_cached:
         return _copy_materialized(evaluator, content, target, hashes, dry_run=dry_run)
     # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
-    locations, is_bulk = content.select(LOCATIONS), hashes.estimated_rows > PUSHED_KEYS
-    locations = locations if is_bulk else evaluator.matching(locations, hashes)
-    availability = evaluator.run(transfer.survey_bodies(hashes.node, content=locations.node))
+    is_bulk = hashes.estimated_rows > PUSHED_KEYS
+    locations = content if is_bulk else evaluator.run(evaluator.matching(content.select(SIZED_LOCATIONS), hashes).node)
+    availability = evaluator.run(transfer.survey_bodies(hashes.node, content=locations.select(LOCATIONS).node))
     total = evaluator.run(transfer.wanted_total(availability.node))
     if total.is_empty:
         return hashes
     [span] = evaluator.collect(total).to_pylist()
     candidates = _filtered(content, partial(_added_between, first=span["first"], last=span["last"]))
-    if dry_run or not is_bulk:
+    if dry_run or (not is_bulk and _can_fetch(evaluator, locations)):
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
+    if not is_bulk:
+        copied = _verify_and_append(evaluator, evaluator.matching(candidates, hashes).node, target)
+        return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
     surplus = evaluator.run(transfer.surplus_hashes(availability.node, total=total.node))
     copied = _verify_and_append(evaluator, _wanted_candidates(evaluator, candidates, hashes, surplus), target)
     if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
@@ -63,11 +69,17 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
 
 
+def _can_fetch(evaluator: Evaluator, locations: Relation) -> bool:
+    """Return whether these bodies would move to the driver when materialized, from where they are appended faster."""
+    return bool(pc.sum(evaluator.collect(locations)["size"], min_count=0).as_py() <= limits.FETCH_BYTES)
+
+
 def _copy_materialized(
     evaluator: Evaluator, candidates: Relation, target: Snapshot, hashes: Relation, *, dry_run: bool
 ) -> Relation:
     """Materialize the intact bodies with these hashes and append them. Return the other hashes."""
-    intact = evaluator.run(_verified(evaluator.matching(candidates, hashes).node, datetime.now(UTC)))
+    verified = _verified(evaluator.matching(candidates, hashes).node, datetime.now(UTC))
+    intact = evaluator.run(evaluator.plan(verified).select(HASHES).node if dry_run else verified)
     if not dry_run and not intact.is_empty:
         target.tables.append("content", evaluator.frame(intact) if intact.rows is None else intact.rows)
     return evaluator.run(transfer.absent_bodies(hashes.node, present=intact.select(HASHES).node))
