@@ -6,7 +6,7 @@ import errno
 import sys
 
 from pfspark.cli import daemon
-from pfspark.errors import PfsparkError, SparkStartError, UsageError
+from pfspark.errors import LakeError, PfsparkError, SparkStartError, UsageError
 from pfspark.model.units import short_repr
 
 INTERRUPTED = daemon.INTERRUPTED
@@ -42,7 +42,7 @@ def is_interrupt(error: BaseException | None) -> bool:
 def translate(error: BaseException) -> PfsparkError | None:
     """Return the PfsparkError that explains an error, or None if it is unexpected.
 
-    Recognizes a missing Spark installation, an overlong path, a damaged lake and a JVM that has exited.
+    Recognizes a missing Spark installation, an overlong path, a damaged or inaccessible file, and a JVM that has exited.
     """
     if isinstance(error, PfsparkError):
         return error
@@ -54,9 +54,11 @@ def translate(error: BaseException) -> PfsparkError | None:
     if not isinstance(error, Exception) or "pyspark" not in sys.modules:
         return None
     from pfspark.spark.session import jvm_has_exited
-    from pfspark.storage.failures import as_damage_error
+    from pfspark.storage.failures import as_damage_error, read_cause, unreadable_file
 
     from_spark = type(error).__module__.startswith(("py4j", "pyspark"))
     if from_spark and (damaged := as_damage_error(error)):
         return damaged
+    if from_spark and unreadable_file(error):
+        return LakeError(f"The {read_cause(error)}. Fix the cause and try again.")
     return SparkStartError(JVM_EXITED_MESSAGE) if (from_spark or isinstance(error, OSError)) and jvm_has_exited() else None

@@ -5,11 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import BrokenExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
-
-from py4j.protocol import Py4JError, Py4JNetworkError
 
 from pfspark.errors import LakeError, ViolationError
 from pfspark.model.keys import REPLICA_KEY
@@ -19,8 +17,7 @@ from pfspark.replication.recovery import admit
 from pfspark.replication.state import ReplicationState
 from pfspark.replication.state_table import combine_updates
 from pfspark.spark.relation import ArrowTables, Relation
-from pfspark.spark.session import jvm_has_exited
-from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
+from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, error_text, short_cause
 
 
 def execute_round(
@@ -68,28 +65,18 @@ def reporting_failures() -> Iterator[None]:
     try:
         yield
     except (*SPARK_ERRORS, OSError, BrokenExecutor) as error:
-        damaged = as_damage_error(Exception(_error_text(error)))  # a missing scratch file is no damage to the lake
+        damaged = as_damage_error(error)  # a missing scratch file is no damage to the lake
         raise damaged if damaged and damaged.table in TABLES else _round_failed(error) from error
 
 
 def _round_failed(error: BaseException) -> LakeError:
     """Return a LakeError with the line of the JVM's error output that states the cause."""
-    text = _error_text(error)
+    text = error_text(error)
     match = re.search(r"\[[A-Z][A-Z0-9_.]+\].*", text) or re.search(r"(?m)^(?!An error occurred)[:\s]*(\S.*)", text)
     summary = match[match.lastindex or 0][:300].rstrip(". ") if match else type(error).__name__
+    if (cause := short_cause(error)) not in summary and summary not in cause:  # a failed task names only the file
+        summary = f"{summary} ({cause})"
     return LakeError(f"The round failed: {summary}. It was not committed, and the lake is unchanged. Run it again.")
-
-
-def _error_text(error: BaseException) -> str:
-    """Return the error's message. If the JVM has exited, there is none, and the usual cause is a lack of memory."""
-    was_cut_off = type(error) is Py4JError and jvm_has_exited()  # a call that was in progress has no more specific error
-    with suppress(Py4JError, OSError):  # formatting a Java exception calls the JVM
-        if not was_cut_off and not isinstance(error, (Py4JNetworkError, ConnectionError, BrokenExecutor)):
-            return str(error)
-    return (
-        f"The JVM exited ({type(error).__name__}), possibly because it ran out of memory. To increase the heap, set "
-        "PFSPARK_MEMORY=4g or higher"
-    )
 
 
 def _violation_error(first: Mapping[str, Any], count: int) -> ViolationError:

@@ -1,0 +1,94 @@
+"""Classification of Spark's read errors, on imitated messages."""
+
+from __future__ import annotations
+
+import pytest
+from py4j.protocol import Py4JNetworkError
+from pyspark.errors import PySparkException
+
+from pfspark.cli.exit_codes import translate
+from pfspark.replication.hosts.peers import Peer, unreachable
+from pfspark.storage.cursors import PeerRecord
+from pfspark.storage.failures import as_damage_error, is_process_failure, read_error
+
+FILE = "s3a://mail/Forbidden/content/part-0.parquet"
+
+
+def failed_read(kind, *causes, wording="Encountered error", file=FILE):
+    frame = "\n\tat org.apache.parquet.hadoop.ParquetFileReader.readFooter(ParquetFileReader.java:1)"
+    return PySparkException(
+        f"[FAILED_READ_FILE.{kind}] {wording} while reading file {file}. SQLSTATE: KD001"
+        + "".join(f"\nCaused by: {cause}{frame}" for cause in causes)
+    )
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        failed_read("FILE_NOT_EXIST"),
+        failed_read("DBR_FILE_NOT_EXIST", wording="Error"),
+        failed_read("CANNOT_READ_FILE_FOOTER", f"java.lang.RuntimeException: {FILE} is not a Parquet file."),
+        failed_read("NO_HINT", "org.apache.hadoop.fs.ChecksumException: Checksum error"),
+        failed_read("NO_HINT", "org.apache.parquet.io.ParquetDecodingException: Failed to read 4 bytes"),
+        failed_read("NO_HINT", "java.lang.IllegalArgumentException: bitWidth must be >= 0"),
+    ],
+)
+def test_missing_or_corrupt_file_is_damage(error):
+    damage = as_damage_error(error)
+    assert (damage.table, damage.file) == ("content", "part-0.parquet")
+
+
+@pytest.mark.parametrize(
+    ("kind", "causes", "reported"),
+    [
+        ("NO_HINT", ["java.net.SocketTimeoutException: Read timed out"], "Read timed out"),
+        ("NO_HINT", ["org.apache.parquet.io.ParquetDecodingException: page", "java.net.SocketException: Broken"], "Broken"),
+        ("NO_HINT", ["org.apache.hadoop.fs.s3a.AWSBadRequestException: The provided token has expired."], "token has expired"),
+        ("CANNOT_READ_FILE_FOOTER", ["java.nio.file.AccessDeniedException: 403"], "AccessDeniedException"),
+        ("FILE_NOT_EXIST", [f"java.io.FileNotFoundException: {FILE} (Permission denied)"], "Permission denied"),
+        ("NO_HINT", ["java.io.IOException: unheard of"], "unheard of"),
+    ],
+)
+def test_inaccessible_file_is_no_damage_and_has_a_clear_error(kind, causes, reported):
+    error = failed_read(kind, *causes)
+    assert as_damage_error(error) is None
+    message = str(translate(error))
+    assert message.startswith(f"The file {FILE} cannot be read: ") and reported in message
+
+
+@pytest.mark.parametrize(
+    ("error", "is_local"),
+    [
+        (Py4JNetworkError("Answer from Java side is empty"), True),
+        (ConnectionRefusedError(111, "Connection refused"), True),
+        (failed_read("NO_HINT", "java.lang.OutOfMemoryError: Java heap space"), True),
+        (ConnectionAbortedError(103, "Software caused connection abort", "/mnt/paris"), False),
+        (failed_read("NO_HINT", "java.net.ConnectException: Connection refused"), False),
+    ],
+)
+def test_failure_of_the_process_is_recognized(error, is_local):
+    assert is_process_failure(error) == is_local
+
+
+def test_file_comes_from_the_parameters_and_table_from_the_caller():
+    path = "abfss://unity/tables/7f3a/part%200.parquet"
+    error = PySparkException("Reworded", errorClass="FAILED_READ_FILE.FILE_NOT_EXIST", messageParameters={"path": path})
+    damage = as_damage_error(error, "content")
+    assert (damage.table, damage.file) == ("content", "part 0.parquet")
+    assert as_damage_error(failed_read("FILE_NOT_EXIST", file="file:///lake/state/0.parquet"), "content").table == "state"
+
+
+@pytest.mark.parametrize(
+    ("message", "connector"),
+    [
+        ("java.lang.ClassNotFoundException: Class org.apache.hadoop.fs.s3a.S3AFileSystem not found", "hadoop-aws"),
+        ("ClassNotFoundException: Class org.apache.hadoop.fs.azurebfs.SecureAzureBlobFileSystem not found", "hadoop-azure"),
+        ("ClassNotFoundException: Class com.google.cloud.hadoop.fs.gcs.GoogleHadoopFileSystem not found", "gcs-connector"),
+        ('org.apache.hadoop.fs.UnsupportedFileSystemException: No FileSystem for scheme "gs"', "gcs-connector"),
+    ],
+)
+def test_missing_connector_is_named(message, connector):
+    error = read_error("url", "rounds", cause := PySparkException(message))
+    error.__cause__ = cause
+    warning = unreachable(Peer("main", "paris", "url", PeerRecord()), error).error
+    assert f"Spark lacks the connector {connector}; `pfspark docs deployment`" in warning
