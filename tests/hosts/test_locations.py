@@ -98,6 +98,8 @@ def test_host_in_a_catalog_schema(spark, tmp_path, caplog):
         with two_hosts(spark, tmp_path, schema) as sites:
             exchange_mail(sites)
             assert failed_checks(sites["redmond"]) == set()
+            sites["paris"].store("PFS2", preferred=True)  # a remote directory is read as of the peer's last round
+            assert [each["differences"] for each in sites["redmond"].hosts()] == [[], []]
     finally:
         spark.sql(f"DROP SCHEMA IF EXISTS {schema} CASCADE")
     assert host_warnings(caplog) == []

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import hashlib
 import os
+import random
+import shutil
 from datetime import timedelta
 
 import pyarrow.compute as pc
 import pytest
 
+from pfspark.errors import DamageError, LakeError
 from pfspark.lake import Lake
+from pfspark.replication.execution import reporting_failures
+from pfspark.replication.hosts.access import PeerError, read_peer
 from pfspark.replication.hosts.bodies import HASHES, copy_bodies
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.conversion import rows_of, schema_of
 from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.relation import Relation
+from pfspark.spark.spill import materialize_in_files
 from pfspark.storage.tables import Tables
 from tests.support.hosts import START, THREE, TWO, Sites, declaration, named
-from tests.support.lakes import assert_state_is_consistent, failed_checks
+from tests.support.lakes import assert_state_is_consistent, failed_checks, small_disk
 
 FOLDERS = {"/Sales": ["PFS1", "PFS2", "PFS3"], "/Legal": ["PFS1", "PFS2"]}
 
@@ -238,3 +244,68 @@ def test_single_lake_becomes_a_host_and_fills_a_second_site(spark, tmp_path):
         assert sites.bodies("PFS2", "/Sales") == named("old")
         assert [sites[host].status()["converged"] for host in TWO] == [True, True]
         assert failed_checks(sites["paris"]) == set()
+
+
+def new_file(sites, host, table):
+    return max((sites.path(host) / table).glob("*.parquet"), key=lambda file: file.stat().st_mtime_ns)
+
+
+@pytest.mark.integration
+def test_peer_that_stalls_during_a_copy_keeps_its_cursor(sites, caplog, monkeypatch):
+    sites.post("PFS1", "/Sales", "c")
+    sites.step("redmond")
+    blocking = new_file(sites, "redmond", "content")
+    intact = blocking.read_bytes()
+    blocking.unlink()
+    os.mkfifo(blocking)
+    try:
+        with monkeypatch.context() as patch:
+            patch.setenv("PFSPARK_PEER_TIMEOUT", "8s")
+            sites.post("PFS2", "/Sales", "local")
+            assert sites.step("paris") == 1
+            sites.step("paris")
+    finally:
+        writer = os.open(blocking, os.O_RDWR)
+        blocking.unlink()
+        blocking.write_bytes(intact)
+        os.close(writer)
+    first, second = (each for each in caplog.messages if "Host redmond is unreachable" in each)
+    assert "made no progress for 8s" in first and "is still blocked" in second
+    sites.step("paris")
+    assert (sites.bodies("PFS2", "/Sales"), refusals(sites["paris"])) == (named("a", "b", "c", "local"), [])
+
+
+@pytest.mark.integration
+def test_full_disk_during_a_pull_fails_the_round(template, tmp_path, caplog):
+    with small_disk(tmp_path / "disk", 32 << 20) as disk, template.copy(disk) as sites:
+        sites["redmond"].post("PFS1", "/Sales", random.Random(0).randbytes(2 << 20), name="large", at=sites.now)
+        sites.step("redmond")
+        (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - (1 << 20)))
+        with pytest.raises(LakeError, match=r"`content` in \S+/paris could not be written: No space left on device") as raised:
+            sites.step("paris")
+        assert raised.value.exit_code == 1 and not caplog.messages
+        (disk / "filler").unlink()
+        sites.step("paris")
+        assert [name for name, body in sites.bodies("PFS2", "/Sales") if body] == ["a", "b", "large"]
+
+
+@pytest.mark.integration
+def test_failure_of_a_spark_job_is_attributed_to_the_lake_that_caused_it(sites, tmp_path):
+    runner = sites["paris"]._context.runner
+    local, peer = runner.tables, runner.exchange.peers(runner.head())[0]
+
+    def bodies_of(host):
+        return sites.spark.read.schema(schema_of("content")).parquet(str(new_file(sites, host, "content")))
+
+    local_bodies, peer_bodies = bodies_of("paris"), bodies_of("redmond")
+    with small_disk(tmp_path / "scratch", 4096) as full, pytest.raises(LakeError, match=r"round failed: .*No space left"):
+        (full / "filler").write_bytes(bytes(4096))
+        with reporting_failures():
+            read_peer(local, peer, lambda: materialize_in_files(peer_bodies, full))
+    for host in ("paris", "redmond"):
+        file = new_file(sites, host, "content")
+        file.write_bytes(bytes(file.stat().st_size))
+    with pytest.raises(PeerError, match=r"^file \S+/redmond/content/\S+ is missing or corrupt$"):
+        read_peer(local, peer, lambda: local.append("content", peer_bodies))
+    with pytest.raises(DamageError, match=r"`content` in \S+/paris cannot be read"), reporting_failures():
+        read_peer(local, peer, local_bodies.toArrow)

@@ -10,19 +10,22 @@ from datetime import UTC, datetime
 from functools import partial
 
 from pfspark.model.constants import MIN_TIME, Entry
+from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
 from pfspark.replication.hosts import rejoining
-from pfspark.replication.hosts.peers import READ_ERRORS, Peer, PeerReader, unreachable
+from pfspark.replication.hosts.access import PeerError, committed_state, read_peer
+from pfspark.replication.hosts.peers import Peer, PeerReader, unreachable
 from pfspark.replication.hosts.pull import MESSAGES, Offer, Pulled, Puller
-from pfspark.replication.loading import load_state
 from pfspark.replication.scheduling import PeerWork
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.rules import state as state_rules
 from pfspark.rules import status, transfer, transitions
+from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
-from pfspark.storage.failures import short_cause
+from pfspark.storage.snapshot import Snapshot
+from pfspark.storage.table_io import TableIO
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
@@ -86,50 +89,44 @@ class Exchange:
             logger.warning("%s", problem)
         self._warnings[peer.org, peer.host] = problems
 
-    def _mark_failed(self, peer: Peer, error: BaseException) -> None:
+    def _mark_failed(self, peer: Peer, error: PeerError) -> None:
         """Treat a peer as unreachable for a while, because reading its tables failed."""
-        cause = short_cause(error)
+        cause = str(error)
         self._failed[peer.org, peer.host] = time.monotonic() + RETRY_AFTER_S, cause
         self._warn(unreachable(peer, cause))
 
     def recover(self, head: Head, org: str, peers: Sequence[Peer], now: datetime) -> rejoining.Recovery | None:
         """Recover from lost rounds and from the withdrawals of peers. Return the rows to commit, or None if nothing is needed."""
         org_peers = self._peers_of(org, peers)
-        examine = partial(rejoining.examine, head, org, has_lost_rounds=rejoining.has_lost_rounds(head, org, org_peers))
-        try:
-            findings = examine(org_peers)
-        except READ_ERRORS as error:
-            logger.info("Comparing with one peer at a time, because one of them failed: %s", short_cause(error))
-            examine([])  # a failure here is this lake's own, and must not be blamed on the peers
-            for peer in org_peers:
-                try:
-                    examine([peer])
-                except READ_ERRORS as failure:
-                    self._mark_failed(peer, failure)
-            findings = examine(self._peers_of(org, peers))
+        has_lost_rounds = rejoining.has_lost_rounds(head, org, org_peers)
+        findings = rejoining.examine(head, org, org_peers, has_lost_rounds=has_lost_rounds, on_failure=self._mark_failed)
         return rejoining.recover(head, org, self._peers_of(org, peers), findings, now) if findings else None
 
+    @reporting_failures()
     def pull(
         self, head: Head, state: ReplicationState, peers: Sequence[Peer], round_times: Mapping[str, datetime], *, dry_run: bool
     ) -> Incoming:
         """Add the peers' unread messages and their changes to `state`, to be delivered in the round at `round_times`.
 
         A peer that fails contributes nothing and keeps its cursor. Unless this is a dry run, bodies are committed at once.
+
+        Raises:
+            LakeError: If this lake, its scratch storage or Spark fails.
         """
-        incoming = Incoming()
+        incoming, local = Incoming(), head.snapshot.tables
         for org in sorted(round_times.keys() & head.hosts.keys()):
-            puller = Puller(head.snapshot, state, org, head.hosts[org], round_times[org], dry_run=dry_run)
+            puller = partial(Puller, head.snapshot, org=org, hosts=head.hosts[org], now=round_times[org], dry_run=dry_run)
             offers: list[Offer] = []
             for peer in [each for each in self._peers_of(org, peers) if each.has_unread]:
                 try:
-                    offers.append(puller.offer(peer))
-                except READ_ERRORS as error:
+                    offers.append(read_peer(local, peer, partial(puller(state.copy()).offer, peer)))
+                except PeerError as error:
                     self._mark_failed(peer, error)
             for offer in offers:
                 sources = [peer for peer in self._peers_of(org, peers) if peer.error is None and peer.host != offer.peer.host]
                 try:
-                    pulled = puller.copy_offer(offer, offers, sources)
-                except READ_ERRORS as error:
+                    pulled = read_peer(local, offer.peer, partial(puller(state.copy()).copy_offer, offer, offers, sources))
+                except PeerError as error:
                     self._mark_failed(offer.peer, error)
                 else:
                     _deliver(state, pulled)
@@ -137,7 +134,7 @@ class Exchange:
                     incoming.changes = incoming.changes.union(pulled.changes)
             incoming.peers += self._peers_of(org, peers)
         erasing = {org: now for org, now in round_times.items() if org in head.hosts and head.is_erasing(org, now)}
-        state.replace("confirmed", _confirmed_ranges(state, incoming.peers, erasing))
+        state.replace("confirmed", _confirmed_ranges(local, state, incoming.peers, erasing))
         return incoming
 
 
@@ -181,7 +178,9 @@ def _deliver(state: ReplicationState, pulled: Pulled) -> None:
     state.append("in_flight_statuses", pulled.messages)
 
 
-def _confirmed_ranges(state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[str, datetime]) -> Relation:
+def _confirmed_ranges(
+    local: TableIO, state: ReplicationState, peers: Sequence[Peer], erasing: Mapping[str, datetime]
+) -> Relation:
     """Read which changes the live replicas of other hosts hold now, in the folders of which a replica is due to be erased."""
     evaluator, confirmed = state.evaluator, Relation.empty(SCHEMAS["confirmed"])
     if not erasing:
@@ -189,14 +188,15 @@ def _confirmed_ranges(state: ReplicationState, peers: Sequence[Peer], erasing: M
     folders = evaluator.run(transfer.folders_to_erase(state.node("agenda"), clocks=times(erasing).node))
     for peer in peers:
         if peer.snapshot is not None and peer.has_copies and peer.org in erasing:
-            peer_state = load_state(peer.snapshot, state.materializer).restricted(folders)
+            step = partial(_live_ranges, peer.snapshot, state.materializer, folders)
             try:
-                own_entries = state_rules.own_rows(
-                    peer_state.node("state"), replicas=status.live_replicas(peer_state.node("replicas"))
-                )
-                confirmed = confirmed.union(evaluator.run(state_rules.ranges_of(own_entries, entry=Entry.APPLIED)))
-            except READ_ERRORS as error:
-                logger.warning(
-                    "Host %s cannot confirm its copies, so no replica relies on them: %s", peer.host, short_cause(error)
-                )
+                confirmed = confirmed.union(read_peer(local, peer, step, ("state", "replicas")))
+            except PeerError as error:
+                logger.warning("Host %s cannot confirm its copies, so no replica relies on them: %s", peer.host, error)
     return confirmed
+
+
+def _live_ranges(snapshot: Snapshot, materializer: Materializer, folders: Relation) -> Relation:
+    state = committed_state(snapshot, materializer).restricted(folders)
+    own_entries = state_rules.own_rows(state.node("state"), replicas=status.live_replicas(state.node("replicas")))
+    return state.evaluator.run(state_rules.ranges_of(own_entries, entry=Entry.APPLIED))

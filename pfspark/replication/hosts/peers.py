@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import Future, wait
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from functools import partial
-from threading import Thread
 from typing import Any
 
 import pyarrow.compute as pc
@@ -19,15 +20,21 @@ from pfspark.model.units import parse_duration, show_duration
 from pfspark.replication.directory import DIRECTORY, directory, policy_of
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.spark.arrow_keys import TablesByName
+from pfspark.spark.watchdog import in_background
 from pfspark.storage import cursors, locations
 from pfspark.storage.cursors import Cursor, PeerRecord
-from pfspark.storage.failures import SPARK_ERRORS, short_cause
+from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
+logger = logging.getLogger(__name__)
+
 TIMEOUT_VARIABLE, DEFAULT_TIMEOUT = "PFSPARK_PEER_TIMEOUT", "60s"
-"""How long to wait for the ledgers of the peers. A session's first Delta query on an object store can take half a minute."""
+"""How long to wait for the ledgers of the peers, and for progress while their other tables are read.
+
+A session's first Delta query on an object store can take half a minute.
+"""
 RETRY_TIMEOUT_S = 2.0
 """How long to wait for a peer whose last attempt timed out and then failed, or that is retired and has failed before."""
 READ_ERRORS = (LakeError, OSError, *SPARK_ERRORS)
@@ -141,7 +148,7 @@ class PeerReader:
         """Nothing is opened until `read` is called."""
         self._tables = tables
         self._opened: dict[str, Tables] = {}
-        self._directories: dict[str, tuple[object, TablesByName]] = {}
+        self._directories: dict[tuple[str, bool], tuple[object, TablesByName]] = {}
         self._overdue: dict[tuple[str, str], Future[_Ledger]] = {}
         """The attempts that timed out. No further attempt starts until they end, so blocked threads do not accumulate."""
 
@@ -159,6 +166,7 @@ class PeerReader:
 
         Raises:
             UsageError: If `TIMEOUT_VARIABLE` is invalid.
+            LakeError: If a peer cannot be read because of a local failure.
         """
         peers = [
             Peer(org, host, hosts.lakes[host], cursors.peer_record(recorded, org, host), is_retired=host not in hosts.peers)
@@ -167,7 +175,7 @@ class PeerReader:
         ]
         if not peers:
             return []
-        timeout = parse_duration(os.environ.get(TIMEOUT_VARIABLE) or DEFAULT_TIMEOUT)
+        timeout = peer_timeout()
         if not all(os.path.isabs(locations.normalize_path(peer.lake)) for peer in peers):
             _ = self._tables.spark  # the time to start Spark does not count against a peer
         attempts = [self._attempt(peer) for peer in peers]
@@ -182,6 +190,11 @@ class PeerReader:
                 self._overdue[peer.org, peer.lake] = future
                 results.append(unreachable(peer, f"it did not respond within {show_duration(timeout)} ({TIMEOUT_VARIABLE})"))
             elif isinstance(error := future.exception(), READ_ERRORS):
+                if is_process_failure(error):
+                    cause = short_cause(error)
+                    raise LakeError(
+                        f"A local failure stopped the read of host {peer.host}: {cause}. Fix it and try again."
+                    ) from error
                 results.append(unreachable(peer, error))
             else:
                 results.append(self._validate_peer(peer, future.result(), organizations[peer.org], entries))
@@ -193,7 +206,7 @@ class PeerReader:
         if earlier is not None and not earlier.done():
             return earlier, None
         has_failed = (peer.is_retired and peer.record.is_gone) if earlier is None else earlier.exception() is not None
-        return _in_background(partial(self._read_ledger, peer)), not has_failed
+        return in_background(partial(self._read_ledger, peer)), not has_failed
 
     def _read_ledger(self, peer: Peer) -> _Ledger:
         if (tables := self._opened.get(peer.lake)) is None:
@@ -204,11 +217,30 @@ class PeerReader:
             Tables.require_lake(f"file:{tables.local_dir}")
         snapshot = tables.snapshot()
         digests = ledger_digests(snapshot, {1, peer.record.cursor.round if peer.record.cursor else 1})
-        versions = {name: tables.version(name) for name in DIRECTORY}
-        fingerprint = snapshot.row.digest, versions  # versions alone can repeat after a rollback
-        if peer.lake not in self._directories or self._directories[peer.lake][0] != fingerprint:
-            self._directories[peer.lake] = fingerprint, directory(replace(snapshot, user_table_versions=versions))
-        return _Ledger(snapshot, self._directories[peer.lake][1], digests)
+        return _Ledger(snapshot, self._committed_directory(peer, snapshot) or self._directory(peer, snapshot, None), digests)
+
+    def _committed_directory(self, peer: Peer, snapshot: Snapshot) -> TablesByName | None:
+        """Return a remote peer's directory as of its last round, or None if the latest versions must be looked up.
+
+        That lookup lists a whole log on an object store, and needs a history that a shared table may not offer.
+        """
+        if snapshot.tables.local_dir is not None:
+            return None
+        try:
+            entries = self._directory(peer, snapshot, snapshot.row.versions)
+        except READ_ERRORS as error:
+            logger.info("Cannot read the directory of host %s as of its last round: %s", peer.host, short_cause(error))
+            return None
+        is_host = any((row["org"], row["host"]) == (peer.org, peer.host) for row in entries["organizations"].to_pylist())
+        return entries if is_host else None
+
+    def _directory(self, peer: Peer, snapshot: Snapshot, pinned: Mapping[str, int] | None) -> TablesByName:
+        """Return a peer's directory at the `pinned` versions, or at the latest."""
+        versions = {name: snapshot.tables.version(name) if pinned is None else pinned[name] for name in DIRECTORY}
+        key, fingerprint = (peer.lake, pinned is None), (snapshot.row.digest, versions)  # versions can repeat after a rollback
+        if key not in self._directories or self._directories[key][0] != fingerprint:
+            self._directories[key] = fingerprint, directory(replace(snapshot, user_table_versions=versions))
+        return self._directories[key][1]
 
     def _validate_peer(self, peer: Peer, ledger: _Ledger, hosts: Hosts, entries: TablesByName | None) -> Peer:
         """Check a peer's identity, and each lake's cursor against the other's ledger."""
@@ -292,6 +324,11 @@ def _superseded(peer: str, local: str) -> str:
     )
 
 
+def peer_timeout() -> timedelta:
+    """Return the value of `TIMEOUT_VARIABLE`. Raises `UsageError` if it is invalid."""
+    return parse_duration(os.environ.get(TIMEOUT_VARIABLE) or DEFAULT_TIMEOUT)
+
+
 def unreachable(peer: Peer, cause: BaseException | str) -> Peer:
     """Return a peer that could not be read, with the cause in its `error`."""
     if isinstance(cause, NoLakeError):
@@ -329,17 +366,3 @@ def _settings(org: str, entries: TablesByName) -> dict[str, Any]:
         **{f"store {row['store']}": {**row, "at": None, "host": row["host"] or organization["host"]} for row in stores},
         **{f"link {row['from_site']} to {row['to_site']}": {**row, "at": None} for row in links},
     }
-
-
-def _in_background(read: Callable[[], _Ledger]) -> Future[_Ledger]:
-    """Run a read in a daemon thread. A thread pool would block the exit of the process while a dead mount blocks the read."""
-    future: Future[_Ledger] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(read())
-        except BaseException as error:  # raised again by `Future.result`, unless it is one of `READ_ERRORS`
-            future.set_exception(error)
-
-    Thread(target=run, name="pfspark-peer", daemon=True).start()
-    return future

@@ -6,12 +6,14 @@ import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import Entry, Flag, MessageType, Reason
+from pfspark.replication.hosts.access import PeerError, is_local_failure, open_files, read_peer
 from pfspark.replication.hosts.bodies import HASHES, copy_bodies, stored_hashes
 from pfspark.replication.hosts.peers import READ_ERRORS, Peer
 from pfspark.replication.hosts.topology import Hosts
@@ -23,10 +25,12 @@ from pfspark.rules import receiving, sending, transfer
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges, union_all
 from pfspark.spark.conversion import schema_of
+from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.pushdown import narrowed
 from pfspark.spark.relation import Relation
+from pfspark.spark.watchdog import report_progress
 from pfspark.storage import cursors
-from pfspark.storage.failures import as_damage_error, short_cause
+from pfspark.storage.failures import as_damage_error, is_inaccessible
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
 
@@ -63,7 +67,7 @@ class Pulled:
 
 
 class Puller:
-    """Pulls for one round of one organization."""
+    """Pulls for one round of one organization. Run each method through `access.read_peer`, which attributes its failures."""
 
     def __init__(
         self, snapshot: Snapshot, state: ReplicationState, org: str, hosts: Hosts, now: datetime, *, dry_run: bool
@@ -74,8 +78,9 @@ class Puller:
         self._local = store_keys({org: hosts.stores_of(hosts.local)}).node
 
     def offer(self, peer: Peer) -> Offer:
-        """Read a peer's unread messages. Raises one of `READ_ERRORS` if the peer fails."""
+        """Read a peer's unread messages. Raises one of `READ_ERRORS` if either lake fails."""
         assert peer.snapshot is not None
+        open_files(peer.snapshot, ("messages", "changes"))
         peer_stores = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
         unread = _rounds_after(peer.snapshot, "messages", peer.unread_after).node
         messages = self._evaluator.run(transfer.addressed_to_local(unread, local=self._local, hosted=peer_stores))
@@ -88,7 +93,7 @@ class Puller:
         return Offer(peer, peer.snapshot, messages, wanted, announced)
 
     def copy_offer(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
-        """Copy and verify what an offer carries. Raises one of `READ_ERRORS` if the peer fails.
+        """Copy and verify what an offer carries. Raises one of `READ_ERRORS` if either lake fails.
 
         Args:
             offer: The offer.
@@ -130,9 +135,12 @@ class Puller:
             failed = self._copy(offer.snapshot, lacking)
             offered = evaluator.run(stored_hashes(evaluator, offer.snapshot, failed).node)
         except READ_ERRORS as error:
-            damage = as_damage_error(error.__cause__ or error) or as_damage_error(error)
-            if damage is None or damage.table != "content":
+            damage, source = as_damage_error(error, "content"), offer.snapshot.tables
+            if damage is None or damage.table != "content" or is_inaccessible(error):
                 raise
+            if is_local_failure(error, self._snapshot.tables, source):
+                raise
+            source.last_round()  # fails if the file is missing only because the whole lake is
             logger.warning("Refusing bodies from host %s as %s: %s", offer.peer.host, Reason.DAMAGED_BODY, damage)
             failed = offered = lacking
         # The source ranking knows nothing about damage, so every retry could choose the same damaged copy.
@@ -143,14 +151,14 @@ class Puller:
         return transfer.failure_reasons(failed.select(HASHES).node, offered=offered.node)
 
     def _copy(self, source: Snapshot, hashes: Relation) -> Relation:
-        return copy_bodies(self._evaluator, source, self._snapshot, hashes, dry_run=self._dry_run)
+        return copy_from(self._evaluator, source, self._snapshot, hashes, dry_run=self._dry_run)
 
     def _copy_if_readable(self, peer: Peer, hashes: Relation) -> Relation:
         assert peer.snapshot is not None
         try:
-            return self._copy(peer.snapshot, hashes)
-        except READ_ERRORS as error:
-            logger.info("Cannot take bodies from host %s instead: %s", peer.host, short_cause(error))
+            return read_peer(self._snapshot.tables, peer, partial(self._copy, peer.snapshot, hashes))
+        except PeerError as error:
+            logger.info("Cannot take bodies from host %s instead: %s", peer.host, error)
             return hashes
 
     def _refused_ranges(self, needed: DataFrame, changes: DataFrame, failed: DataFrame) -> DataFrame:
@@ -173,6 +181,14 @@ class Puller:
         )
         echo_key = cursors.key("echo", self._org, self._hosts.local)
         return transfer.stale_replies(replies.node, ledger=ledger.node, echo_key=echo_key, replicas=self._state.node("replicas"))
+
+
+def copy_from(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, *, dry_run: bool = False) -> Relation:
+    """Run `copy_bodies` as part of a step of `access.read_peer`."""
+    if not hashes.is_empty:
+        open_files(source, ("content",))
+    report_progress()  # a step that was cancelled must not begin to write
+    return copy_bodies(evaluator, source, target, hashes, dry_run=dry_run)
 
 
 def _rounds_after(snapshot: Snapshot, name: str, after: int) -> Relation:

@@ -7,9 +7,10 @@ entries that tell the peers where to resume. The rules are in `rules.rollback`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from functools import partial, reduce
 from typing import NamedTuple
 
 from pyspark.sql import DataFrame
@@ -19,8 +20,9 @@ from pfspark.model.keys import CHANGE_KEY, EDIT_KEY
 from pfspark.model.units import counted
 from pfspark.replication import losses, recovery, tree_rebuild
 from pfspark.replication.head import Head
+from pfspark.replication.hosts.access import PeerError, committed_state, is_local_failure, read_peer
 from pfspark.replication.hosts.peers import READ_ERRORS, Peer
-from pfspark.replication.loading import load_state, rebuild, scan
+from pfspark.replication.loading import rebuild, scan
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
 from pfspark.rules import hierarchy, intake, rollback, transitions
 from pfspark.rules.dataframe_ops import in_folders, union_all
@@ -28,7 +30,7 @@ from pfspark.spark.conversion import schema_of
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
 from pfspark.storage.digests import table_digests
-from pfspark.storage.failures import short_cause
+from pfspark.storage.failures import is_inaccessible, short_cause
 from pfspark.storage.ledger import RestoredStore
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
@@ -73,26 +75,67 @@ def has_lost_rounds(head: Head, org: str, peers: Sequence[Peer]) -> bool:
     return any(peer.is_ahead for peer in peers) or (head.hosts[org].rejoined and org not in head.last_round_at)
 
 
-def examine(head: Head, org: str, peers: Sequence[Peer], *, has_lost_rounds: bool) -> Findings | None:
+class _PeerFindings(NamedTuple):
+    """One peer's part of the `Findings`, materialized so that nothing reads the peer afterwards."""
+
+    held: Relation
+    withdrawals: list[Relation]
+    highest_incarnation: int
+
+
+def examine(
+    head: Head,
+    org: str,
+    peers: Sequence[Peer],
+    *,
+    has_lost_rounds: bool,
+    on_failure: Callable[[Peer, PeerError], None] | None = None,
+) -> Findings | None:
     """Compare this lake with its peers. Return None if there is nothing to recover.
 
-    Raises one of `READ_ERRORS` if a peer fails.
+    A peer that fails is passed to `on_failure` and counts as unreachable. Without a callback, its `PeerError` is raised.
     """
     if not has_lost_rounds and not any(peer.withdrawn for peer in peers):
         return None
     evaluator, hosts = head.state.evaluator, head.hosts[org]
     local_stores, changes = recovery.store_keys({org: hosts.stores_of(hosts.local)}).node, scan(head.snapshot, "changes").node
-    peer_changes = [scan(peer.snapshot, "changes").node for peer in peers if peer.snapshot and peer.is_ahead]
-    held_by_peers = evaluator.run(
-        rollback.numbered_by(union_all(Relation.empty(schema_of("changes")).node, *peer_changes), stores=local_stores)
-    )
+    found: dict[str, _PeerFindings] = {}
+    for peer in [each for each in peers if each.snapshot and (has_lost_rounds or each.withdrawn)]:
+        step = partial(_examine_peer, head, peer, local_stores, changes, head.state.node("remote"), has_lost_rounds)
+        try:
+            found[peer.host] = read_peer(head.snapshot.tables, peer, step, LABEL_COLUMNS)
+        except PeerError as error:
+            if on_failure is None:
+                raise
+            on_failure(peer, error)
+    held_by_peers = reduce(Relation.union, (each.held for each in found.values()), Relation.empty(schema_of("changes")))
     local_changes, edits = rollback.numbered_by(changes, stores=local_stores), scan(head.snapshot, "edits").node
     collided = evaluator.run(rollback.changes_since_collision(local_changes, peer_changes=held_by_peers.node, edits=edits))
-    peer_withdrawals = [each.node for peer in peers for each in _withdrawals(head, peer, changes)]
+    peer_withdrawals = [rows.node for each in found.values() for rows in each.withdrawals]
     withdrawn = evaluator.run(rollback.with_dependents(union_all(collided.node, *peer_withdrawals), changes=changes))
     if not has_lost_rounds and withdrawn.is_empty:
         return None
-    return Findings(_incarnation_floor(head, org, peers, is_complete=not has_lost_rounds), held_by_peers, collided, withdrawn)
+    floors = [1, head.snapshot.row.cursors.get(cursors.key(cursors.LIFE_FLOOR, org), 0)]
+    floors += [
+        _highest_incarnation(head.state, org, head.state.node("remote")),
+        *(each.highest_incarnation for each in found.values()),
+    ]
+    if has_lost_rounds and {*hosts.peers} - found.keys():
+        floors.append(int((datetime.now(UTC) - INCARNATION_EPOCH).total_seconds()))
+    return Findings(max(floors), evaluator.run(held_by_peers.node), collided, withdrawn)
+
+
+def _examine_peer(
+    head: Head, peer: Peer, local_stores: DataFrame, changes: DataFrame, remote: DataFrame, has_lost_rounds: bool
+) -> _PeerFindings:
+    """Read one peer. A lake that has lost no rounds knows all its incarnations by itself."""
+    assert peer.snapshot is not None
+    peer_changes = scan(peer.snapshot, "changes") if peer.is_ahead else Relation.empty(schema_of("changes"))
+    return _PeerFindings(
+        head.state.evaluator.run(rollback.numbered_by(peer_changes.node, stores=local_stores)),
+        [*_withdrawals(head, peer, changes)],
+        _highest_incarnation(committed_state(peer.snapshot, head.state.materializer), peer.org, remote) if has_lost_rounds else 0,
+    )
 
 
 def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relation]:
@@ -105,6 +148,8 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
         try:
             yield head.state.evaluator.run(rollback.withdrawn_by_peer(changes, before=before, after=after))
         except READ_ERRORS as error:
+            if is_local_failure(error, head.snapshot.tables, tables) or is_inaccessible(error):
+                raise
             if datetime.now(UTC) - tables.snapshot(number).row.ended < head.policies[peer.org].policy.edit_memory:
                 raise
             logger.warning(
@@ -114,22 +159,12 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
             )  # fmt: skip
 
 
-def _incarnation_floor(head: Head, org: str, peers: Sequence[Peer], *, is_complete: bool) -> int:
-    """Return the highest incarnation of a local store. If this lake `is_complete`, it knows them all by itself."""
-    others = [] if is_complete else [load_state(peer.snapshot, head.state.materializer) for peer in peers if peer.snapshot]
-    states = [state.restricted(organizations([org])) for state in (head.state, *others)]
-    labels = [
-        rollback.labels(state.node(name), column=each)
-        for state in states
-        for name in LABEL_COLUMNS
-        for each in LABEL_COLUMNS[name]
-    ]
-    highest = rollback.highest_incarnation(union_all(*labels), remote=head.state.node("remote"))
-    known = head.state.evaluator.collect(highest)["life"].drop_null()
-    floors = [1, head.snapshot.row.cursors.get(cursors.key(cursors.LIFE_FLOOR, org), 0), *known.to_pylist()]
-    if not is_complete and {*head.hosts[org].peers} - {peer.host for peer in peers if peer.snapshot}:
-        floors.append(int((datetime.now(UTC) - INCARNATION_EPOCH).total_seconds()))
-    return int(max(floors))
+def _highest_incarnation(state: ReplicationState, org: str, remote: DataFrame) -> int:
+    """Return the highest incarnation that a state mentions for a store that is not `remote`, or zero."""
+    org_state = state.restricted(organizations([org]))
+    labels = [rollback.labels(org_state.node(name), column=each) for name in LABEL_COLUMNS for each in LABEL_COLUMNS[name]]
+    highest = state.evaluator.collect(rollback.highest_incarnation(union_all(*labels), remote=remote))
+    return int(max(highest["life"].drop_null().to_pylist(), default=0))
 
 
 def recover(head: Head, org: str, peers: Sequence[Peer], findings: Findings, now: datetime) -> Recovery:

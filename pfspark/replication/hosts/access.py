@@ -1,0 +1,131 @@
+"""Run the steps that read a peer's tables: cancel those that stall, and tell the peer's failures from this lake's own."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import wait
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from pfspark.errors import LakeError
+from pfspark.model.schemas import TABLES
+from pfspark.model.units import show_duration
+from pfspark.replication.directory import DIRECTORY
+from pfspark.replication.hosts.peers import READ_ERRORS, RETRY_TIMEOUT_S, TIMEOUT_VARIABLE, Peer, peer_timeout
+from pfspark.replication.loading import load_state
+from pfspark.replication.state import ReplicationState
+from pfspark.spark.checkpoint import Materializer
+from pfspark.spark.runtime import temp_dirs
+from pfspark.spark.watchdog import Watched, report_progress
+from pfspark.storage import delta_rs, failures
+from pfspark.storage.sidecar_files import SCRATCH
+from pfspark.storage.snapshot import Snapshot
+from pfspark.storage.table_io import TableIO
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+_stalled: dict[str, Watched[Any]] = {}
+"""The last cancelled step of each peer's lake. No other starts until it ends, so blocked threads and tasks do not accumulate."""
+
+
+class PeerError(LakeError):
+    """A peer failed or stalled while its tables were read. The message is the cause."""
+
+
+def read_peer(local: TableIO, peer: Peer, step: Callable[[], T], tables: Iterable[str] = ()) -> T:
+    """Run a step that reads a peer, and return its result. A cancelled step may still be running, so give it its own state.
+
+    Args:
+        local: This lake, which the step may read and write too.
+        peer: The peer, which must be reachable.
+        step: The work.
+        tables: The peer's tables that the step reads; see `open_files`.
+
+    Raises:
+        PeerError: If the peer fails, or the step makes no progress within the peer timeout. A local failure is raised unchanged.
+    """
+    snapshot, timeout = peer.snapshot, peer_timeout()
+    assert snapshot is not None
+    if (earlier := _stalled.get(peer.lake)) is not None:
+        earlier.cancel()  # it may have started another job since
+        if not wait([earlier.future], RETRY_TIMEOUT_S).done:
+            raise PeerError("an earlier read of its tables is still blocked")
+        _stalled.pop(peer.lake, None)
+
+    def run() -> T:
+        open_files(snapshot, tables)
+        return step()
+
+    watched = Watched(snapshot.tables.spark, run)  # Spark starts before the clock does
+    if not watched.wait(timeout.total_seconds()):
+        _stalled[peer.lake] = watched
+        raise PeerError(f"reading its tables made no progress for {show_duration(timeout)} ({TIMEOUT_VARIABLE})")
+    try:
+        return watched.future.result()
+    except READ_ERRORS as error:
+        if is_local_failure(error, local, snapshot.tables):
+            raise
+        raise PeerError(failures.read_cause(error)) from error
+
+
+def committed_state(snapshot: Snapshot, materializer: Materializer) -> ReplicationState:
+    """Return a peer's state without the edits and directory changes since its last round, so that no version is looked up."""
+    pinned = {name: snapshot.row.versions[name] for name in ("edits", *DIRECTORY)}
+    return load_state(replace(snapshot, user_table_versions=pinned), materializer)
+
+
+def open_files(snapshot: Snapshot, tables: Iterable[str]) -> None:
+    """Open the data files of a peer in a directory once, before Spark does.
+
+    On a dead mount, this blocks only the calling thread. A Spark task that is blocked in `open` cannot be cancelled, and would
+    keep one of the few task slots of a local master.
+    """
+    if (lake_dir := snapshot.tables.local_dir) is None:
+        return
+    for name in tables:
+        if snapshot.is_unwritten(name):
+            continue
+        table_dir = snapshot.tables.local_path(name)
+        files = delta_rs.paths(table_dir, snapshot.version(name)) if table_dir else None
+        for file in (lake_dir / name).glob("*.parquet") if files is None else files:
+            with suppress(OSError):  # the read that follows reports the error
+                file.open("rb").close()
+            report_progress()
+
+
+def is_local_failure(error: BaseException, local: TableIO, peer: TableIO) -> bool:
+    """Return whether a step that reads a peer failed because of this process, this lake or its scratch data.
+
+    The exception's type cannot tell, because one Spark job may read the peer and write this lake.
+    """
+    if failures.is_process_failure(error):
+        return True
+    if (file := failures.unreadable_file(error)) is not None:
+        if _mentions(file, peer.where):
+            return False
+        return _mentions(file, local.where) or temp_dirs.contains(file) or any(map(file.startswith, _managed_locations(local)))
+    if _mentions(text := failures.error_text(error), peer.where):
+        return False
+    return _mentions(text, local.where) or any(map(temp_dirs.contains, re.findall(r"/[^\s'\":]+", text)))
+
+
+def _mentions(text: str, where: str) -> bool:
+    """Return whether a text names a lake or a path in one of its tables. Another lake may be in a subdirectory."""
+    in_table = rf"[/.](?:{'|'.join([*TABLES, SCRATCH])})\b"
+    return re.search(rf"(?<![\w.-]){re.escape(where)}(?:{in_table}|[.:,]?(?:\s|$))", text) is not None
+
+
+def _managed_locations(tables: TableIO) -> Iterator[str]:
+    """Yield the directories of a catalog lake's tables, whose names need not show the schema or the table."""
+    for name in TABLES if tables.in_schema else ():
+        try:
+            [detail] = tables.spark.sql(f"DESCRIBE DETAIL {tables.name(name)}").collect()
+        except failures.SPARK_ERRORS as error:
+            logger.info("Cannot find the location of table %s: %s", name, failures.short_cause(error))
+        else:
+            yield failures.plain_path(detail["location"]) + "/"
