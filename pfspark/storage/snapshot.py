@@ -164,7 +164,7 @@ class Snapshot(WithAliases):
                     return
                 page = self._ledger_page(last)
         except SPARK_ERRORS as error:
-            raise as_damage_error(error) or read_error(self.tables.where, LEDGER, error) from error
+            raise as_damage_error(error, LEDGER) or read_error(self.tables.where, LEDGER, error) from error
 
     def _ledger_page(self, after: int | None) -> pa.Table:
         """Return the next rows in order. A damaged ledger may skip or repeat numbers, so pages end at a stored number."""

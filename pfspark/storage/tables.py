@@ -147,7 +147,7 @@ class Tables(TableIO):
         except LakeError:
             raise
         except SPARK_ERRORS as error:
-            if converted := as_damage_error(error):
+            if converted := as_damage_error(error, LEDGER):
                 raise converted from error
             if self.local_dir is None and not is_missing(error):
                 raise read_error(self.where, LEDGER, error) from error
