@@ -18,6 +18,8 @@ from pyspark import inheritable_thread_target
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
+from pfspark.spark.small import is_classic
+
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
@@ -36,7 +38,7 @@ class Watched(Generic[T]):
 
     def __init__(self, spark: SparkSession, work: Callable[[], T]) -> None:
         """Start the work. It inherits the caller's job group, tags and context variables."""
-        self._spark, self._tag, self._is_classic = spark, f"pfspark-{uuid4().hex}", hasattr(spark, "_jsc")
+        self._spark, self._tag, self._is_classic = spark, f"pfspark-{uuid4().hex}", is_classic(spark)
         self._reports, self._is_cancelled = 0, False
         self._operations: dict[str | None, Hashable] = {}
         """The last reported progress of each running Spark Connect operation."""
