@@ -34,7 +34,7 @@ from pfspark.rules import transitions
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import scratch, sidecar_files, table_creation
+from pfspark.storage import log_files, scratch, sidecar_files, table_creation
 from pfspark.storage.digests import table_digests
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES
 from pfspark.storage.snapshot import Snapshot
@@ -65,6 +65,7 @@ def maintain(head: Head, now: datetime | None, progress: Progress) -> tuple[dict
     progress("bodies")
     bodies = _delete_bodies(head, now or started, started - BODY_GRACE)
     _compact_files(tables, digests, progress)
+    _clean_logs(snapshot)
     _remove_old_snapshots(tables)
     scratch.sweep(tables)
     removed = {name: rows - tables.count(name) for name, rows in row_counts.items()} | {"content": bodies}
@@ -209,6 +210,18 @@ def _compact_files(tables: TableIO, rewritten: Collection[str], progress: Progre
         # OPTIMIZE would merge the sorted files of a rewritten table.
         if not tables.optimize_and_vacuum(name, optimize=name not in rewritten):
             progress(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
+
+
+def _clean_logs(snapshot: Snapshot) -> None:
+    """Delete the expired log files and abandoned temporary files of a local lake. Delta cleans the logs of any other."""
+    tables, row = snapshot.tables, snapshot.row
+    if tables.local_dir is None:
+        return
+    pinned = {**row.versions, "edits": min(row.versions["edits"], row.cursors["edits"]), LEDGER: tables.version(LEDGER)}
+    for name in TABLES:
+        retention = tables.properties(name).get("delta.logRetentionDuration", "30 days")
+        log_files.remove_expired(tables.local_dir / name, retention, pinned[name])
+        log_files.remove_staging_files(tables.local_dir / name)
 
 
 def _remove_old_snapshots(tables: TableIO) -> None:

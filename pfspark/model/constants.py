@@ -113,6 +113,8 @@ class RoundKind(StrEnum):
     PLAYED = "played"
     RESTORED = "restored"
     MAINTAINED = "maintained"
+    COPIED = "copied"
+    """The last round of a backup that Spark wrote. The table versions in earlier rows are those of the source."""
 
 
 class Outcome(StrEnum):

@@ -51,6 +51,7 @@ def reconfigured_since_last_round(snapshot: Snapshot, orgs: Iterable[str], entri
     longer readable, the organization is treated as changed.
     """
     last_rows = last_rounds(snapshot, orgs)
+    last_rows = {org: row for org, row in last_rows.items() if row.round >= snapshot.first_round}
     changed: dict[str, set[str]] = {org: set() for org in orgs if org not in last_rows}
     for versions in {tuple(row.versions[name] for name in DIRECTORY) for row in last_rows.values()}:
         old_versions = dict(zip(DIRECTORY, versions, strict=True))

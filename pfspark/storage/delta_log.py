@@ -1,4 +1,8 @@
-"""Direct inspection of the `_delta_log` files of local tables."""
+"""Direct inspection of the files of local Delta tables.
+
+Spark and delta-rs read an empty commit file as a commit without changes, and cannot open a log with a corrupt one. Finding
+and repairing damage therefore needs the files themselves.
+"""
 
 from __future__ import annotations
 
@@ -6,49 +10,157 @@ import contextlib
 import json
 import os
 import re
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import unquote
 
-from pfspark.model.schemas import TABLES
-from pfspark.storage.ledger import LEDGER
-from pfspark.storage.locks import UNKNOWN_VERSION, recorded_ledger_version
+from pfspark.storage.fallback import attempt
+from pfspark.storage.locks import UNKNOWN_VERSION
+
+LOG = "_delta_log"
+LAST_CHECKPOINT = "_last_checkpoint"
+SYNCED = "_synced"
+"""The file in a table's directory that holds the last version known to be on disk."""
 
 _COMMIT = re.compile(r"(\d{20})\.json")
-_CHECKSUM = re.compile(r"(\d{20})\.crc")
-_CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\..*parquet")
+_LOG_FILE = re.compile(r"\.?(?:\d{20}\.)?(\d{20})\.(.+)")
+"""A log file or its Hadoop checksum. A compacted log file has two versions, and belongs to the second."""
+_FILE_COUNTS = {
+    "add": ("num_added_files", "numFilesAdded", "numAddedFiles", "numTargetFilesAdded", "numRestoredFiles"),
+    "remove": ("num_removed_files", "numFilesRemoved", "numRemovedFiles", "numTargetFilesRemoved"),
+}
+"""The operation metrics in which delta-rs and Spark state the number of actions in a commit."""
+
+
+class Commit(NamedTuple):
+    """A complete commit file: its `commitInfo`, the sizes of the files that it adds, and the files that it removes."""
+
+    info: Mapping[str, Any]
+    added: Mapping[str, int]
+    removed: frozenset[str]
+
+
+def commit_name(version: int) -> str:
+    """Return the path of a commit file, relative to its table."""
+    return f"{LOG}/{version:020}.json"
 
 
 def latest_version(table: Path) -> int | None:
     """Return the latest version of the table in a directory, or None if it has no log."""
     with contextlib.suppress(FileNotFoundError):
-        return max((int(match[1]) for match in map(_COMMIT.fullmatch, os.listdir(table / "_delta_log")) if match), default=None)
+        return max((int(match[1]) for match in map(_COMMIT.fullmatch, os.listdir(table / LOG)) if match), default=None)
     return None
 
 
-def damaged_log_files(lake: Path, name: str) -> list[str]:
-    """Return the missing or corrupt files of a table's log, or `["_delta_log"]` if the whole log is missing.
+def synced_version(table: Path) -> int:
+    """Return the last version that is known to be on disk, or `UNKNOWN_VERSION`.
 
-    A missing last commit is detected too, because Spark writes a checksum file for each commit and the ledger writer records the
-    last ledger version in its lock file.
+    The file holds the number twice, so that a read during a write cannot return a mix of two numbers.
     """
-    log_dir = lake / name / "_delta_log"
+    with contextlib.suppress(OSError, ValueError):
+        first, second = map(int, (table / SYNCED).read_bytes().split())
+        return first if first == second else UNKNOWN_VERSION
+    return UNKNOWN_VERSION
+
+
+class Log:
+    """One listing of a table's log directory."""
+
+    def __init__(self, table: Path, since: int = 0) -> None:
+        """List the log from version `since`, which saves time in a long one. A missing directory is an empty log."""
+        self.table = table
+        self.synced = synced_version(table)  # read first, because a writer may commit and sync in the meantime
+        self.names: dict[str, int] = {}
+        """The version of each log file and checksum."""
+        self.commits: set[int] = set()
+        self.checkpoints: dict[int, list[Path]] = {}
+        self._checksums: set[int] = set()
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            first = f"{max(since, 0):020}"
+            recent = (name for name in os.listdir(table / LOG) if name.removeprefix(".") >= first)
+            for match in filter(None, map(_LOG_FILE.fullmatch, recent)):
+                self._add(match[0], int(match[1]), match[2])
+
+    def _add(self, name: str, version: int, suffix: str) -> None:
+        if "#" in suffix or ".tmp" in suffix:  # a commit in progress
+            return
+        self.names[name] = version
+        if name.startswith("."):
+            return
+        if suffix == "json":
+            self.commits.add(version)
+        elif suffix == "crc":
+            self._checksums.add(version)
+        elif suffix.startswith("checkpoint.") and suffix.endswith("parquet"):
+            self.checkpoints.setdefault(version, []).append(self.table / LOG / name)
+
+    @property
+    def latest(self) -> int:
+        """The last version that has a commit file, or `UNKNOWN_VERSION`."""
+        return max(self.commits, default=UNKNOWN_VERSION)
+
+    @property
+    def expected(self) -> int:
+        """The last version that the table is known to have had. Spark's checksum files also reveal a missing last commit."""
+        return max(self.synced, self.latest, *self._checksums, *self.checkpoints)
+
+    def paths(self, versions: range) -> list[Path]:
+        """Return the log files and checksums of these versions, oldest first."""
+        return [
+            self.table / LOG / name for name in sorted(self.names, key=self.names.__getitem__) if self.names[name] in versions
+        ]
+
+    def commit(self, version: int) -> Commit | None:
+        """Read a commit, or return None if its file is missing or incomplete."""
+        path = self.table / commit_name(version)
+        try:
+            stat = path.stat()
+            return _read_commit(path, stat.st_ino, stat.st_ctime_ns, stat.st_size) if stat.st_size else None
+        except FileNotFoundError:
+            return None
+
+    def checkpoint_before(self, version: int) -> int:
+        """Return the last checkpoint up to a version, or `UNKNOWN_VERSION`."""
+        return max((each for each in self.checkpoints if each <= version), default=UNKNOWN_VERSION)
+
+    def damaged_log_files(self, version: int) -> list[str]:
+        """Return the missing and incomplete log files that are needed to read a version."""
+        checkpoint = self.checkpoint_before(version)
+        parts = [f"{LOG}/{path.name}" for path in self.checkpoints.get(checkpoint, ()) if not is_complete_parquet(path)]
+        return parts + [commit_name(each) for each in range(checkpoint + 1, version + 1) if self.commit(each) is None]
+
+    def data_files(self, version: int) -> dict[str, int]:
+        """Return the size of each data file of a version, as far as the intact log files tell."""
+        checkpoint = self.checkpoint_before(version)
+        files = {name: size for path in self.checkpoints.get(checkpoint, ()) for name, size in _checkpoint_files(path)}
+        for commit in filter(None, map(self.commit, range(checkpoint + 1, version + 1))):
+            for name in commit.removed:
+                files.pop(name, None)
+            files |= commit.added
+        return files
+
+    def damaged_data_files(self, version: int) -> list[str]:
+        """Return the data files of a version that are missing or have another size than the log records."""
+        return sorted(name for name, size in self.data_files(version).items() if size_of(self.table / name) != size)
+
+
+def size_of(path: Path) -> int | None:
+    """Return the size of a file, or None if it does not exist."""
     try:
-        names = os.listdir(log_dir)
-    except FileNotFoundError:
-        names = []
-    commits, checksums, checkpoints = (
-        {int(match[1]) for match in map(pattern.fullmatch, names) if match} for pattern in (_COMMIT, _CHECKSUM, _CHECKPOINT)
-    )
-    if not commits | checkpoints:
-        return ["_delta_log"] if checksums or data_files(lake) else []
-    first = max(checkpoints) + 1 if checkpoints else 0
-    recorded = recorded_ledger_version(lake) if name == LEDGER else UNKNOWN_VERSION
-    expected = range(first, max(commits | checksums | checkpoints | {recorded}) + 1)
-    return [f"_delta_log/{version:020}.json" for version in expected if not _is_intact(log_dir / f"{version:020}.json")]
+        return path.stat().st_size
+    except (FileNotFoundError, NotADirectoryError):
+        return None
 
 
-def data_files(lake: Path) -> list[Path]:
-    """Return the Parquet data files of all tables of a lake."""
-    return [file for name in TABLES for file in sorted(lake.glob(f"{name}/*.parquet"))]
+def is_complete_parquet(path: Path) -> bool:
+    """Return whether a file ends like a Parquet file."""
+    if (size_of(path) or 0) < len(b"PAR1....PAR1") or not path.is_file():
+        return False
+    with path.open("rb") as file:
+        file.seek(-4, os.SEEK_END)
+        return file.read() == b"PAR1"
 
 
 def is_ignorable(file: Path) -> bool:
@@ -58,12 +170,38 @@ def is_ignorable(file: Path) -> bool:
 
 def list_entries(table: Path) -> set[str]:
     """Return the entries of a table's directory, and the temporary files that failed commits left in its log."""
-    return {*os.listdir(table), *(f"_delta_log/{name}" for name in os.listdir(table / "_delta_log") if ".tmp" in name)}
+    return {*os.listdir(table), *(f"{LOG}/{name}" for name in os.listdir(table / LOG) if ".tmp" in name)}
 
 
-def _is_intact(commit: Path) -> bool:
-    """Return whether a commit file exists, is not empty and contains only valid JSON lines."""
+@lru_cache(maxsize=4096)
+def _read_commit(path: Path, *_identity: int) -> Commit | None:
+    actions: dict[str, list[Any]] = {"commitInfo": [], "add": [], "remove": []}
     try:
-        return all(json.loads(line) for line in commit.read_bytes().splitlines()) and commit.stat().st_size > 0
-    except (FileNotFoundError, ValueError):
-        return False
+        for line in path.read_bytes().splitlines():
+            for kind, action in json.loads(line).items():
+                actions.setdefault(kind, []).append(action)
+        info: Mapping[str, Any] = next(iter(actions["commitInfo"]), {})
+        if _is_cut_short(info, actions):
+            return None
+        added = {unquote(each["path"]): each["size"] for each in actions["add"]}
+        return Commit(info, added, frozenset(unquote(each["path"]) for each in actions["remove"]))
+    except (ValueError, AttributeError, KeyError, TypeError):  # not JSON, or not Delta's
+        return None
+
+
+def _is_cut_short(info: Mapping[str, Any], actions: Mapping[str, list[Any]]) -> bool:
+    """Return whether a commit lacks actions that its first line announces, as when the file ends at a line break."""
+    metrics, operation = info.get("operationMetrics") or {}, info.get("operation", "")
+    return (
+        any(len(actions[kind]) < int(metrics.get(name, 0)) for kind, names in _FILE_COUNTS.items() for name in names)
+        or (int(metrics.get("numOutputRows", 0)) > 0 and not actions["add"])
+        or (operation == "CREATE TABLE" and not actions.keys() >= {"protocol", "metaData"})
+    )
+
+
+def _checkpoint_files(path: Path) -> Iterator[tuple[str, int]]:
+    import pyarrow.parquet as pq
+
+    with attempt("read the checkpoint", path), pq.ParquetFile(path, pre_buffer=False) as file:
+        for add in file.read(["add.path", "add.size"], use_threads=False)["add"].drop_null().to_pylist():
+            yield unquote(add["path"]), add["size"]

@@ -291,21 +291,29 @@ def compact(table_dir: Path) -> None:
         _after_commit(table_dir, table)
 
 
-def optimize_and_vacuum(table_dir: Path, *, optimize: bool = True) -> bool:
+def optimize_and_vacuum(table_dir: Path, *, optimize: bool = True, before_vacuum: Callable[[], None] = lambda: None) -> bool:
     """Run the equivalent of OPTIMIZE and VACUUM, and return whether that succeeded.
 
     Spark needs two seconds for each command, however small the table. It is still required for a table with newer reader features
     (`open_plain`) or with a retention interval that delta-rs cannot parse (`_RETENTION`).
     """
     with attempt("compact and vacuum", table_dir), open_plain(table_dir) as table:
-        if not _can_parse_retention(table, "delta.deletedFileRetentionDuration"):
+        if not _can_parse_retention(table):
             return False
         _require_writable(table, table_dir)
         if optimize:
             table.optimize.compact(post_commithook_properties=_no_hooks())
             _after_commit(table_dir, table)
         if table.vacuum(full=True):
-            _vacuum(table_dir)
+            _vacuum(table_dir, before_vacuum)
+        return True
+    return False
+
+
+def set_properties(table_dir: Path, properties: Mapping[str, str]) -> bool:
+    """Set table properties, and return whether that succeeded."""
+    with attempt("set the properties of", table_dir), _open_for_write(table_dir) as table:
+        table.alter.set_table_properties(dict(properties), raise_if_not_exists=False, post_commithook_properties=_no_hooks())
         return True
     return False
 
@@ -318,31 +326,29 @@ def _no_hooks() -> PostCommitHookProperties:
 
 
 def _after_commit(table_dir: Path, table: DeltaTable) -> None:
-    """Write a checkpoint if one is due, then remove expired log entries if delta-rs can parse the log retention.
-
-    A failure here does not affect the commit.
-    """
+    """Write a checkpoint if one is due. A failure here does not affect the commit."""
     with attempt("checkpoint", table_dir):
         interval = int(table.metadata().configuration.get("delta.checkpointInterval", DEFAULT_CHECKPOINT_INTERVAL))
         if interval > 0 and table.version() % interval == 0:
             _checkpoint(table_dir, table)
-            if _can_parse_retention(table, "delta.logRetentionDuration"):
-                table.cleanup_metadata()
 
 
 def _checkpoint(table_dir: Path, table: DeltaTable) -> None:
+    """Write a checkpoint unless there is one. Writing it again would replace a synced file with one that is not."""
+    if (table_dir / "_delta_log" / f"{table.version():020}.checkpoint.parquet").exists():
+        return
     # delta-rs replaces `_last_checkpoint` but not Hadoop's checksum of it. On a mismatch, Spark retries for three seconds.
     (table_dir / "_delta_log" / "._last_checkpoint.crc").unlink(missing_ok=True)
     table.create_checkpoint()
 
 
-def _can_parse_retention(table: DeltaTable, key: str) -> bool:
-    """Return whether delta-rs parses a retention property of the table as Spark does."""
-    value = table.metadata().configuration.get(key)
+def _can_parse_retention(table: DeltaTable) -> bool:
+    """Return whether delta-rs parses the table's file retention as Spark does."""
+    value = table.metadata().configuration.get("delta.deletedFileRetentionDuration")
     return value is None or _RETENTION.fullmatch(value) is not None
 
 
-def _vacuum(table_dir: Path) -> None:
+def _vacuum(table_dir: Path, before: Callable[[], None]) -> None:
     """Delete the files that are past retention, and Spark's checksum files for them, which delta-rs ignores.
 
     A checkpoint is written first. Otherwise the retention of a file that was removed, restored and removed again would not be
@@ -350,6 +356,7 @@ def _vacuum(table_dir: Path) -> None:
     """
     with open_table(table_dir) as table:
         _checkpoint(table_dir, table)
+    before()
     with open_table(table_dir) as table:
         for file in table.vacuum(dry_run=False, full=True, post_commithook_properties=_no_hooks()):
             deleted = table_dir / file

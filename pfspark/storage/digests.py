@@ -28,8 +28,18 @@ BUCKET_DIGITS = 3
 def row_hashes(rows: DataFrame, *, table: str) -> DataFrame:
     """Hash each row of a table that rounds write."""
     # This plan is rebuilt for each combination of tables. SQL text takes one JVM call, whereas Column objects take hundreds.
-    text = f"to_json({_encoded_struct('', schema_of(table))}, map('ignoreNullFields', 'true'))"
-    return rows.selectExpr(f"'{table}' as `table`", "round", f"sha2({text}, 256) as hash")
+    return rows.selectExpr(f"'{table}' as `table`", "round", f"{_row_hash(table)} as hash")
+
+
+def absent_rows(table: str, rows: DataFrame, others: DataFrame, *, distinct: bool = False) -> DataFrame:
+    """Return the `rows` of a table that are not among the `others`. They are compared by hash, as Spark cannot compare maps."""
+    hashed, other_hashes = rows.selectExpr("*", f"{_row_hash(table)} as _hash"), others.selectExpr(f"{_row_hash(table)} as _hash")
+    absent = hashed.join(other_hashes, "_hash", "left_anti")
+    return (absent.dropDuplicates(["_hash"]) if distinct else absent).drop("_hash")
+
+
+def _row_hash(table: str) -> str:
+    return f"sha2(to_json({_encoded_struct('', schema_of(table))}, map('ignoreNullFields', 'true')), 256)"
 
 
 @rule("table string, round bigint, digest string")

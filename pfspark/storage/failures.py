@@ -61,8 +61,8 @@ class RewrittenError(PySparkException):
 def damage_error(name: str, where: str, file: str) -> DamageError:
     """Return the error for a table with a missing or corrupt file."""
     return DamageError(
-        f"Table `{name}` in {where} cannot be read: its file {file} is missing or corrupt. Run `pfspark audit` to check for "
-        "other damage, and restore the file from a backup. If maintenance has just run, try again.",
+        f"Table `{name}` in {where} cannot be read: its file {file} is missing or corrupt. Copy it from a backup, or run "
+        "`pfspark audit --repair`. If maintenance has just run, try again.",
         name, file,
     )  # fmt: skip
 

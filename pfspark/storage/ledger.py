@@ -119,7 +119,7 @@ def resolve_as_of(ledger: pa.Table, as_of: AsOf, org: str | None = None) -> dict
 
     Returns:
         A dictionary with the resolved `round`, the `last` round, the `uncommitted` rounds, the `restores`, the
-        latest round time of any organization (`latest_round_time`) and the highest `format`.
+        latest round time of any organization (`latest_round_time`), the highest `format` and the last `copied` round.
     """
     round_times = _round_times(ledger)
     restores = ledger.filter(pc.equal(ledger["kind"], RoundKind.RESTORED)).select(["round", "restored"])
@@ -130,6 +130,7 @@ def resolve_as_of(ledger: pa.Table, as_of: AsOf, org: str | None = None) -> dict
         "uncommitted": ledger.filter(pc.equal(ledger["kind"], RoundKind.OPENED))["round"].to_pylist(),
         "latest_round_time": _max(round_times["now"]),
         "format": _max(ledger["format"]),
+        "copied": _max(ledger["round"].filter(pc.equal(ledger["kind"], RoundKind.COPIED))),
     }
 
 

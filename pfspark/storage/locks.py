@@ -5,11 +5,13 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, cast
 
 from pfspark.errors import LakeError, NoLakeError
-from pfspark.storage.sidecar_files import WRITER_LOCK
+from pfspark.storage.sidecar_files import APPEND_LOCK, WRITER_LOCK
 
 UNKNOWN_VERSION = -1
 
@@ -48,6 +50,33 @@ def lock(file: BinaryIO, lake_dir: Path, operation: int) -> None:
 def unlock(file: BinaryIO) -> None:
     """Release a lock explicitly, because closing does not release it while a forked process has the file open."""
     fcntl.flock(file, fcntl.LOCK_UN)
+
+
+@contextmanager
+def append_lock(lake_dir: Path) -> Iterator[None]:
+    """Wait for the lock that serializes writes to the user tables, and hold it for the duration of the block."""
+    with open_lock_file(lake_dir / APPEND_LOCK) as file:
+        lock(file, lake_dir, fcntl.LOCK_EX)
+        try:
+            yield
+        finally:
+            unlock(file)
+
+
+@contextmanager
+def writer_lock_if_free(lake_dir: Path) -> Iterator[bool]:
+    """Hold the round writer's lock for the duration of the block, unless it is taken. Yield whether it is held."""
+    with open_lock_file(lake_dir / WRITER_LOCK) as file:
+        try:
+            lock(file, lake_dir, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            is_held = False
+        else:
+            is_held = True
+        try:
+            yield is_held
+        finally:
+            unlock(file)
 
 
 def recorded_ledger_version(lake_dir: Path) -> int:

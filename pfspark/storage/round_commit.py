@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, BinaryIO
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.model.constants import RoundKind
 from pfspark.spark.conversion import rows_of
+from pfspark.storage import damage, durability
+from pfspark.storage.delta_log import commit_name
 from pfspark.storage.failures import damage_error
 from pfspark.storage.fallback import DeltaRsUnsupportedError
-from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, LedgerRow
+from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES, LedgerRow
 from pfspark.storage.locks import lock, open_lock_file, parse_ledger_version, unlock
 from pfspark.storage.sidecar_files import WRITER_LOCK
 from pfspark.storage.table_io import TXN_APP_ID, TableIO
@@ -76,12 +78,18 @@ class LedgerWriter:
 
         An `opened` round is never committed, so rows that another writer wrote under that number stay invisible. A table that was
         rewritten by an uncommitted round is restored, because the ledger has no digest of the rewritten rows.
+
+        Raises:
+            DamageError: If a file under the last round is missing or incomplete. Change numbers could otherwise be used again.
         """
         snapshot = self._load_snapshot()
         previous = snapshot.row
         if damaged_files := self._tables.damaged_log_files(LEDGER):  # otherwise the lost round numbers would be reused
             raise damage_error(LEDGER, self._tables.where, damaged_files[0])
         self._tables.check_ledger_rollback()
+        if previous.kind == RoundKind.COPIED:
+            self.undo_interrupted_backup(previous)
+        self._require_intact(previous)
         self.last = previous
         now = datetime.now(UTC)
         row = LedgerRow(
@@ -94,6 +102,21 @@ class LedgerWriter:
                 self._tables.restore_version(name, previous.versions[name])
         return snapshot.after(opened)
 
+    def undo_interrupted_backup(self, row: LedgerRow) -> None:
+        """Remove the rows of later rounds that a repeated backup has copied. They would appear when their numbers are used."""
+        for name, version in self._tables.versions(row.versions.keys() & {*ROUND_TABLES}).items():
+            if version > row.versions[name]:
+                self._tables.restore_version(name, row.versions[name])
+
+    def _require_intact(self, row: LedgerRow) -> None:
+        tables = self._tables
+        if tables.local_dir is None:  # a round reads the other tables at their pinned versions, and fails if one is missing
+            found = [damage.Damage("edits", commit_name(row.cursors["edits"]))] * (tables.version("edits") < row.cursors["edits"])
+        else:
+            found = [*damage.find(tables.local_dir, row), *filter(None, [damage.lost_ledger_commit(tables.local_dir, row)])]
+        for table, file in found:
+            raise damage_error(table, tables.where, file)
+
     def record(self, row: LedgerRow) -> LedgerRow:
         """Append a row to the ledger, which commits its round.
 
@@ -105,6 +128,9 @@ class LedgerWriter:
         sealed = row.sealed(last.digest if last else "")
         data = rows_of(LEDGER, [sealed.to_dict()])
         self.last = None
+        if tables.local_dir is not None:  # a pinned version may be that of a killed process or of an external writer
+            for name in row.versions:
+                durability.sync_if_behind(tables.local_dir / name)
         if not (tables.uses_delta_rs and self._record_with_delta_rs(row, tables.conform(LEDGER, data, None))):
             self._record_with_spark(row.round, data)
         self.last = sealed
@@ -138,6 +164,12 @@ class LedgerWriter:
         rows = tables.read_raw(LEDGER).where(f"round = {round}").select("writer").collect()
         if [each["writer"] for each in rows] != [self.name]:
             raise self._conflict_error(round)
+
+    def forget_rounds(self, ledger_version: int) -> None:
+        """Record in the lock file that a repair has ended the ledger at this version."""
+        self._update_lock_file(ledger_version)
+        if self._tables.local_dir is not None:
+            durability.flush([self._tables.local_dir / WRITER_LOCK])
 
     def _update_lock_file(self, ledger_version: int) -> None:
         """Write the lock holder and the latest ledger version to the lock file."""

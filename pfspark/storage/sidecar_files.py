@@ -13,6 +13,12 @@ SCRATCH = "_scratch"
 """Intermediate results of the running round."""
 CERTIFICATE = "_audit.json"
 """The result of the last audit."""
+DAMAGED = "_damaged"
+"""The files that were set aside after a power failure or by a repair."""
+BACKUP = "_backup.json"
+"""The round and the table versions of a backup."""
+BACKUP_STAGED, BACKUP_READY = "_backup.staged", "_backup.ready"
+"""The new log files of a backup while they are copied, and from its commit until they are in place."""
 
-NAMES = {WRITER_LOCK, APPEND_LOCK, BASE, BASE_FILES, SCRATCH, CERTIFICATE}
-"""All sidecar names."""
+NAMES = {WRITER_LOCK, APPEND_LOCK, BASE, BASE_FILES, SCRATCH, CERTIFICATE, DAMAGED}
+"""The sidecar names that do not keep `init` from using a directory."""

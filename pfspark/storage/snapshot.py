@@ -22,7 +22,7 @@ from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import TABLES
 from pfspark.spark import limits
 from pfspark.spark.conversion import empty_frame, local_frame, rows_of, schema_of, struct
-from pfspark.storage import delta_rs
+from pfspark.storage import delta_log, delta_rs
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, ROUND_TABLES, USER_TABLES, AsOf, LedgerRow, RestoredStore
 from pfspark.storage.table_io import TableIO
@@ -67,6 +67,8 @@ class Snapshot(WithAliases):
 
     After an external OPTIMIZE and VACUUM, the files of the pinned version may be gone.
     """
+    first_round: int = 1
+    """The first round whose table versions are those of this lake. It is later than 1 in a backup that Spark wrote."""
 
     def arrow(self, name: str, keep: pc.Expression | None = None, columns: Sequence[str] = ()) -> pa.Table | None:
         """Read the committed rows that match the filter `keep` with delta-rs, or return None if Spark is required."""
@@ -116,7 +118,13 @@ class Snapshot(WithAliases):
         return table_dir is not None and delta_rs.fits_in_memory(table_dir, self.version(name))
 
     def version(self, name: str) -> int | None:
-        """Return the version at which a table is read, or None for the latest."""
+        """Return the version at which a table is read, or None for the latest.
+
+        Raises:
+            DamageError: If a local table has lost a commit.
+        """
+        if name in self.row.versions:
+            self.tables.require_intact_log(name, self.row.versions[name])
         pinned = (
             self.user_table_versions if name in USER_TABLES else {} if self.reads_latest or name == LEDGER else self.row.versions
         )
@@ -203,8 +211,7 @@ class Snapshot(WithAliases):
         try:
             rows = self._read_version(name, version)
         except PySparkException as error:
-            # Delta 4.0 has no error condition for this case.
-            if "VERSION_NOT_FOUND" in (error.getCondition() or "") or "Cannot time travel" in str(error):
+            if _is_unavailable_version(error):
                 raise LakeError(
                     f"Round {self.row.round} of {self.tables.where} can no longer be read: it is older than the retained "
                     f"history of table `{name}`. Choose a later round."
@@ -222,16 +229,22 @@ class Snapshot(WithAliases):
         return self._exclude_uncommitted(rows.where(f"round <= {self.row.round}"))
 
     def _read_version(self, name: str, version: int | None) -> DataFrame:
-        """Read a pinned version. If Delta refuses it as too old, read a later version with the same committed rows.
+        """Read a pinned version. If it is too old for Delta, read a later version with the same committed rows.
 
-        This happens when a table was last committed to a month ago and an interrupted round has since added a version. Serverless
-        compute forbids the setting that allows reading the old one (`requirements.TIME_TRAVEL_SETTINGS`).
+        This happens when a table was last committed to a month ago and an interrupted round has since added a version. Delta's
+        log cleanup may then have deleted the old one, and serverless compute forbids the setting that allows reading it
+        (`requirements.TIME_TRAVEL_SETTINGS`).
+
+        Raises:
+            DamageError: If the table ends before that version.
         """
         try:
             return self.tables.read_raw(name, version)
         except PySparkException as error:
-            if version is None or "TIME_TRAVEL_BEYOND_DELETED_FILE_RETENTION" not in str(error):
+            if version is None or not _is_unavailable_version(error):
                 raise
+            if self.tables.version(name) < version:
+                raise damage_error(name, self.tables.where, delta_log.commit_name(version)) from error
             later_version = (
                 self.tables.last_append(name, version)
                 if name in ROUND_TABLES
@@ -249,6 +262,11 @@ class Snapshot(WithAliases):
             if self.uncommitted_rounds
             else rows
         )
+
+
+def _is_unavailable_version(error: PySparkException) -> bool:
+    # Delta 4.0 has no error condition for this case.
+    return "VERSION_NOT_FOUND" in (error.getCondition() or "") or "Cannot time travel" in str(error)
 
 
 def cap_uncommitted(uncommitted: Collection[int]) -> frozenset[int] | None:
@@ -275,4 +293,5 @@ def resolve_as_of_with_spark(ledger: DataFrame, as_of: AsOf, org: str | None = N
     uncommitted = F.slice(F.collect_list(opened), 1, MAX_UNCOMMITTED + 1)  # one more shows that the list is incomplete
     aggregates = [resolved_row.alias("row"), uncommitted.alias("uncommitted"), F.max("round").alias("last")]
     aggregates += [F.collect_list(restores).alias("restores"), F.max(F.array_max("turns.now")).alias("latest_round_time")]
-    return ledger.agg(*aggregates, F.max("format").alias("format"))
+    copied = F.max(F.when(F.col("kind") == RoundKind.COPIED, number))
+    return ledger.agg(*aggregates, F.max("format").alias("format"), copied.alias("copied"))

@@ -14,10 +14,9 @@ from pyspark.errors import PySparkException
 
 from pfspark.errors import LakeError
 from pfspark.model.schemas import TABLES
-from pfspark.spark import row_groups
-from pfspark.spark.conversion import arrow_schema_of, schema_of
+from pfspark.spark.conversion import arrow_schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import delta_log, delta_rs, delta_rs_cache, quoting, sidecar_files
+from pfspark.storage import delta_log, delta_rs, delta_rs_cache, durability, quoting, sidecar_files, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, damage_error, is_missing, read_error, write_error
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.ledger import LEDGER
@@ -38,28 +37,39 @@ def create(tables: TableIO, name: str, history: timedelta) -> None:
     _create(tables, name, dict.fromkeys(RETENTION, f"interval {max(1, round(history.total_seconds() / 3600))} hours"))
 
 
+def create_like(tables: TableIO, name: str, model: TableIO, extra_properties: Mapping[str, str]) -> None:
+    """Create an empty table with the history retention of the ledger of `model`."""
+    _create(tables, name, {**_retention(model), **extra_properties})
+
+
+def _retention(tables: TableIO) -> dict[str, str]:
+    return {key: value for key, value in tables.properties(LEDGER).items() if key in RETENTION}
+
+
 def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
     table = TABLES[name]
     columns = ", ".join(f"`{each.name}` {each.type} COMMENT {quoting.literal(each.description)}" for each in table.columns)
-    properties = {
+    settings = {
         "delta.checkpointInterval": "100",
         **retention,
         "delta.enableChangeDataFeed": str(name == "edits").lower(),
-        **row_groups.parquet_settings(schema_of(name)),
+        **tables.required_properties(name),
     }
     try:
         if (table_dir := tables.local_path(name)) and not table_dir.exists():
             comments = {each.name: each.description for each in table.columns}
             try:
-                delta_rs.create(table_dir, arrow_schema_of(name), comments, table.row_description, properties)
+                delta_rs.create(table_dir, arrow_schema_of(name), comments, table.row_description, settings)
+                tables.sync(name)
                 return
             except DeltaRsUnsupportedError as error:
                 logger.info("Creating %s with Spark, because delta-rs cannot: %s", name, error)
         _create_with_spark(
             tables,
             name,
-            f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} {quoting.table_properties(properties)}",
+            f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} {quoting.table_properties(settings)}",
         )
+        tables.sync(name)
     except Exception as error:
         if isinstance(error, LakeError) or not (isinstance(error, SPARK_ERRORS) or is_storage_error(error)):
             raise
@@ -73,7 +83,7 @@ def add_tables(tables: TableIO, names: Iterable[str]) -> None:
         LakeError: If a name is taken by something else, in which case nothing is created, or a table cannot be written.
     """
     missing = [name for name in names if not _already_exists(tables, name)]
-    retention = {key: value for key, value in tables.properties(LEDGER).items() if key in RETENTION}
+    retention = _retention(tables)
     for name in missing:
         tables.hook(f"before creating {name}")
         _create(tables, name, retention)
@@ -85,6 +95,13 @@ def name_taken(tables: TableIO, name: str) -> LakeError:
         f"Cannot upgrade the lake at {tables.where}: it needs a table named `{name}`, but that name is used by data that does "
         "not belong to the lake. Rename or move that data and try again. The lake can still be queried."
     )
+
+
+def exists(tables: TableIO, name: str) -> bool:
+    """Return whether a table of this name exists, whatever its columns."""
+    if tables.local_dir is not None:
+        return delta_log.latest_version(tables.local_dir / name) is not None
+    return bool(existing_columns(tables, name))
 
 
 def existing_columns(tables: TableIO, name: str) -> tuple[str, ...]:
@@ -112,6 +129,7 @@ def drop(tables: TableIO, name: str) -> None:
 def _already_exists(tables: TableIO, name: str) -> bool:
     if tables.local_dir is not None:
         table_dir = tables.local_dir / name
+        torn_commits.discard(tables.local_dir, [name])
         _clear_half_created(table_dir)
         if not table_dir.exists():
             return False
@@ -146,17 +164,17 @@ def _require_empty(tables: TableIO, name: str, create_error: PySparkException) -
 def prepare_location(tables: TableIO) -> None:
     """Create the directory or schema of a new lake. Raise `LakeError` if it holds a lake or other data."""
     if tables.local_dir:
+        torn_commits.discard(tables.local_dir, TABLES if _is_unused(tables.local_dir) else ())
         for name in TABLES:
             _clear_half_created(tables.local_dir / name)
     if _has_ledger(tables):
         raise LakeError(f"A lake already exists at {tables.where}. Use it, or choose another location.")
-    for file in delta_log.data_files(tables.local_dir) if tables.local_dir else ():
-        if file.parent.name != LEDGER:  # uncommitted ledger data only means an interrupted `init`
-            raise damage_error(LEDGER, tables.where, "_delta_log")
+    if tables.local_dir and not _is_unused(tables.local_dir):
+        raise damage_error(LEDGER, tables.where, "_delta_log")
     tables.create_schema()
     if tables.local_dir:
         try:
-            tables.local_dir.mkdir(parents=True, exist_ok=True)
+            durability.make_directory(tables.local_dir)
             foreign_files = sorted({*os.listdir(tables.local_dir)} - {*TABLES} - sidecar_files.NAMES)
         except OSError as error:
             raise LakeError(f"Cannot create a lake at {tables.where}: {error.strerror}. Choose a writable directory.") from error
@@ -164,6 +182,11 @@ def prepare_location(tables: TableIO) -> None:
             raise LakeError(
                 f"Directory {tables.where} is not empty (it contains {foreign_files[0]!r}). Choose a new or empty directory."
             )
+
+
+def _is_unused(lake: Path) -> bool:
+    """Return whether no table has data. Uncommitted data of the ledger only means an interrupted `init`."""
+    return not any(any(lake.glob(f"{name}/*.parquet")) for name in TABLES if name != LEDGER)
 
 
 def _has_ledger(tables: TableIO) -> bool:

@@ -7,7 +7,6 @@ Rows on the driver are written to a local directory with delta-rs, and all other
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -34,7 +33,7 @@ from pfspark.spark.runtime.requirements import prepare_session, require_arrow
 from pfspark.spark.runtime.tuning import limiting_tasks, max_tasks
 from pfspark.spark.spill import to_frame
 from pfspark.spark.threads import inheriting_thread_pool
-from pfspark.storage import delta_log, delta_rs, delta_rs_cache, locations, quoting
+from pfspark.storage import damage, delta_log, delta_rs, delta_rs_cache, durability, locations, quoting
 from pfspark.storage.failures import (
     SPARK_ERRORS,
     RewrittenError,
@@ -49,8 +48,7 @@ from pfspark.storage.failures import (
 )
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, CachedLedger
-from pfspark.storage.locks import lock, open_lock_file, unlock
-from pfspark.storage.sidecar_files import APPEND_LOCK
+from pfspark.storage.locks import UNKNOWN_VERSION, append_lock
 
 logger = logging.getLogger(__name__)
 
@@ -64,6 +62,9 @@ MAX_ATTEMPTS = 6
 """Attempts for a statement that conflicts with concurrent appends."""
 THREADS = 4
 """Number of concurrent table operations. Commits are mostly I/O-bound."""
+
+LOG_CLEANUP = "delta.enableExpiredLogCleanup"
+"""The table property without which Spark and delta-rs delete expired log files after a commit."""
 
 MAINTENANCE_OPERATIONS = ("OPTIMIZE", "REORG", "VACUUM START", "VACUUM END", "SET TBLPROPERTIES", "UNSET TBLPROPERTIES")
 """Delta operations that do not change a table's rows."""
@@ -106,7 +107,9 @@ class TableIO(WithAliases):
         self._spark = spark if callable(spark) else prepare_session(spark)
         self._cached_ledger: tuple[tuple[int, delta_rs_cache.Fingerprint | None], CachedLedger] | None = None
         """The cached ledger, with its version and the fingerprint of that commit."""
-        self._limited_tables: set[str] = set()
+        self._updated_tables: set[str] = set()
+        self._intact_logs: dict[str, tuple[int, int, int]] = {}
+        """For each table whose log was found intact, its modification time, its last version and its last checkpoint."""
         self._session_lock = Lock()
         self.hook = hook
         location = os.fspath(where)
@@ -212,18 +215,28 @@ class TableIO(WithAliases):
         except SPARK_ERRORS as error:
             raise read_error(self.where, name, error) from error
 
-    def _limit_row_groups(self, name: str) -> None:
-        """Before Spark writes bodies, add the Parquet settings that a table from an older release lacks."""
-        if not _has_bodies(name) or name in self._limited_tables:
+    def set_properties(self, name: str, properties: Mapping[str, str]) -> None:
+        """Set table properties."""
+        with self._append_lock(name), self._durable(name):
+            if not ((table_dir := self.local_path(name)) and delta_rs.set_properties(table_dir, properties)):
+                statement = f"ALTER TABLE {self.name(name)} SET {quoting.table_properties(properties)}"
+                self._run_with_retry(name, lambda: self.spark.sql(statement))
+
+    def _add_missing_properties(self, name: str) -> None:
+        """Before Spark writes a table or delta-rs compacts it, set the properties that a table of an older release lacks."""
+        if name in self._updated_tables or not (required := self.required_properties(name)):
             return
-        settings = row_groups.PARQUET_SETTINGS
         try:
-            if missing := {key: settings[key] for key in sorted(settings.keys() - self.properties(name).keys())}:
-                with self._append_lock(name):
-                    self.spark.sql(f"ALTER TABLE {self.name(name)} SET {quoting.table_properties(missing)}")
+            if missing := {key: required[key] for key in sorted(required.keys() - self.properties(name).keys())}:
+                self.set_properties(name, missing)
         except (LakeError, *SPARK_ERRORS) as error:  # a user may be allowed to write the table, but not to alter it
-            logger.warning("Large bodies may need more memory: cannot set the properties of `%s`: %s", name, short_cause(error))
-        self._limited_tables.add(name)
+            logger.warning("Cannot set the properties %s of table `%s`: %s", ", ".join(required), name, short_cause(error))
+        self._updated_tables.add(name)
+
+    def required_properties(self, name: str) -> dict[str, str]:
+        """Return the properties that limit the memory for large bodies, and leave a local log to `log_files.remove_expired`."""
+        for_bodies = row_groups.PARQUET_SETTINGS if _has_bodies(name) else {}
+        return {**for_bodies, **({} if self.local_dir is None else {LOG_CLEANUP: "false"})}
 
     def _max_tasks(self, name: str, version: int | None = None) -> int | None:
         """Return how many tasks may hold the table's bodies at once, or None for no limit. A cluster has its own memory."""
@@ -346,7 +359,7 @@ class TableIO(WithAliases):
             LakeError: If the rows cannot be written, in which case none are committed.
         """
         if isinstance(rows, DataFrame):
-            self._limit_row_groups(name)
+            self._add_missing_properties(name)
         with self._append_lock(name), self._cleanup_on_failure(name):
             precondition()
             if self.uses_delta_rs and not isinstance(rows, DataFrame):
@@ -369,18 +382,20 @@ class TableIO(WithAliases):
             "maxRecordsPerFile": str(MAX_ROWS_PER_FILE),
         }  # an optimized write would shuffle the rows
         options = {"replaceWhere": f"round <= {round}", **transaction, **layout}
+        self._add_missing_properties(name)
         self.save(name, rows.select(*TABLES[name].names), "overwrite", options)
 
     def restore_version(self, name: str, version: int) -> None:
         """Restore a table to an earlier version. The versions in between remain in its history."""
         try:
-            self.spark.sql(f"RESTORE TABLE {self.name(name)} TO VERSION AS OF {version}")
+            with self._durable(name):
+                self.spark.sql(f"RESTORE TABLE {self.name(name)} TO VERSION AS OF {version}")
         except SPARK_ERRORS as error:
             raise write_error(self.where, name, error) from error
 
     def delete(self, name: str, condition: str) -> None:
         """Delete the rows that match an SQL condition. Put stored values into it only through `quoting.in_list`."""
-        self._limit_row_groups(name)
+        self._add_missing_properties(name)
         with self._append_lock(name):
             self._modify(name, self.spark, f"DELETE FROM {self.name(name)} WHERE {condition}")
 
@@ -389,7 +404,7 @@ class TableIO(WithAliases):
         view_name = f"pfspark_{name}_to_delete"
         join = " AND ".join(f"{name}.{column} = {view_name}.{column}" for column in keys.columns)
         statement = f"MERGE INTO {self.name(name)} AS {name} USING {view_name} ON {join} AND {condition} WHEN MATCHED THEN DELETE"
-        self._limit_row_groups(name)
+        self._add_missing_properties(name)
         with self._append_lock(name):
             keys.createOrReplaceTempView(view_name)
             try:
@@ -399,13 +414,13 @@ class TableIO(WithAliases):
 
     def optimize_and_vacuum(self, name: str, *, optimize: bool = True) -> bool:
         """Compact and vacuum a table. Return False if a step was skipped because only the table's catalog may run it."""
-        self._limit_row_groups(name)
-        with self._append_lock(name):
+        self._add_missing_properties(name)
+        with self._append_lock(name), self._durable(name):
             if (
                 (table_dir := self.local_path(name))
                 and delta_rs.fits_in_memory(table_dir)
                 and self._fits_in_one_row_group(name)
-                and delta_rs.optimize_and_vacuum(table_dir, optimize=optimize)
+                and delta_rs.optimize_and_vacuum(table_dir, optimize=optimize, before_vacuum=lambda: self.sync(name))
             ):
                 return True
             complete = True
@@ -440,7 +455,8 @@ class TableIO(WithAliases):
         """
         for remaining in reversed(range(MAX_ATTEMPTS)):
             try:
-                return statement()
+                with self._durable(name):
+                    return statement()
             except SPARK_ERRORS as error:
                 if not remaining or not is_write_conflict(error):
                     raise as_damage_error(error) or write_error(self.where, name, error) from error
@@ -455,7 +471,12 @@ class TableIO(WithAliases):
         if (table_dir := self.local_path(LEDGER)) and delta_rs.file_count(table_dir) > MAX_LEDGER_FILES:
             with self.threads() as threads:
                 folders = [table_dir.parent / name for name in (LEDGER, *ROUND_TABLES)]
-                list(threads.map(delta_rs.compact, filter(Path.is_dir, folders)))  # older formats have fewer tables
+                list(threads.map(self._compact, filter(Path.is_dir, folders)))  # older formats have fewer tables
+
+    def _compact(self, table_dir: Path) -> None:
+        self._add_missing_properties(table_dir.name)
+        with self._durable(table_dir.name):
+            delta_rs.compact(table_dir)
 
     def count(self, name: str) -> int:
         """Count the rows of a table, including uncommitted ones."""
@@ -500,10 +521,11 @@ class TableIO(WithAliases):
 
     @contextlib.contextmanager
     def _committing(self, name: str) -> Iterator[None]:
-        """Call the hook before and after a commit, and convert Spark and storage errors to `LakeError`."""
+        """Sync a commit, call the hook before and after it, and convert Spark and storage errors to `LakeError`."""
         self.hook(f"before {name}")
         try:
-            yield
+            with self._durable(name):
+                yield
         except DeltaRsUnsupportedError:
             raise
         except Exception as error:
@@ -511,6 +533,40 @@ class TableIO(WithAliases):
                 raise
             raise write_error(self.where, name, error) from error
         self.hook(f"after {name}")
+
+    @contextlib.contextmanager
+    def _durable(self, name: str) -> Iterator[None]:
+        """Sync a local table before and after a commit. A damaged log is refused, because a lost version would be used again."""
+        if self.local_dir is not None:
+            self.require_intact_log(name)
+            durability.sync_if_behind(self.local_dir / name)
+        yield
+        self.sync(name)
+
+    def sync(self, name: str) -> None:
+        """Sync the commits of a local table to disk."""
+        if self.local_dir is not None:
+            durability.sync_table(self.local_dir / name)
+
+    def require_intact_log(self, name: str, pinned: int = UNKNOWN_VERSION) -> None:
+        """Raise `DamageError` if a local table has lost a commit. Spark and delta-rs would silently read it without these rows.
+
+        The log is checked again only after its directory has changed.
+        """
+        if self.local_dir is None:
+            return
+        try:
+            modified = (self.local_dir / name / delta_log.LOG).stat().st_mtime_ns
+        except FileNotFoundError:
+            raise damage_error(name, self.where, delta_log.LOG) from None
+        checked_at, latest, checkpoint = self._intact_logs.get(name, (None, UNKNOWN_VERSION, UNKNOWN_VERSION))
+        if checked_at != modified or latest < pinned:
+            log = delta_log.Log(self.local_dir / name, since=checkpoint)
+            if checkpoint > 0 and checkpoint not in log.checkpoints:  # the log was cleaned or replaced
+                log = delta_log.Log(self.local_dir / name)
+            for file in damage.damaged_log_files(log, pinned):
+                raise damage_error(name, self.where, file)
+            self._intact_logs[name] = modified, log.latest, log.checkpoint_before(log.latest)
 
     def read_raw(self, name: str, version: int | None = None) -> DataFrame:
         """Return all rows of a table, including uncommitted ones."""
@@ -532,24 +588,15 @@ class TableIO(WithAliases):
         return rows.withColumns({column: F.lit(None).cast(schema_of(name)[column].dataType) for column in absent_columns})
 
     def damaged_log_files(self, name: str) -> list[str]:
-        """Return the missing or corrupt log files of a local table. See `delta_log.damaged_log_files`."""
-        return [] if self.local_dir is None else delta_log.damaged_log_files(self.local_dir, name)
+        """Return the missing or corrupt log files of a local table. See `damage.damaged_log_files`."""
+        return [] if self.local_dir is None else damage.damaged_log_files(delta_log.Log(self.local_dir / name))
 
-    @contextlib.contextmanager
-    def _append_lock(self, name: str) -> Iterator[None]:
+    def _append_lock(self, name: str) -> contextlib.AbstractContextManager[None]:
         """Serialize writes to user tables in a local directory, where Delta can lose one of two concurrent commits.
 
         Round tables need no lock here because they have a single writer.
         """
-        if self.local_dir is None or name in ROUND_TABLES:
-            yield
-            return
-        with open_lock_file(self.local_dir / APPEND_LOCK) as file:
-            lock(file, self.local_dir, fcntl.LOCK_EX)
-            try:
-                yield
-            finally:
-                unlock(file)
+        return contextlib.nullcontext() if self.local_dir is None or name in ROUND_TABLES else append_lock(self.local_dir)
 
     @contextlib.contextmanager
     def _cleanup_on_failure(self, name: str) -> Iterator[None]:

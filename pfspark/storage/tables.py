@@ -20,9 +20,10 @@ from pfspark.errors import LakeError, NoLakeError, NoPlaceError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session
-from pfspark.storage import locations, table_creation
+from pfspark.storage import backup_files, damage, delta_log, locations, table_creation, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
+from pfspark.storage.locks import UNKNOWN_VERSION, recorded_ledger_version
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.session_checks import storage_risk
 from pfspark.storage.snapshot import Snapshot, cap_uncommitted, resolve_as_of_with_spark
@@ -72,8 +73,29 @@ class Tables(TableIO):
             LakeError: If the location holds no lake, or one written by a newer pfspark.
         """
         tables = cls(spark, where, hook)
+        tables.recover()
         tables.snapshot()
         return tables
+
+    def recover(self) -> None:
+        """Finish an interrupted backup into a local lake, and set aside the commits that a power failure left incomplete."""
+        if (lake := self.local_dir) is None:
+            return
+        backup_files.publish(lake)
+        # A writer starts a ledger commit only after the previous one is on disk.
+        ledger = lake / LEDGER
+        torn_commits.discard(lake, [LEDGER], lambda _: max(recorded_ledger_version(lake), delta_log.Log(ledger).latest - 1, 0))
+        if not self.damaged_log_files(LEDGER):  # otherwise it is unknown which versions are pinned
+            names = (name for name in TABLES if name != LEDGER)
+            torn_commits.discard(lake, names, lambda name: self.snapshot().row.versions.get(name, UNKNOWN_VERSION))
+
+    def damaged_files(self) -> list[damage.Damage]:
+        """Return the damaged files under the last round of a local lake. Another process may be running rounds."""
+        if self.local_dir is None:
+            return []
+        row = self.snapshot().row
+        lost = damage.lost_ledger_commit(self.local_dir, row)
+        return [*damage.find(self.local_dir, row), *([lost] if lost and self.last_round() == row.round else [])]
 
     @staticmethod
     def require_lake(where: str | os.PathLike[str], *, needs_ledger: bool = True) -> None:
@@ -113,6 +135,13 @@ class Tables(TableIO):
         if resolved["row"] is None or (isinstance(as_of, int) and not 1 <= as_of <= resolved["last"]):
             raise LakeError(f"The lake at {self.where} has no round {as_of}. Choose a round from 1 to {resolved['last']}.")
         row = LedgerRow.read(resolved["row"])
+        if row.round < (copied := resolved["copied"] or 0):
+            if row.round == copied - 1:  # the same rows, at the table versions of this lake
+                return self.snapshot(copied)
+            raise LakeError(
+                f"Round {row.round} of {self.where} cannot be read: the lake is a backup that has no history before round "
+                f"{copied - 1}. Choose a later round."
+            )
         restores = {
             each["round"]: parse_restored(each["restored"]) for each in resolved["restores"] if each["round"] <= row.round
         }
@@ -127,6 +156,7 @@ class Tables(TableIO):
             user_versions,
             latest_round_time=resolved["latest_round_time"],
             follows_compaction=follows_maintenance,
+            first_round=copied or 1,
         )
 
     def _resolve_from_cache(self, as_of: AsOf, org: str | None) -> dict[str, Any] | None:

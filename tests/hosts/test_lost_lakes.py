@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from datetime import timedelta
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 from pfspark import cntext
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
-from tests.support.hosts import THREE, TWO, Sites, declaration, named
+from tests.support.hosts import THREE, TWO, Sites, assert_one_meaning_per_number, declaration, named
 from tests.support.lakes import SimulatedCrash, assert_state_is_consistent, crash_at, failed_checks
 
 pytestmark = pytest.mark.integration
@@ -40,14 +39,6 @@ def replica(lake, folder="/Sales"):
 
 def errors(lake):
     return [record["error"] for record in lake.hosts() if record["error"]]
-
-
-def assert_one_meaning_per_number(sites):
-    meanings = defaultdict(set)
-    for host in sites.declared["hosts"]:
-        for row in sites[host]._context.tables.snapshot().arrow("changes").to_pylist():
-            meanings[row["folder"], row["origin"], row["cn"]].add((row["edit_id"], row["hash"]))
-    assert {number: each for number, each in meanings.items() if len(each) > 1} == {}
 
 
 def assert_all_hold(sites, *names):

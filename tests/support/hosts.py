@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
@@ -101,7 +102,7 @@ class Sites:
         return status["equal_everywhere"] is not False and all(each["standing"] == "active" for each in replicas)
 
     def destroy(self, host: str) -> None:
-        self._close(host)
+        self.stop(host)
         shutil.rmtree(self.path(host))
 
     def backup(self, host: str) -> Path:
@@ -115,7 +116,7 @@ class Sites:
     def unreachable(self, *hosts: str) -> Iterator[None]:
         """Move lakes away for the duration of the block."""
         for host in hosts:
-            self._close(host)
+            self.stop(host)
             self.path(host).rename(self.path(host).with_name(f"{host}.away"))
         try:
             yield
@@ -123,7 +124,8 @@ class Sites:
             for host in hosts:
                 self.path(host).with_name(f"{host}.away").rename(self.path(host))
 
-    def _close(self, host: str) -> None:
+    def stop(self, host: str) -> None:
+        """Close a lake, so that its next use opens it as a new process would."""
         if lake := self.lakes.pop(host, None):
             lake.close()
 
@@ -139,6 +141,14 @@ class Sites:
         content = {row["hash"]: row["body"] for row in lake._context.tables.arrow("content").to_pylist()}
         rows = lake.items(store, folder).where("not deleted").select("name", "hash").collect()
         return sorted((row["name"], content.get(row["hash"])) for row in rows)
+
+
+def assert_one_meaning_per_number(sites: Sites, hosts: Sequence[str] = ()) -> None:
+    meanings = defaultdict(set)
+    for host in hosts or sites.declared["hosts"]:
+        for row in sites[host]._context.tables.snapshot().arrow("changes").to_pylist():
+            meanings[row["folder"], row["origin"], row["cn"]].add((row["edit_id"], row["hash"]))
+    assert {number: each for number, each in meanings.items() if len(each) > 1} == {}
 
 
 def named(*names: str) -> list[tuple[str, bytes]]:

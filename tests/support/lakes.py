@@ -17,7 +17,10 @@ from pyspark.sql import SparkSession
 from pfspark import cntext
 from pfspark.lake import Lake
 from pfspark.replication.loading import load_state
-from pfspark.storage.ledger import HISTORY_TABLES
+from pfspark.storage.delta_log import Log
+from pfspark.storage.ledger import HISTORY_TABLES, ROUND_TABLES, USER_TABLES
+from pfspark.storage.snapshot import Snapshot
+from pfspark.storage.tables import Tables
 
 LakeCopier = Callable[[str], Path]
 """A function that copies a lake to a directory with the given name."""
@@ -107,6 +110,27 @@ def history_rows(lake: Lake, as_of: str | None = None) -> dict[str, list[str]]:
     return {name: sorted(repr(sorted(row.items())) for row in records) for name, records in tables.items()}
 
 
+def committed_rows(tables: Tables) -> dict[str, Any]:
+    """Return the rows of each user table, and those of all round tables together, because a round is atomic."""
+    snapshot = tables.snapshot()
+    rows = {name: _rows_of_files(snapshot, name) for name in (*USER_TABLES, *ROUND_TABLES)}
+    return {name: rows[name] for name in USER_TABLES} | {"rounds": [rows[name] for name in ROUND_TABLES]}
+
+
+_ROWS: dict[object, list[str]] = {}
+
+
+def _rows_of_files(snapshot: Snapshot, name: str) -> list[str]:
+    """Read a local table, unless another copy with the same log and data files has been read."""
+    log = Log(snapshot.tables.local_dir / name)
+    files = sorted([*log.paths(range(log.latest + 1)), *(log.table / each for each in log.data_files(log.latest))])
+    pins = (snapshot.row.round, snapshot.row.versions[name], snapshot.uncommitted_rounds) if name in ROUND_TABLES else None
+    key = pins, hash(tuple((file.name, file.read_bytes()) for file in files))
+    if key not in _ROWS:
+        _ROWS[key] = sorted(map(repr, snapshot.arrow(name).to_pylist()))
+    return _ROWS[key]
+
+
 def ledger_rows(lake: Lake) -> list[tuple[int, str, str]]:
     """Return the number, kind and writer of each ledger row, in order."""
     records = lake.rounds().select("round", "kind", "writer").collect()
@@ -158,22 +182,22 @@ def run_at(point: CommitPoint, action: Callable[[], object]) -> Callable[[str], 
 def small_disk(path: Path, size: int) -> Iterator[Path]:
     """Mount a tmpfs of `size` bytes at `path`."""
     path.mkdir()
-    with _mounted(["-t", "tmpfs", "-o", f"size={size}", "tmpfs"], path):
+    with mounted(["-t", "tmpfs", "-o", f"size={size}", "tmpfs"], path):
         yield path
 
 
 @contextmanager
 def read_only(path: Path) -> Iterator[None]:
     """Make a directory read-only, even for root, for the duration of the block."""
-    with _mounted(["--bind", str(path)], path):
+    with mounted(["--bind", str(path)], path):
         subprocess.run(["mount", "-o", "remount,ro,bind", str(path)], check=True)
         yield
 
 
 @contextmanager
-def _mounted(args: list[str], path: Path) -> Iterator[None]:
+def mounted(args: list[str], path: Path) -> Iterator[None]:
     if subprocess.run(["mount", *args, str(path)], capture_output=True).returncode:
-        pytest.skip("no permission to mount")
+        pytest.skip(f"cannot mount with {args[:2]}: this needs root and kernel support")
     try:
         yield
     finally:

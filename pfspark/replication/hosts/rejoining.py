@@ -144,13 +144,14 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
         return
     tables = Tables(peer.snapshot.tables.session, peer.lake)
     for number in sorted(each for each in peer.snapshot.restores if peer.last_read_round < each <= peer.withdrawn):
-        before, after = (scan(tables.snapshot(each), "changes").node for each in (number - 1, number))
         try:
+            before, after = (scan(tables.snapshot(each), "changes").node for each in (number - 1, number))
             yield head.state.evaluator.run(rollback.withdrawn_by_peer(changes, before=before, after=after))
         except READ_ERRORS as error:
             if is_local_failure(error, head.snapshot.tables, tables) or is_inaccessible(error):
                 raise
-            if datetime.now(UTC) - tables.snapshot(number).row.ended < head.policies[peer.org].policy.edit_memory:
+            has_history = number >= peer.snapshot.first_round
+            if has_history and datetime.now(UTC) - tables.snapshot(number).row.ended < head.policies[peer.org].policy.edit_memory:
                 raise
             logger.warning(
                 "Host %s withdrew changes in its round %d, which can no longer be read: %s. Run `pfspark audit --peers` to "

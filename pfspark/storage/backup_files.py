@@ -1,0 +1,150 @@
+"""Copy the files of a local lake into a backup directory. The copy keeps the table versions, and so the history.
+
+New data files are copied first, and are invisible without their log files. Those are staged, and one rename commits them all.
+Whoever opens the backup next moves them into place, so an interruption leaves either the previous backup or the new one.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from pfspark.errors import LakeError
+from pfspark.storage import durability
+from pfspark.storage.delta_log import LOG, Log, commit_name, size_of
+from pfspark.storage.ledger import LEDGER
+from pfspark.storage.locks import UNKNOWN_VERSION, append_lock
+from pfspark.storage.sidecar_files import APPEND_LOCK, BACKUP, BACKUP_READY, BACKUP_STAGED, WRITER_LOCK
+
+logger = logging.getLogger(__name__)
+
+DATA_DIRECTORIES = (".", "_change_data", f"{LOG}/_sidecars")
+"""The directories of an unpartitioned table that hold the files to which its log refers."""
+
+
+class Manifest(NamedTuple):
+    """The content of a backup: its last round, that round's digest, and the last version of each table."""
+
+    round: int
+    digest: str
+    versions: Mapping[str, int]
+
+
+def read_manifest(directory: Path) -> Manifest | None:
+    """Return the manifest in a directory, or None if it has no valid one."""
+    with suppress(FileNotFoundError, ValueError, TypeError):
+        return Manifest(**json.loads((directory / BACKUP).read_bytes()))
+    return None
+
+
+def is_usable(target: Path) -> bool:
+    """Return whether a directory is new or empty, or holds a complete or an interrupted backup."""
+    names = {*os.listdir(target)} if target.exists() else set()
+    return names <= {WRITER_LOCK, APPEND_LOCK, "lost+found"} or not names.isdisjoint({BACKUP, BACKUP_STAGED, BACKUP_READY})
+
+
+def was_written_to(target: Path, manifest: Manifest | None) -> bool:
+    """Return whether a table of a backup has a commit that no backup wrote."""
+    versions = manifest.versions if manifest else {LEDGER: UNKNOWN_VERSION}
+    return any(Log(target / name).latest > version for name, version in versions.items())
+
+
+def continues(source: Path, versions: Mapping[str, int], target: Path, previous: Manifest) -> bool:
+    """Return whether the tables of the source have the last commits of a backup, as far as their logs still reach back."""
+    for name, version in previous.versions.items():
+        ours, theirs = Log(source / name).commit(version), Log(target / name).commit(version)
+        if versions.get(name, UNKNOWN_VERSION) < version or (ours and theirs and ours != theirs):
+            return False
+    return True
+
+
+def stage(source: Path, target: Path, manifest: Manifest) -> list[int]:
+    """Copy the files that the target lacks, without changing what it shows. Return their sizes.
+
+    Raises:
+        LakeError: If maintenance has removed a file in the meantime.
+        OSError: If a file cannot be read or written.
+    """
+    staged = target / BACKUP_STAGED
+    durability.make_directory(staged)
+    for entry in staged.iterdir():
+        shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+    sizes = []
+    for name, version in manifest.versions.items():
+        log = Log(source / name)
+        log_files = [commit_name(each) for each in log.commits if each <= version]
+        log_files += [f"{LOG}/{path.name}" for each, parts in log.checkpoints.items() if each <= version for path in parts]
+        needed, data_files = log.data_files(version), [*_data_files(source / name)]
+        for root, files in ((staged, log_files), (target, dict.fromkeys([*data_files, *needed]))):
+            # Files never change, so a longer one in the target is the better copy.
+            new = [each for each in files if (size_of(source / name / each) or 0) > (size_of(target / name / each) or 0)]
+            sizes += [size for each in new if (size := _copy(source / name / each, root / name / each, staged))]
+            durability.flush(
+                {directory for each in new for directory in (root / name / each).parents if directory.is_relative_to(target)}
+            )
+        if log.damaged_log_files(version) or any(size_of(target / name / each) != size for each, size in needed.items()):
+            raise LakeError(f"Table `{name}` in {source} lost files during the backup. If maintenance has just run, try again.")
+    (staged / BACKUP).write_text(json.dumps(manifest._asdict()), "utf-8")
+    durability.flush([staged / BACKUP, staged])
+    return sizes
+
+
+def _data_files(table: Path) -> Iterator[str]:
+    for directory in (table / each for each in DATA_DIRECTORIES):
+        for path in (*directory.glob("[!._]*.parquet"), *directory.glob("deletion_vector_*.bin")):
+            yield str(path.relative_to(table))
+
+
+def _copy(source: Path, destination: Path, staged: Path) -> int:
+    """Copy a file under a temporary name, so that a file under its own name is complete. Return 0 if it no longer exists."""
+    temporary = staged / "file.tmp"
+    try:
+        shutil.copyfile(source, temporary)
+        with suppress(PermissionError):  # Delta measures retention by the modification time, but not every mount can set it
+            shutil.copystat(source, temporary)
+    except FileNotFoundError:
+        logger.info("Not copying %s, which maintenance has just removed", source)
+        return 0
+    durability.flush([temporary])
+    destination.parent.mkdir(parents=True, exist_ok=True)
+    return temporary.replace(destination).stat().st_size
+
+
+def commit(target: Path) -> None:
+    """Make the staged backup the current one. The caller must hold the target's append lock, and then call `publish`."""
+    (target / BACKUP_STAGED).rename(target / BACKUP_READY)
+    durability.flush([target])
+
+
+def publish(target: Path) -> None:
+    """Move the log files of a committed backup into place, if there are any. The ledger comes last."""
+    ready = target / BACKUP_READY
+    if not ready.exists():
+        return
+    with append_lock(target):
+        if manifest := read_manifest(ready):
+            for name in sorted(manifest.versions, key=lambda name: name == LEDGER):
+                (target / name / LOG).mkdir(parents=True, exist_ok=True)
+                for path in sorted((ready / name / LOG).glob("*")):
+                    path.replace(target / name / LOG / path.name)
+                durability.flush([target / name / LOG, target / name, target])
+                durability.record_synced(target / name, manifest.versions[name])
+            (ready / BACKUP).replace(target / BACKUP)
+            durability.flush([target])
+        shutil.rmtree(ready, ignore_errors=True)
+
+
+def prune(source: Path, target: Path, manifest: Manifest) -> None:
+    """Delete the files that maintenance has removed from the source, except those that the backup's last round needs."""
+    for name, version in manifest.versions.items():
+        log = Log(target / name)
+        oldest = log.checkpoint_before(min(version, *Log(source / name).commits))
+        expired = {*_data_files(target / name)} - {*_data_files(source / name)} - log.data_files(version).keys()
+        for path in (*log.paths(range(oldest)), *(target / name / each for each in expired)):
+            path.unlink(missing_ok=True)

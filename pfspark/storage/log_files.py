@@ -1,0 +1,94 @@
+"""Changes to the files of a local table that Delta has no command for. The caller must keep other writers out."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import re
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from urllib.parse import quote
+
+from pfspark.storage import durability
+from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, commit_name, is_complete_parquet
+from pfspark.storage.sidecar_files import DAMAGED
+
+logger = logging.getLogger(__name__)
+
+REPAIR_OPERATION = "FSCK"
+"""Delta's name for a commit that removes unreadable files."""
+STAGING_AGE = timedelta(days=1)
+"""The age from which a temporary file is assumed to belong to a killed writer."""
+_STAGING = re.compile(r".*#\d+|\..*\.tmp(\.crc)?")
+"""The names under which delta-rs and Spark write a file before they publish it. No VACUUM removes them."""
+_INTERVAL = re.compile(r"(\d+)\s*(second|minute|hour|day|week)s?", re.IGNORECASE)
+
+
+def set_aside(table: Path, paths: Iterable[Path]) -> None:
+    """Move files of a table, with their checksums, to a new directory under `DAMAGED` in the lake."""
+    directory = table.parent / DAMAGED / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}-{table.name}"
+    for path in (each for file in paths for each in (file, durability.checksum_of(file))):
+        if path.exists():
+            directory.mkdir(parents=True, exist_ok=True)
+            path.rename(directory / path.name)
+    durability.flush([directory, directory.parent, table.parent, table / LOG, table])
+
+
+def truncate(table: Path, version: int) -> None:
+    """Set aside the log files after a version, newest first. Their data files stay until a VACUUM."""
+    log = Log(table)
+    later = log.paths(range(version + 1, max(log.names.values(), default=0) + 1))
+    hints = [table / LOG / LAST_CHECKPOINT] if max(log.checkpoints, default=-1) > version else []
+    set_aside(table, [*hints, *reversed(later)])
+    if log.synced > version:
+        durability.record_synced(table, version)
+        durability.flush([table / SYNCED])
+
+
+def write_repair_commit(table: Path, version: int, removed: Iterable[str] = ()) -> None:
+    """Write a commit that only removes the given data files, in place of a damaged commit or after the last one."""
+    now, path = time.time_ns() // 10**6, table / commit_name(version)
+    actions = [
+        {"commitInfo": {"timestamp": now, "operation": REPAIR_OPERATION, "operationParameters": {}}},
+        *({"remove": {"path": quote(name), "deletionTimestamp": now, "dataChange": True}} for name in removed),
+    ]
+    staged = path.with_name(f".{path.name}.tmp")
+    staged.write_text("".join(f"{json.dumps(action)}\n" for action in actions), "utf-8")
+    durability.flush([staged])
+    # Spark's summaries of this and later versions describe the old commit.
+    summaries = (each for each in Log(table).paths(range(version, 2**63)) if re.fullmatch(r"\d+\.crc", each.name))
+    set_aside(table, [*summaries, path])
+    staged.rename(path)
+    durability.flush([path.parent])
+
+
+def remove_expired(table: Path, retention: str, pinned: int) -> None:
+    """Delete the log files that neither the `pinned` version nor time travel within the `retention` interval needs.
+
+    Delta's own cleanup ignores pinned versions, and may rely on a checkpoint that is not on disk yet.
+    """
+    spans = [timedelta(**{f"{unit.lower()}s": int(count)}) for count, unit in _INTERVAL.findall(retention)]
+    if not spans:
+        logger.info("Keeping the whole log of %s, because its retention %r has no known unit", table, retention)
+        return
+    log, cutoff = Log(table), time.time() - sum(spans, timedelta()).total_seconds()
+    recent = (version for version in sorted(log.commits) if (table / commit_name(version)).stat().st_mtime > cutoff)
+    checkpoint = log.checkpoint_before(min(pinned, next(recent, pinned + 1) - 1))
+    if (parts := log.checkpoints.get(checkpoint)) and all(map(is_complete_parquet, parts)):
+        durability.flush([*parts, *map(durability.checksum_of, parts), table / LOG])
+        for path in log.paths(range(checkpoint)):
+            path.unlink(missing_ok=True)
+
+
+def remove_staging_files(table: Path) -> None:
+    """Delete the temporary files that killed writers left."""
+    cutoff = time.time() - STAGING_AGE.total_seconds()
+    for directory in (table, table / LOG):
+        for name in filter(_STAGING.fullmatch, os.listdir(directory)):
+            with suppress(FileNotFoundError):
+                if (directory / name).stat().st_mtime < cutoff:
+                    (directory / name).unlink()
