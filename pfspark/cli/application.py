@@ -33,7 +33,7 @@ COMMAND_MODULES = {
     "sql": ("sql",),
     "logs": ("log",),
     "whatif": ("whatif", "drain"),
-    "maintenance": ("restore", "audit", "maintain"),
+    "maintenance": ("restore", "audit", "backup", "maintain"),
     "rulebook": ("rules",),
     "docs": ("docs",),
     "sets": ("set",),

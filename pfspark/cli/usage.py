@@ -54,6 +54,7 @@ EXAMPLES = {
     "drain": "PFS2",
     "restore": "--store PFS1 --to 5 --again",
     "audit": "--repair-plan",
+    "backup": "/backups/lake",
     "maintain": "--lake lake",
     "rules": "R95",
     "docs": "tutorial",

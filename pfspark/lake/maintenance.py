@@ -1,13 +1,15 @@
-"""Compaction, audit and repair."""
+"""Compaction, audit, repair and backup."""
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.restores import restore_store
 from pfspark.maintenance.rounds import run_maintenance_round
@@ -19,33 +21,67 @@ from pfspark.storage import certificates
 from pfspark.storage.tables import Tables
 
 if TYPE_CHECKING:
-    from pfspark.maintenance.repair import Remedy
+    from pfspark.maintenance.remedy import Remedy
+
+logger = logging.getLogger(__name__)
 
 
 class Maintenance:
-    """The `Lake` methods that audit and compact the tables."""
+    """The `Lake` methods that audit, back up and compact the tables."""
 
     _context: LakeContext
 
-    def audit(self, as_of: When = None) -> Iterator[JsonRecord]:
+    def audit(self, as_of: When = None, *, peers: bool = False) -> Iterator[JsonRecord]:
         """Check the tables against the replication invariants. Violations are returned, not raised.
 
-        A host reads no peer. A check that concerns all stores then covers the local ones, and its description says so.
+        At a host, a check that concerns all stores covers only the local ones, and its description says so.
 
         Args:
             as_of: Round number or time to query. Defaults to the current state.
+            peers: Also compare the change rows and body hashes of shared replicas with each other host.
 
         Returns:
             One record per invariant, with its violation count and an example, followed by a certificate. For the current
-            state of a local lake, the certificate is also saved.
+            state of a local lake, the certificate is also saved. With `peers`, there is a check for each other host, followed by
+            a `difference` record for each change that differs. Its count is None if the host cannot be read.
+
+        Raises:
+            UsageError: If `peers` is combined with `as_of`.
         """
         from pfspark.maintenance import audit
 
         context = self._context
-        for record in audit.audit(context.tables, context.runner.materializer, round_or_time(as_of)):
+        if peers and as_of is not None:
+            raise UsageError("Cannot compare a past round with the peers. Omit either as_of (--as-of) or peers (--peers).")
+        compare_peers = partial(_compare_peers, context) if peers else tuple
+        for record in audit.audit(context.tables, context.runner.materializer, round_or_time(as_of), compare_peers):
             if record["kind"] == "certificate" and as_of is None and context.tables.local_dir:
                 certificates.save(context.tables.local_dir, record, datetime.now(UTC))
             yield record
+
+    def backup(self, target: str | os.PathLike[str], *, verify: bool = True) -> JsonRecord:
+        """Copy the last round and the pending edits to another location, where the copy opens as a lake.
+
+        Rounds and edits may continue meanwhile. A repeated backup copies only what is new, and an interrupted one leaves the
+        previous backup usable. Between local directories, the backup keeps the history and needs Spark only to verify it.
+
+        Args:
+            target: A directory, URL or `catalog.schema` that is empty or holds an earlier backup of this lake.
+            verify: Read the whole backup and check its ledger, row digests and bodies.
+
+        Returns:
+            A `backup` record with the `round`, and the number of copied `files` and `bytes`.
+
+        Raises:
+            RefusedError: If the target holds anything that this lake lacks.
+            ViolationError: If the verification fails.
+            LakeError: If this lake is damaged, or the target cannot be written.
+            OtherWriterError: If another process is writing to a local target.
+        """
+        from pfspark.maintenance.backup import back_up
+
+        source = self._context.tables
+        return back_up(source, Tables(source.session, target), self._context.runner.materializer, verify=verify)
 
     def maintain(self, now: When = None, told: Callable[[str], object] = lambda step: None) -> dict[str, int]:
         """Remove uncommitted and superseded rows, merge ranges and compact files (F56, Q20).
@@ -69,10 +105,22 @@ class Maintenance:
         return run_maintenance_round(context.runner, partial(compaction.maintain, now=context.checked_time(now), progress=told))
 
 
+def _compare_peers(context: LakeContext) -> Iterator[JsonRecord]:
+    from pfspark.maintenance.hosts import comparison
+
+    head, exchange = context.runner.head(), context.runner.exchange
+    if not head.hosts:
+        logger.warning("The lake has no peers to compare with. To add a site, see `pfspark docs hosts`.")
+    exchange.reset()
+    return comparison.compare(head, exchange.peers(head))
+
+
 def tables_for_audit(where: str | os.PathLike[str], spark: Session | None = None) -> Tables:
     """Open the tables of a lake even if it is damaged. Raise LakeError if the location does not contain a lake."""
     Tables.require_lake(where, needs_ledger=False)
-    return Tables(spark or open_session, where)
+    tables = Tables(spark or open_session, where)
+    tables.recover()
+    return tables
 
 
 def plan_repairs(context: LakeContext, *, unreadable: bool = False) -> list[Remedy]:
@@ -90,16 +138,18 @@ def plan_repairs(context: LakeContext, *, unreadable: bool = False) -> list[Reme
     return (repair.plan_for_unreadable if unreadable else repair.plan)(context.tables, context.runner.materializer)
 
 
-def apply_repairs(context: LakeContext, remedies: Sequence[Remedy]) -> None:
-    """Apply repairs: roll back tables, replace damaged bodies, rebuild state tables, then start new incarnations of stores.
+def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_loss: bool = False) -> None:
+    """Apply repairs: discard damaged files, roll back tables, replace bodies, rebuild state tables, then start new incarnations.
 
     A host fetches the bodies that its own history lacks from its peers. An unreachable peer is logged as a warning.
 
     Args:
         context: The open lake.
         remedies: Result of `plan_repairs`.
+        accept_loss: Also apply the repairs that may lose data.
 
     Raises:
+        RefusedError: If a repair may lose data, and that was not accepted.
         OtherWriterError: If another writer holds the lake.
     """
     from pfspark.maintenance import repair
@@ -107,10 +157,40 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy]) -> None:
     def apply(head: Head) -> tuple[None, dict[str, str]]:
         return None, repair.apply(head, remedies, partial(context.runner.exchange.peers, head))
 
+    for remedy in remedies:
+        if remedy.may_lose_data and not accept_loss:
+            raise RefusedError(f"{remedy.says} Nothing was changed. To accept the loss, run: {remedy.command}")
     context.runner.exchange.reset()
-    if any(remedy.what != repair.NEW_INCARNATION for remedy in remedies):
+    _repair_files(context, remedies, accept_loss=accept_loss)
+    in_round = (repair.ROLL_BACK_TABLE, repair.REPLACE_BODY, repair.FETCH_BODY, repair.REBUILD_TABLE)
+    if any(remedy.what in in_round for remedy in remedies):
         run_maintenance_round(context.runner, apply)
         context.runner.close()
     for remedy in remedies:
         if remedy.what == repair.NEW_INCARNATION:
             restore_store(context, remedy.target, context.tables.snapshot().row.round, org=remedy.org)
+
+
+def _repair_files(context: LakeContext, remedies: Sequence[Remedy], *, accept_loss: bool) -> None:
+    """Apply the repairs of damaged files. They need no round, and no round can start before them."""
+    from pfspark.maintenance import damage_repair, repair
+    from pfspark.maintenance.hosts import content_files
+
+    runner = context.runner
+    discards = [each for each in remedies if each.what in (damage_repair.DISCARD_ROUNDS, damage_repair.DISCARD_WRITES)]
+    files = [each for each in remedies if each.what == repair.REPLACE_FILE]
+    if discards:
+        context.close()
+        damage_repair.apply(context.tables, runner.materializer, discards)
+    if files:
+        head = runner.head()
+        if not accept_loss and all(peer.snapshot is None for peer in runner.exchange.peers(head)):
+            logger.warning(
+                "The damaged files of `content` were left in place, because no peer can be read. Repair again later, or add "
+                "--yes to give up their bodies until then."
+            )
+            return
+        content_files.remove(context.tables, head.state.evaluator, [each.target for each in files])
+    if files or any(each.target == "content" for each in discards):
+        head = runner.head()
+        repair.refill_content(head, partial(runner.exchange.peers, head))

@@ -14,9 +14,10 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import DamageError
-from pfspark.maintenance.audit_invariants import INVARIANTS, AuditInputs, Invariant, count_violations
+from pfspark.maintenance.audit_invariants import BODIES, BODIES_PRESENT, INVARIANTS, AuditInputs, Invariant, count_violations
 from pfspark.maintenance.integrity import Mismatch, mismatches
 from pfspark.maintenance.state_comparison import disagreements
+from pfspark.model.constants import RoundKind
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.loading import scan
@@ -45,21 +46,25 @@ MAX_CONCURRENT_CHECKS = 4
 """The number of checks that run concurrently. A small check spends most of its time in query planning."""
 
 
-def audit(tables: Tables, materializer: Materializer, as_of: AsOf = None) -> Iterator[JsonRecord]:
+def audit(
+    tables: Tables, materializer: Materializer, as_of: AsOf = None, compare_peers: Callable[[], Iterable[JsonRecord]] = tuple
+) -> Iterator[JsonRecord]:
     """Yield one record per check, and then the certificate: the audited round, the check results and the table digests.
 
     A record has the check's `id`, its description (`says`), the number of violating `rows`, and one of them as a `sample`. `rows`
     is null if the check needs a table that cannot be read. The comparison of the state tables with the history (ID "base") runs
-    only for the latest round, and only if the lake has state tables and an intact history. No peer is read.
+    only for the latest round, and only if the lake has state tables and an intact history. `compare_peers` returns further
+    records, and is called only if all tables are readable.
     """
     tracker = DamageTracker(tables)
     tracker.check_logs(name for name in TABLES if name not in STATE_TABLES)
-    snapshot = tracker(lambda: replace(tables.snapshot(as_of), reads_latest=as_of is None))
+    snapshot = tracker(lambda: tables.snapshot(as_of))
     if snapshot is None:
         yield from (tracker.record(), _certificate(tables.where))
         return
-    # Tables left by an interrupted migration are not part of the lake.
-    tracker.check_logs(name for name in STATE_TABLES if name in snapshot.row.versions)
+    # An interrupted backup leaves rows of later rounds, which the first writer removes.
+    snapshot = replace(snapshot, reads_latest=as_of is None and snapshot.row.kind != RoundKind.COPIED)
+    tracker.damages.update(tracker(tables.damaged_files) or ())
     inputs = AuditInputs(snapshot, materializer)
     summarize = partial(summaries, snapshot, inputs.evaluator)
     with inheriting_thread_pool(tables.spark, MAX_CONCURRENT_CHECKS) as threads:
@@ -85,8 +90,22 @@ def audit(tables: Tables, materializer: Materializer, as_of: AsOf = None) -> Ite
     if tracker(lambda: inputs.is_host):
         records = [*map(_with_local_scope_note, records)]
     records.insert(0, tracker.record())  # built last, because any check may find damage
+    records += compare_peers() if not tracker.damages else ()
     yield from records
-    yield _certificate(tables.where, snapshot.row, records, table_summaries)
+    yield _certificate(tables.where, snapshot.row, (each for each in records if each["kind"] == "check"), table_summaries)
+
+
+def content_violations(tables: Tables, materializer: Materializer) -> list[JsonRecord]:
+    """Return the failed checks among those that verify a copy: files, ledger, row digests and bodies."""
+    tracker, snapshot = DamageTracker(tables), tables.snapshot()
+    tracker.damages.update(tables.damaged_files())
+    inputs = AuditInputs(snapshot, materializer)
+    records = [
+        _check_record("ledger", LEDGER_CHECK, tracker(snapshot.broken_links)),
+        _digests_record(tracker(lambda: mismatches(snapshot, inputs.evaluator))),
+        *(tracker(partial(_check, inputs, each)) for each in (BODIES, BODIES_PRESENT)),
+    ]
+    return [each for each in (tracker.record(), *records) if each and each["rows"]]
 
 
 def _with_local_scope_note(record: JsonRecord) -> JsonRecord:

@@ -2,7 +2,7 @@
 
 A plan contains only the first kind of repair that is needed, in this order: undo changes by external writers and replace damaged
 bodies; rebuild state tables from the history; start new incarnations of the stores whose replication state is wrong. A host also
-fetches missing bodies from its peers, and replaces unreadable files of `content` before anything else.
+fetches missing bodies from its peers. Damaged files come before anything else: see `damage_repair` and `hosts.content_files`.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ from __future__ import annotations
 import logging
 import shlex
 from collections.abc import Collection, Iterator
-from dataclasses import asdict, dataclass, replace
+from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.aliases import WithAliases
 from pfspark.errors import DamageError, LakeError
+from pfspark.maintenance import damage_repair
 from pfspark.maintenance.audit import summaries
 from pfspark.maintenance.audit_invariants import (
     BODIES_PRESENT,
@@ -34,6 +34,7 @@ from pfspark.maintenance.hosts import content_files
 from pfspark.maintenance.hosts.bodies import fetch
 from pfspark.maintenance.hosts.copies import PeerSource
 from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tables
+from pfspark.maintenance.remedy import Remedy, repair_command
 from pfspark.maintenance.retention import hashes_except
 from pfspark.maintenance.state_comparison import disagreements
 from pfspark.model.keys import STORE_KEY
@@ -49,7 +50,8 @@ from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
+from pfspark.storage import file_repair
+from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, short_cause
 from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.quoting import in_list
 from pfspark.storage.snapshot import Snapshot
@@ -64,27 +66,14 @@ ROLL_BACK_TABLE, REPLACE_BODY, REBUILD_TABLE, NEW_INCARNATION = "take back", "se
 FETCH_BODY, REPLACE_FILE = "fetch body", "replace file"
 
 
-@dataclass(frozen=True)
-class Remedy(WithAliases):
-    """A repair: its action (`what`), the table, file, body or store (`target`), a description (`says`) and its command."""
-
-    what: str
-    target: str
-    says: str
-    command: str
-    org: str | None = None
-
-    def to_record(self) -> dict[str, Any]:
-        """Return the repair as a JSON record."""
-        return {"kind": "remedy", **asdict(self)}
-
-
 def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
     """Return the next repairs, or an empty list if none is needed or available.
 
     Raises:
         LakeError: If an external writer rolled the ledger back. Repairs based on that ledger would undo the later rounds.
     """
+    if tables.damaged_log_files(LEDGER) or tables.damaged_files():
+        return plan_for_unreadable(tables, materializer)
     tables.check_ledger_rollback()
     inputs = AuditInputs(replace(tables.snapshot(), reads_latest=True), materializer)
     if files := _damaged_files(inputs):
@@ -99,29 +88,37 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
 
 
 def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Remedy]:
-    """Return the repairs that are possible while a table cannot be read. Only a host has any."""
+    """Return the repairs that are possible while a table cannot be read. Raises the errors of `plan`."""
+    with suppress(DamageError, *SPARK_ERRORS):  # the ledger itself may be unreadable
+        tables.check_ledger_rollback()
     try:
-        return _damaged_files(AuditInputs(tables.snapshot(), materializer))
+        return damage_repair.plan(tables) or _damaged_files(AuditInputs(tables.snapshot(), materializer))
     except (LakeError, *SPARK_ERRORS) as error:
-        logger.info("No repair can be planned, because the ledger or the directory cannot be read: %r", error)
+        logger.warning("No repair can be planned: %s", short_cause(error))
         return []
 
 
 def _repair_command(snapshot: Snapshot) -> str:
-    return shlex.join(("pfspark", "audit", "--repair", "--lake", snapshot.tables.where))
+    return repair_command(snapshot.tables.where)
 
 
 def _damaged_files(inputs: AuditInputs) -> list[Remedy]:
-    if not inputs.is_host:
-        return []
+    tables = inputs.snapshot.tables
     try:
         inputs.evaluator.run(_first_corrupt_bodies(inputs.node("content")))
     except (DamageError, *SPARK_ERRORS) as error:
         if (damage := as_damage_error(error)) is None:
             raise
-        description = "This file of `content` is missing or corrupt. Remove it from the table and fetch its bodies from peers."
-        names = content_files.damaged(inputs.snapshot.tables, damage.file)
-        return [Remedy(REPLACE_FILE, name, description, _repair_command(inputs.snapshot)) for name in names]
+        description = "This file of `content` is missing or corrupt. Remove it from the table and " + (
+            "fetch its bodies from peers."
+            if inputs.is_host
+            else "lose the bodies that no older file has. To keep them, copy the file from a backup instead."
+        )
+        command, names = (
+            repair_command(tables.where, may_lose_data=not inputs.is_host),
+            content_files.damaged(tables, damage.file),
+        )
+        return [Remedy(REPLACE_FILE, name, description, command, may_lose_data=not inputs.is_host) for name in names]
     return []
 
 
@@ -215,17 +212,14 @@ def _new_incarnations(inputs: AuditInputs) -> Iterator[Remedy]:
 
 
 def apply(head: Head, remedies: Collection[Remedy], read_peers: PeerSource) -> dict[str, str]:
-    """Roll back tables, replace files and bodies, and rebuild state tables. Return the digests of the rebuilt tables."""
+    """Roll back tables, replace bodies, and rebuild state tables. Return the digests of the rebuilt tables."""
     snapshot, tables, evaluator = head.snapshot, head.snapshot.tables, head.state.evaluator
-    modified, files, bodies, missing, inconsistent = (
+    modified, bodies, missing, inconsistent = (
         [each.target for each in remedies if each.what == action]
-        for action in (ROLL_BACK_TABLE, REPLACE_FILE, REPLACE_BODY, FETCH_BODY, REBUILD_TABLE)
+        for action in (ROLL_BACK_TABLE, REPLACE_BODY, FETCH_BODY, REBUILD_TABLE)
     )
     for name in modified:
         tables.restore_version(name, snapshot.row.versions[name])
-    if files and content_files.remove(tables, evaluator, files, peers := read_peers()):
-        needed = _absent_hashes(*needed_bodies(head, datetime.now(UTC)), content=content_of(snapshot).node)
-        fetch(evaluator, snapshot, evaluator.run(needed), peers)
     # Copies are appended first, so that an interruption leaves a duplicate instead of no body.
     _append_intact_copies(
         snapshot, evaluator, Relation.of(({"hash": each} for each in (*bodies, *missing)), "hash string"), read_peers
@@ -237,6 +231,19 @@ def apply(head: Head, remedies: Collection[Remedy], read_peers: PeerSource) -> d
     # The rebuilt rows need the number of a committed round, and round 1 is always committed.
     rows = {name: each.with_constant("deleted", False).with_constant("round", 1) for name, each in rebuilt.items()}
     return rewrite(snapshot, evaluator, rows)
+
+
+def refill_content(head: Head, read_peers: PeerSource) -> None:
+    """After `content` has lost files or commits, append the needed bodies from its unused files, and then from peers."""
+    snapshot, tables, evaluator = head.snapshot, head.snapshot.tables, head.state.evaluator
+    assert tables.local_dir is not None
+    needed = evaluator.run(_absent_hashes(*needed_bodies(head, datetime.now(UTC)), content=content_of(snapshot).node))
+    if needed.is_empty:
+        return
+    unused = damage_repair.read_files(tables, "content", file_repair.unused_files(tables.local_dir / "content"))
+    if not (intact := evaluator.run(_intact_bodies(unused.node, hashes=needed.node))).is_empty:
+        tables.append("content", evaluator.frame(intact) if intact.rows is None else intact.rows)
+    fetch(evaluator, snapshot, evaluator.run(hashes_except(needed.node, others=(intact.node,))), read_peers())
 
 
 def recover_bodies(backup: SnapshotReader, current: Snapshot, store: str, at: datetime, read_peers: PeerSource) -> None:

@@ -406,7 +406,7 @@ retired | boolean | whether the store has been retired from the organization
         _record(
             "round", "a round that has just run or was read from the ledger", "log rounds, round, run, restore", """
 round | bigint? | round number; null if nothing was written
-what | string | created, opened, played, restored, maintained, dry run or idle (no work was due)
+what | string | created, opened, played, restored, maintained, copied, dry run or idle (no work was due)
 writer? | string | writer that committed the round (ledger only)
 turns | map<string,time> | round time of each organization in the round
 began? | time | system time when the round started (ledger only)
@@ -486,7 +486,7 @@ value | double | gauge value
             "check", "the result of an audit check", "audit", """
 id | string | check ID
 says | string | description of the invariant
-rows | bigint? | number of violating rows; null if the check was skipped because a table is unreadable
+rows | bigint? | number of violating rows; null if the check was skipped because a table or a peer is unreadable
 sample | string? | one violating row, as JSON
 """),
         _record(
@@ -508,11 +508,36 @@ tables | map<string,struct<rows:bigint,digest:string?>?> | row count and SHA-256
 """),
         _record(
             "remedy", "a suggested repair for a failed audit check", "audit", """
-what | string | repair type: `take back`, `set aside`, `fetch body`, `replace file`, `read anew` or `new life`
-target | string | table, file, body or store to repair
+what | string | repair type: `take back`, `set aside`, `fetch body`, `replace file`, `read anew`, `new life`, `discard rounds`, \
+`discard writes` or `restore files` (manual)
+target | string | table, file, body or store to repair, or the round to return to
 says | string | reason for the repair
 command | string | command that performs the repair
 org | string? | organization name, if the target is a store
+may_lose_data | boolean | whether the repair may lose data, and so needs `--yes`
+"""),
+        _record(
+            "difference", "a change that differs between this lake and a peer, printed with `--peers`", "audit", """
+org | string | organization name
+host | string | name of the peer
+folder | string | folder path in this lake; 1-1 is the hierarchy
+id | string | folder ID
+number | string | change number
+item | string | ID of the changed item or folder
+cause | string | changed, missing_here, missing_there or no_body
+says | string | description of the cause
+name | string? | item name in this lake
+hash | string? | SHA-256 of the body in this lake
+peer_name | string? | item name at the peer
+peer_hash | string? | SHA-256 of the body at the peer
+"""),
+        _record(
+            "backup", "the result of a backup", "backup", """
+target | string | location of the backup
+round | bigint | last round of the lake that the backup has
+files | bigint? | number of files copied; null if Spark copied rows instead
+bytes | bigint? | size of these files
+verified | boolean | whether the backup was read and checked
 """),
         _record(
             "maintain", "the number of rows removed from each table; tables with none removed are omitted", "maintain",

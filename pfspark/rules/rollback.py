@@ -47,13 +47,14 @@ def numbered_by(changes: DataFrame, *, stores: DataFrame) -> DataFrame:
     return changes.withColumn("store", cnset.store_of("origin")).join(stores, list(STORE_KEY), "left_semi").drop("store")
 
 
-def _with_fingerprint(changes: DataFrame) -> DataFrame:
+def with_fingerprint(changes: DataFrame) -> DataFrame:
+    """Add `_fingerprint`, a hash of the columns that are equal in every lake that has a change."""
     text = F.to_json(F.struct(*CONTENT_COLUMNS), EXACT_JSON)
     return changes.withColumn("_fingerprint", F.sha2(text, 256))
 
 
 def _fingerprints(changes: DataFrame) -> DataFrame:
-    return _with_fingerprint(changes).select(*CHANGE_KEY, "_fingerprint")
+    return with_fingerprint(changes).select(*CHANGE_KEY, "_fingerprint")
 
 
 @rule(like="own", needs=("own", "peer_changes"))
@@ -63,7 +64,7 @@ def changes_since_collision(own: DataFrame, *, peer_changes: DataFrame, edits: D
     `peer_changes` has the changes of the same stores that the peers hold. A change that they hold too is kept, and so is one
     whose edit is not among this lake's `edits`, because it came back by backfill.
     """
-    local, at_peers = _with_fingerprint(own), _fingerprints(peer_changes)
+    local, at_peers = with_fingerprint(own), _fingerprints(peer_changes)
     unshared = local.join(at_peers, [*CHANGE_KEY, "_fingerprint"], "left_anti")
     first_collision = (
         unshared.join(at_peers, list(CHANGE_KEY), "left_semi").groupBy("org").agg(F.min("round").alias("_first_round"))
@@ -78,7 +79,7 @@ def withdrawn_by_peer(changes: DataFrame, *, before: DataFrame, after: DataFrame
     """Return the local `changes` that a peer had `before` a withdrawal and no longer has `after` it."""
     key = [*CHANGE_KEY, "_fingerprint"]
     withdrawn = _fingerprints(before).join(_fingerprints(after), key, "left_anti")
-    return _with_fingerprint(changes).join(withdrawn, key, "left_semi").select(*changes.columns)
+    return with_fingerprint(changes).join(withdrawn, key, "left_semi").select(*changes.columns)
 
 
 @rule(like="changes", needs=("withdrawn",))

@@ -1,10 +1,11 @@
-"""`pfspark restore`, `audit` and `maintain`: restore a store, check the tables, and compact them."""
+"""`pfspark restore`, `audit`, `backup` and `maintain`: restore a store, and check, copy and compact the tables."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from typing import Annotated
+from datetime import datetime
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -14,7 +15,12 @@ from pfspark.errors import PfsparkError, UsageError, ViolationError
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
 
+if TYPE_CHECKING:
+    from pfspark.lake import Lake
+
 PANEL = "Maintenance"
+PEERS, MANUAL = "peers", "restore files"
+"""The ID of the comparison with a peer, and the repair that only the user can make."""
 
 commands = typer.Typer()
 
@@ -65,37 +71,80 @@ def restore(
 def audit(
     lake: options.LakeName = None,
     as_of: options.AsOf = None,
+    peers: Annotated[bool, typer.Option("--peers", help="Also compare the content of shared replicas with other hosts.")] = False,
     plan: Annotated[bool, typer.Option("--repair-plan", help="Show the proposed repairs without applying them.")] = False,
     repair: Annotated[bool, typer.Option("--repair", help="Apply the repairs and audit again.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="With --repair, also apply the repairs that may lose data.")] = False,
     json: options.Json = False,
 ) -> None:
     """Check the tables against the replication invariants. Exit with code 3 if any is violated."""
     when = options.round_or_time(as_of)
     if when is not None and (plan or repair):
         raise UsageError("Cannot repair a past round. Remove --as-of to use --repair-plan or --repair.")
+    if yes and not repair:
+        raise UsageError("--yes confirms a repair. Add --repair, or remove --yes.")
     with options.open_lake(lake, "checking invariants", examine=True) as opened:
         from pfspark.lake.maintenance import apply_repairs, plan_repairs
 
-        *checks, certificate = opened.audit(when)
-        _print_audit(checks, certificate, json=json)
-        violated = [record for record in checks if record["rows"]]
-        all_checked = all(record["rows"] is not None for record in checks)
-        can_plan = violated and certificate["round"] is not None
-        remedies = plan_repairs(opened._context, unreadable=not all_checked) if can_plan and (plan or repair) else []
-        screen.print_records([remedy.to_record() for remedy in remedies], json=json)
-        if violated and (plan or repair) and not remedies:
-            screen.note("No automatic repair is available.")
-        if repair and remedies:
-            apply_repairs(opened._context, remedies)
-            *checks, certificate = opened.audit()
-            _print_audit(checks, certificate, json=json)
-            violated = [record for record in checks if record["rows"]]
-    if violated:
-        summary = "; ".join(_describe_violation(record) for record in violated)
-        unchanged_note = "" if repair else "Nothing was changed. "
-        raise ViolationError(
-            f"Invariants violated: {summary}. {unchanged_note}Run `pfspark log rounds` to see the write history."
-        )
+        checks, next_step = _audit(opened, when, peers=peers, json=json), "Run `pfspark log rounds` to see the write history."
+        unchanged, planned = True, None
+        while (plan or repair) and any(record["rows"] and record["id"] != PEERS for record in checks):
+            unreadable = any(record["rows"] is None and record["id"] != PEERS for record in checks) or bool(checks[0]["rows"])
+            if (remedies := plan_repairs(opened._context, unreadable=unreadable)) == planned:
+                break
+            screen.print_records([remedy.to_record() for remedy in remedies], json=json)
+            if not remedies:
+                screen.note("No automatic repair is available. To restore a backup, see `pfspark docs backup`.")
+            manual = [each for each in remedies if each.what == MANUAL or (each.may_lose_data and not yes)]
+            if manual:
+                next_step = f"{manual[0].says} Command: {manual[0].command}"
+            if manual or not repair or not remedies:
+                break
+            apply_repairs(opened._context, remedies, accept_loss=yes)
+            checks, unchanged, planned = _audit(opened, None, peers=peers, json=json), False, remedies
+            if not unreadable:  # only damaged files can hide other findings
+                break
+    _report_findings(checks, "Nothing was changed. " if unchanged else "", next_step)
+
+
+def _audit(lake: Lake, when: int | datetime | None, *, peers: bool, json: bool) -> list[JsonRecord]:
+    """Audit a lake and print the result. Return the checks."""
+    *records, certificate = lake.audit(when, peers=peers)
+    _print_audit(sorted(records, key=lambda record: record["kind"] != "check"), certificate, json=json)
+    return [record for record in records if record["kind"] == "check"]
+
+
+def _report_findings(checks: Sequence[JsonRecord], note: str, next_step: str) -> None:
+    """Raise an error if a check failed, or if a peer could not be compared."""
+    if violated := [record for record in checks if record["rows"]]:
+        if all(record["id"] == PEERS for record in violated):
+            next_step = "To resolve the differences, see `pfspark docs hosts`."
+        raise ViolationError(f"Invariants violated: {'; '.join(map(_describe_violation, violated))}. {note}{next_step}")
+    if any(record["id"] == PEERS and record["rows"] is None for record in checks):
+        raise PfsparkError("This lake is intact, but a host could not be compared. Run `pfspark host list` to see the cause.")
+
+
+@commands.command(rich_help_panel=PANEL)
+def backup(
+    target: Annotated[str, typer.Argument(help="Directory, URL or CATALOG.SCHEMA that is empty or has an earlier backup.")],
+    verify: Annotated[bool, typer.Option(help="Read the whole backup and check its ledger, row digests and bodies.")] = True,
+    lake: options.LakeName = None,
+    json: options.Json = False,
+) -> None:
+    """Copy the last round and the pending edits to a location that opens as a lake.
+
+    Rounds and edits may continue meanwhile. A repeated backup copies only what is new.
+    """
+    with options.open_lake(lake, "backing up") as opened:
+        from pfspark.storage import locations
+
+        locations.require_persistent(target, lambda: opened._context.tables.spark)
+        record = opened.backup(target, verify=verify)
+    if json:
+        screen.print_json(record)
+        return
+    copied = "" if record["files"] is None else f"{counted(record['files'], 'new file')}, {counted(record['bytes'], 'byte')}, "
+    screen.print_line(f"backed up round {record['round']} to {record['target']} ({copied}{'' if verify else 'not '}verified)")
 
 
 @commands.command(rich_help_panel=PANEL)

@@ -295,6 +295,11 @@ def _check(record: JsonRecord) -> Sequence[Part]:
     return record["id"], record["says"], (f"{record['rows']:,}", "bold red" if record["rows"] else "green")
 
 
+def _difference(record: JsonRecord) -> Sequence[Part]:
+    here, there = (f"{record[f'{side}name'] or ''} {(record[f'{side}hash'] or '')[:12]}".strip() for side in ("", "peer_"))
+    return record["host"], record["folder"], record["number"], here, there, record["says"]
+
+
 def _remedy(record: JsonRecord) -> Sequence[Part]:
     return (record["what"], "bold"), record["target"], record["says"], record["command"]
 
@@ -383,6 +388,7 @@ TABLE_LAYOUTS: Mapping[str, tuple[str, Sequence[str], Callable[[JsonRecord], Seq
     ),
     "check": ("invariants", ("id", "invariant", "violations"), _check),
     "remedy": ("repair plan", ("action", "target", "reason", "manual command"), _remedy),
+    "difference": ("differences from peers", ("host", "folder", "number", "here", "there", "cause"), _difference),
     "loss": ("changes held by no other store", ("store", "folder", "numbers", "changes"), _loss),
     "gap": ("gaps", ("store", "folder", "missing", "since", "requested", "next request"), _gap),
     "why": ("why", ("store", "folder", "item", "cause", "since", "explanation", "rules"), _why),

@@ -1,12 +1,10 @@
-"""Remove missing and corrupt Parquet files from a host's `content` table, so that their bodies can be fetched from peers.
+"""Remove missing and corrupt Parquet files from `content`, so that their bodies can be recovered or fetched from peers.
 
-Delta's SQL cannot remove a file without reading it, so this needs delta-rs and a lake in a local directory.
+Delta's SQL cannot remove a file without reading it, so this needs a lake in a local directory.
 """
 
 from __future__ import annotations
 
-import fcntl
-import logging
 from collections.abc import Collection, Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,20 +12,16 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from pfspark.replication.hosts.peers import Peer
 from pfspark.rules import transfer
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import delta_rs
-from pfspark.storage.delta_rs_cache import open_plain
+from pfspark.storage import log_files
+from pfspark.storage.delta_log import Log
 from pfspark.storage.failures import write_error
-from pfspark.storage.fallback import attempt, is_storage_error
-from pfspark.storage.locks import lock, open_lock_file, unlock
-from pfspark.storage.sidecar_files import APPEND_LOCK
+from pfspark.storage.fallback import attempt
+from pfspark.storage.locks import append_lock
 from pfspark.storage.table_io import TableIO
-
-logger = logging.getLogger(__name__)
 
 QUARANTINE = "_damaged"
 """The directory in `content` to which corrupt files are moved. Delta's VACUUM skips names that start with an underscore."""
@@ -42,15 +36,13 @@ def damaged(tables: TableIO, reported: str) -> list[str]:
     return sorted(name for name, path in files if path.name == reported or any(rows is None for rows in _row_groups(path)))
 
 
-def remove(tables: TableIO, evaluator: Evaluator, names: Collection[str], peers: Sequence[Peer]) -> bool:
-    """Append the intact bodies of these files again, and then take the files out of the table. Return whether that was done.
+def remove(tables: TableIO, evaluator: Evaluator, names: Collection[str]) -> None:
+    """Append the intact bodies of these files again, and then take the files out of the table.
 
     Raises:
         LakeError: If the table cannot be written.
     """
-    if all(peer.snapshot is None for peer in peers):
-        logger.warning("The damaged files of `content` were left in place, because no peer can be read. Repair again later.")
-        return False
+    assert tables.local_dir is not None
     files = [path for name, path in _data_files(tables).items() if name in names]
     clock = Relation.of([{"now": datetime.now(UTC)}], "now timestamp")
     for rows in (rows for path in files for rows in _row_groups(path) if rows is not None):
@@ -58,18 +50,16 @@ def remove(tables: TableIO, evaluator: Evaluator, names: Collection[str], peers:
         if not intact.is_empty:
             tables.append("content", intact.rows if intact.is_cached else evaluator.frame(intact))
     try:
-        _drop(tables, files)
-    except Exception as error:
-        if not is_storage_error(error):
-            raise
+        _drop(tables.local_dir, files)
+    except OSError as error:
         raise write_error(tables.where, "content", error) from error
-    return True
 
 
 def _data_files(tables: TableIO) -> dict[str, Path]:
-    if (table_dir := tables.local_path("content")) is None:
+    if tables.local_dir is None:
         return {}
-    return {str(path.relative_to(table_dir)): path for path in delta_rs.paths(table_dir) or ()}
+    log = Log(tables.local_dir / "content")
+    return {name: log.table / name for name in log.data_files(log.latest)}
 
 
 def _row_groups(path: Path) -> Iterator[pa.Table | None]:
@@ -94,20 +84,11 @@ def _row_group(file: pq.ParquetFile, index: int, path: Path) -> pa.Table | None:
     return None
 
 
-def _drop(tables: TableIO, files: Sequence[Path]) -> None:
+def _drop(lake: Path, files: Sequence[Path]) -> None:
     """Move the files aside and commit their removal. If this is interrupted, the next repair finds them missing."""
-    from deltalake import PostCommitHookProperties
-
-    assert tables.local_dir is not None
-    table_dir = tables.local_dir / "content"
-    with open_lock_file(tables.local_dir / APPEND_LOCK) as lock_file:
-        lock(lock_file, tables.local_dir, fcntl.LOCK_EX)
-        try:
-            for path in filter(Path.exists, files):
-                (table_dir / QUARANTINE).mkdir(exist_ok=True)
-                path.rename(table_dir / QUARANTINE / path.name)
-            with open_plain(table_dir) as table:
-                hooks = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
-                table.repair(post_commithook_properties=hooks)
-        finally:
-            unlock(lock_file)
+    table_dir = lake / "content"
+    with append_lock(lake):
+        for path in filter(Path.exists, files):
+            (table_dir / QUARANTINE).mkdir(exist_ok=True)
+            path.rename(table_dir / QUARANTINE / path.name)
+        log_files.write_repair_commit(table_dir, Log(table_dir).latest + 1, (str(path.relative_to(table_dir)) for path in files))

@@ -1,0 +1,152 @@
+"""Back up a running lake: choose one round, copy what the target lacks, and verify the copy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from pfspark.errors import LakeError, NoLakeError, RefusedError, UsageError, ViolationError
+from pfspark.maintenance.audit import content_violations
+from pfspark.model.constants import RoundKind
+from pfspark.model.output_schemas import JsonRecord
+from pfspark.replication.directory import DIRECTORY
+from pfspark.replication.hosts.peers import ledger_digests
+from pfspark.spark.checkpoint import Materializer
+from pfspark.storage import backup_files, backup_rows, durability
+from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, short_cause
+from pfspark.storage.ledger import LEDGER
+from pfspark.storage.locks import append_lock
+from pfspark.storage.round_commit import LedgerWriter
+from pfspark.storage.snapshot import Snapshot
+from pfspark.storage.tables import Tables
+
+
+class _Copy(NamedTuple):
+    """A committed copy: its round, the sizes of its new files if known, and a function that deletes its obsolete data."""
+
+    round: int
+    sizes: list[int] | None
+    prune: Callable[[], None]
+
+
+def back_up(source: Tables, target: Tables, materializer: Materializer, *, verify: bool) -> JsonRecord:
+    """Create or update a backup, and return its `backup` record. See `Lake.backup`."""
+    _check_separate(source, target)
+    for table, file in source.damaged_files():
+        raise damage_error(table, source.where, file)
+    try:
+        if source.local_dir is not None and target.local_dir is not None:
+            if not backup_files.is_usable(target.local_dir):
+                raise _occupied(target)
+            durability.make_directory(target.local_dir)
+            copy: Callable[[LedgerWriter], _Copy] = partial(_copy_files, source, target, source.local_dir, target.local_dir)
+        else:
+            target.recover()
+            if not backup_rows.prepare(source, target, ledger_digests(source.snapshot(), [1])[1]):
+                raise _occupied(target)
+            copy = partial(_copy_rows, source, target)
+        with target.writing() as writer:
+            copied = copy(writer)
+            if verify:
+                _verify(source, target, materializer)
+            copied.prune()
+    except (OSError, *SPARK_ERRORS) as error:
+        raise as_damage_error(error) or LakeError(
+            f"The backup to {target.where} failed: {short_cause(error)}. An earlier backup there is still usable. Fix the cause "
+            "and try again."
+        ) from error
+    files, size = (None, None) if copied.sizes is None else (len(copied.sizes), sum(copied.sizes))
+    return {"kind": "backup", "target": target.where, "round": copied.round, "files": files, "bytes": size, "verified": verify}
+
+
+def _check_separate(source: Tables, target: Tables) -> None:
+    one, other = (Path(each.where) if each.local_dir is None else each.local_dir.resolve() for each in (source, target))
+    if other.is_relative_to(one):
+        raise UsageError(f"The backup location {target.where} is the lake or lies inside it. Choose another location.")
+
+
+def _consistent_snapshot(source: Tables) -> Snapshot:
+    """Return the last round with the pending edits, and with the stores and bodies to which they refer."""
+    versions = {"edits": source.version("edits")} | source.versions((*DIRECTORY, "content"))
+    snapshot = source.snapshot()  # read last, because `content` may have lost the bodies that only earlier rounds need
+    return replace(
+        snapshot, user_table_versions={name: max(each, snapshot.row.versions[name]) for name, each in versions.items()}
+    )
+
+
+def _copy_files(source: Tables, target: Tables, source_dir: Path, target_dir: Path, _writer: LedgerWriter) -> _Copy:
+    target.recover()
+    previous = backup_files.read_manifest(target_dir)
+    if backup_files.was_written_to(target_dir, previous):
+        raise _in_use(target)
+    ledger_version, snapshot = source.version(LEDGER), _consistent_snapshot(source)
+    while ledger_version != (ledger_version := source.version(LEDGER)):
+        snapshot = _consistent_snapshot(source)
+    versions = {name: snapshot.version(name) or 0 for name in snapshot.row.versions} | {LEDGER: ledger_version}
+    for name in versions:  # a power failure must not take a commit from the source that the backup has
+        durability.sync_if_behind(source_dir / name)
+    if previous and not (
+        _has_round(snapshot, previous.round, previous.digest)
+        and backup_files.continues(source_dir, versions, target_dir, previous)
+    ):
+        raise _diverged(source, target)
+    manifest = backup_files.Manifest(snapshot.row.round, snapshot.row.digest, versions)
+    sizes = backup_files.stage(source_dir, target_dir, manifest)
+    with append_lock(target_dir):
+        if backup_files.was_written_to(target_dir, previous):
+            raise _in_use(target)
+        backup_files.commit(target_dir)
+    backup_files.publish(target_dir)
+    return _Copy(manifest.round, sizes, partial(backup_files.prune, source_dir, target_dir, manifest))
+
+
+def _copy_rows(source: Tables, target: Tables, writer: LedgerWriter) -> _Copy:
+    snapshot = _consistent_snapshot(source)
+    try:
+        previous = target.snapshot()
+    except NoLakeError:  # the ledger is still empty
+        previous = None
+    if previous is not None:
+        if previous.row.kind != RoundKind.COPIED:
+            raise _in_use(target)
+        [(number, digest)] = ledger_digests(previous, [previous.row.round - 1]).items()
+        if not _has_round(snapshot, number, digest) or backup_rows.has_other_edits(snapshot, target):
+            raise _diverged(source, target)
+    backup_rows.copy(snapshot, target, writer, previous.row if previous else None)
+    return _Copy(snapshot.row.round, None, partial(backup_rows.prune, snapshot, target))
+
+
+def _has_round(snapshot: Snapshot, number: int, digest: str) -> bool:
+    return ledger_digests(snapshot, [number]).get(number) == digest
+
+
+def _verify(source: Tables, target: Tables, materializer: Materializer) -> None:
+    if failed := content_violations(target, materializer):
+        found = "; ".join(f"{each['id']}{' in ' + each['sample'] if each['sample'] else ''}" for each in failed)
+        raise ViolationError(
+            f"The backup at {target.where} was written, but fails these checks: {found}. Run `pfspark audit --lake "
+            f"{source.where}`. If that finds nothing, the copy is damaged: back up into a new location."
+        )
+
+
+def _occupied(target: Tables) -> RefusedError:
+    return RefusedError(
+        f"{target.where} is neither empty nor a backup of this lake. Nothing was changed. Choose another location."
+    )
+
+
+def _in_use(target: Tables) -> RefusedError:
+    return RefusedError(
+        f"The backup at {target.where} has been used as a lake, and may hold the only copy of some changes. Nothing was changed. "
+        "Choose another location."
+    )
+
+
+def _diverged(source: Tables, target: Tables) -> RefusedError:
+    return RefusedError(
+        f"The backup at {target.where} has rounds or edits that {source.where} lacks: it is a backup of another lake, or this "
+        "one was rolled back. Nothing was changed. Keep that backup, and choose another location."
+    )

@@ -1,0 +1,182 @@
+"""Backups of a running lake: consistent, incremental, verified, and usable after an interruption."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+
+import pytest
+
+from pfspark.errors import DamageError, LakeError, RefusedError, UsageError, ViolationError
+from pfspark.lake import Lake
+from pfspark.maintenance.backup import back_up
+from pfspark.storage import backup_files
+from pfspark.storage.delta_log import Log
+from pfspark.storage.tables import Tables
+from tests.support.lakes import (
+    DAY,
+    SimulatedCrash,
+    committed_rows,
+    crash_at,
+    failed_checks,
+    history_rows,
+    run_at,
+    small_disk,
+    vacuum_history,
+)
+from tests.support.power import LOSSES, Disk
+
+NOW, LATER = f"{DAY}00:20:00Z", f"{DAY}00:25:00Z"
+
+
+def rows_at(spark, path):
+    tables = Tables.open(spark, path)
+    assert tables.damaged_files() == []
+    return committed_rows(tables)
+
+
+def files(root):
+    return {path: path.stat().st_ino for path in root.glob("*/**/*") if path.is_file() and path.name != "_synced"}
+
+
+@pytest.fixture
+def source(copy_busy_lake, spark):
+    with Lake.open(copy_busy_lake("lake"), spark) as lake:
+        yield lake
+
+
+def test_backup_during_a_round_has_the_previous_round_and_the_pending_edits(source, reference_lake, spark, tmp_path, run):
+    before, target = rows_at(spark, source.where), tmp_path / "backups" / "lake"
+    source._context.tables.hook = run_at(
+        ("before rounds", 2), lambda: Lake.open(source.where, spark).backup(target, verify=False)
+    )
+    number = source.round(NOW).round
+    assert rows_at(spark, target) == before
+    with Lake.open(shutil.copytree(target, tmp_path / "restored"), spark) as restored:
+        restored.round(NOW)
+        assert history_rows(restored) == history_rows(reference_lake, NOW)
+        assert history_rows(restored, f"{DAY}00:10:00Z") == history_rows(reference_lake, f"{DAY}00:10:00Z")
+
+    first = files(target)
+    record = json.loads(run("backup", str(target), "--lake", source.where, "--json"))
+    assert (record["round"], record["verified"]) == (number, True)
+    assert first.items() <= files(target).items() and record["files"] == len(files(target)) - len(first) > 0
+    assert rows_at(spark, target) == rows_at(spark, source.where)
+    assert "(0 new files, 0 bytes, not verified)" in run("backup", str(target), "--lake", source.where, "--no-verify")
+
+
+@pytest.mark.integration
+def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(source, spark, tmp_path):
+    source.backup(target := tmp_path / "backup", verify=False)
+    previous = rows_at(spark, target)
+    source.round(NOW)
+    source.post("PFS1", "/Sales", b"pending", at=LATER)
+    new, disk, images = rows_at(spark, source.where), Disk(target), []
+    with disk.watching(lambda path: images.append(disk.image())):
+        source.backup(target, verify=False)
+    seen = []
+    for nth, image in enumerate([*images[::5], disk.image()]):
+        path = image(tmp_path / str(nth), LOSSES["emptied"])
+        seen.append([previous, new].index(rows_at(spark, path)))
+        source.backup(path, verify=False)
+        assert rows_at(spark, path) == new
+    assert seen == sorted(seen) and (seen[0], seen[-2], seen[-1]) == (0, 1, 1)
+
+
+def test_interrupted_first_backup_is_no_lake_and_can_be_continued(source, spark, tmp_path, monkeypatch):
+    with monkeypatch.context() as patch, pytest.raises(SimulatedCrash):
+        patch.setattr(backup_files, "commit", lambda target: crash_at(("commit", 1))("commit"))
+        source.backup(tmp_path / "backup", verify=False)
+    with pytest.raises(LakeError, match="is not a lake"):
+        Lake.open(tmp_path / "backup", spark)
+    source.backup(tmp_path / "backup", verify=False)
+    assert rows_at(spark, tmp_path / "backup") == rows_at(spark, source.where)
+
+
+def test_full_disk_keeps_the_previous_backup(source, spark, tmp_path):
+    with small_disk(tmp_path / "disk", 2**21) as disk:
+        source.backup(disk, verify=False)
+        previous = rows_at(spark, disk)
+        source.post("PFS1", "/Sales", random.Random(1).randbytes(2**21), at=NOW)
+        with pytest.raises(LakeError, match=r"No space left on device\. An earlier backup there is still usable"):
+            source.backup(disk, verify=False)
+        assert rows_at(spark, disk) == previous
+
+
+def test_backup_never_replaces_data_that_the_lake_lacks(source, busy_lake_path, spark, tmp_path):
+    target = tmp_path / "backup"
+    source.post("PFS1", "/Sales", b"only in the backup", at=NOW)
+    source.backup(target, verify=False)
+    kept = files(target)
+    rolled_back = Lake.open(shutil.copytree(busy_lake_path, tmp_path / "rolled back"), spark)
+    for lake in (rolled_back, rolled_back, Lake.create(tmp_path / "other", spark)):
+        with pytest.raises(RefusedError, match=r"has rounds or edits that .* lacks"):
+            lake.backup(target, verify=False)
+        rolled_back.post("PFS1", "/Sales", b"same version, other edit", at=NOW)
+    assert files(target) == kept
+    Lake.open(target, spark).post("PFS1", "/Sales", b"posted to the backup", at=NOW)
+    with pytest.raises(RefusedError, match="has been used as a lake"):
+        source.backup(target, verify=False)
+    with pytest.raises(RefusedError, match="neither empty nor a backup"):
+        source.backup(tmp_path / "other", verify=False)
+    with pytest.raises(UsageError, match="lies inside it"):
+        source.backup(f"{source.where}/backup")
+
+
+def test_damage_is_neither_copied_nor_overlooked(source, spark, tmp_path):
+    noise = random.Random(1).randbytes(4_000)
+    source.post("PFS1", "/Sales", noise, at=NOW)
+    source.backup(target := tmp_path / "backup", verify=False)
+    [name] = (log := Log(target / "content")).commit(log.latest).added
+    ours, theirs = tmp_path / "lake" / "content" / name, target / "content" / name
+    intact = ours.read_bytes()
+    theirs.write_bytes(intact[:100])
+    assert source.backup(target, verify=False)["files"] == 1
+    ours.write_bytes(b"")
+    with pytest.raises(DamageError, match=name):
+        source.backup(target)
+    assert theirs.read_bytes() == intact
+    ours.write_bytes(intact)
+    theirs.write_bytes(intact.replace(noise[1_000:1_100], bytes(100)))
+    with pytest.raises(ViolationError, match="fails these checks: bodies"):
+        source.backup(target)
+
+
+@pytest.mark.integration
+def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path):
+    source.backup(target := tmp_path / "backup", verify=False)
+    vacuum_history(spark, source, "changes")
+    source.backup(target, verify=False)
+    assert len([*target.glob("changes/*.parquet")]) == 1
+    assert rows_at(spark, target) == rows_at(spark, source.where)
+
+
+@pytest.mark.exhaustive
+def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spark, tmp_path):
+    """The first backup goes into a catalog, and the second from there into a directory, as in a restore."""
+    schema = "spark_catalog.pfspark_backup"
+    source.backup(schema)
+    source.round(NOW)
+    source.maintain(NOW)
+    source.post("PFS1", "/Sales", b"pending", name="pending", at=LATER)
+    previous = history_rows(Lake.open(schema, spark))
+    with pytest.raises(SimulatedCrash):
+        crashing = Tables(spark, schema, crash_at(("before rounds", 1)))
+        back_up(source._context.tables, crashing, source._context.runner.materializer, verify=False)
+    assert history_rows(Lake.open(schema, spark)) == previous
+    assert source.backup(schema)["files"] is None
+    versions = Tables(spark, schema).versions(["changes", "content", "edits"])
+    source.backup(schema, verify=False)
+    assert Tables(spark, schema).versions(versions) == versions
+    Lake.open(schema, spark).backup(tmp_path / "restored")
+    with Lake.open(tmp_path / "restored", spark) as restored:
+        with pytest.raises(LakeError, match="has no history before round"):
+            restored.state(3)
+        assert failed_checks(restored) == set()
+        for lake in (source, restored):
+            lake.round(LATER)
+        assert history_rows(restored)["changes"] == history_rows(source)["changes"]
+        assert history_rows(restored)["receipts"] == history_rows(source)["receipts"]
+    with pytest.raises(RefusedError, match="has been used as a lake"):
+        Lake.open(schema, spark).backup(tmp_path / "restored")
