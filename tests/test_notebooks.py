@@ -62,7 +62,7 @@ def test_change_numbers_notebook_reproduces_exchange_table(spark: SparkSession) 
     assert namespace["end"]["converged"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_generations_notebook_differs_in_sources_and_timing(spark: SparkSession) -> None:
     namespace = run("03_three_generations.py")
     assert namespace["requests"].T.to_dict() == {
@@ -77,7 +77,7 @@ def test_generations_notebook_differs_in_sources_and_timing(spark: SparkSession)
     assert all(end["converged"] for end in namespace["ends"].values())
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_replicas_notebook_adds_and_removes_without_loss(spark: SparkSession) -> None:
     namespace = run("04_adding_and_removing_replicas.py")
     sales = namespace["sales"]
@@ -105,7 +105,7 @@ def test_restore_notebook_reuses_no_number_and_revives_no_folder(spark: SparkSes
     assert namespace["records"][-1]["converged"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_why_notebook_explains_and_predicts_backfill(spark: SparkSession) -> None:
     namespace = run("06_why_is_it_not_here.py")
     assert list(namespace["story"]["cause"]) == ["not_heard", "waiting_to_ask", "waiting_to_ask", "asked", "here"]
@@ -120,7 +120,7 @@ def test_why_notebook_explains_and_predicts_backfill(spark: SparkSession) -> Non
     ]  # fmt: skip
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_whatif_notebook_compares_variants_with_baseline(spark: SparkSession) -> None:
     namespace = run("07_what_if.py")
     variants = namespace["outcomes"].set_index("variant")
@@ -131,7 +131,7 @@ def test_whatif_notebook_compares_variants_with_baseline(spark: SparkSession) ->
     assert namespace["drained"]["lost_now"] == [{"folder": "/Sales", "numbers": "PFS1:1"}]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_databricks_notebook_queries_catalog_lake_as_of_round(spark: SparkSession) -> None:
     """Simulates a workspace whose widgets name the schema for the course's lakes."""
     widgets = SimpleNamespace(text=lambda name, default: None, get={"course": "spark_catalog.pfspark_course"}.__getitem__)

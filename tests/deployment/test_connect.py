@@ -10,11 +10,12 @@ import pytest
 
 from pfspark.config.resources import conf_folder
 from pfspark.lake import Lake
+from pfspark.maintenance.audit import content_violations
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
 from tests.support.connect import FOR_SMALL_LAKES
+from tests.support.lakes import DAY
 from tests.support.processes import ROOT, pfspark, python
-from tests.support.selection import only
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -87,7 +88,7 @@ print(type(stores).__module__, *(row["store"] for row in stores.collect()))
     assert done.stdout.split() == ["pyspark.sql.connect.dataframe", "PFS1"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_scenario_through_connect_matches_classic_session(server: str, spark: SparkSession, tmp_path: Path) -> None:
     """The output records are identical, and the server can read the tables back."""
     lake, scenario_file = str(tmp_path / "lake"), tmp_path / "story.toml"
@@ -114,15 +115,21 @@ with Lake.open(sys.argv[1], spark) as lake:
     lake.run(f"{DAY}00:30:00Z")
     items = lake.items("PFS2", "/Sales")
     print(json.dumps([type(items).__module__, [row["name"] for row in items.collect()], lake.status()["converged"]]))
+    lake.post("PFS1", "/Sales", b"pending", name="pending", at=f"{DAY}00:30:00Z")
+    lake.backup(sys.argv[2], verify=False)
 """
 
 
 @pytest.mark.integration
-def test_catalog_lake_replicates_through_connect(service: str) -> None:
+def test_catalog_lake_replicates_and_is_backed_up_through_connect(service: str, spark: SparkSession, tmp_path: Path) -> None:
     """delta-rs cannot open catalog tables, so every read and write goes through the server."""
-    done = python(CATALOG_LAKE, "spark_catalog.pfspark_connect", cwd=ROOT, SPARK_REMOTE=service)
+    done = python(CATALOG_LAKE, "spark_catalog.pfspark_connect", str(tmp_path / "backup"), cwd=ROOT, SPARK_REMOTE=service)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout.splitlines()[-1]) == ["pyspark.sql.connect.dataframe", ["first"], True]
+    with Lake.open(tmp_path / "backup", spark) as restored:
+        assert content_violations(restored._context.tables, restored._context.runner.materializer) == []
+        restored.run(f"{DAY}00:45:00Z")
+        assert sorted(row["name"] for row in restored.items("PFS2", "/Sales").collect()) == ["first", "pending"]
 
 
 def api_script(directory: Path) -> str:
@@ -167,8 +174,8 @@ def test_lake_api_through_connect_matches_classic_session(
     assert len(printed[0]) == 8 and printed[0][4] == "[('after', False), ('one', False)]"
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("notebook", only("05_restore", among=(file.stem for file in NOTEBOOKS)))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("notebook", [file.stem for file in NOTEBOOKS])
 def test_notebook_runs_through_connect(notebook: str, service: str, tmp_path: Path) -> None:
     expression, expected = EXPECTED[notebook]
     done = python(RUN, str(ROOT / "notebooks" / f"{notebook}.py"), expression, cwd=tmp_path, SPARK_REMOTE=service)

@@ -1,6 +1,6 @@
 """Crash recovery: after a process stops at a commit or is killed at any time, the next one reaches the same result.
 
-The integration set interrupts a round after each of its commits and a command at three, and kills a process at `--kills` random
+The integration set interrupts a round after each of its commits and a command halfway, and kills a process at `--kills` random
 times. `--exhaustive` covers every commit point, and kills a process at each point of a round.
 """
 
@@ -38,7 +38,6 @@ from tests.support.lakes import (
     stored_state,
 )
 from tests.support.processes import kill, start_python
-from tests.support.selection import sample
 
 BUSY, NEXT = f"{DAY}00:20:00Z", f"{DAY}00:25:00Z"
 FIRST_POINT, LAST_POINT = ("before rounds", 1), ("after rounds", 2)
@@ -239,7 +238,7 @@ def test_interrupted_command_can_be_retried(
         command(lake, box)
     expected = final_state(Path(shutil.copytree(interrupted_lake, tmp_path / "whole")))
     assert len(points) >= 4
-    for nth, point in enumerate(sample(pytestconfig, points, 3)):
+    for nth, point in enumerate(points if pytestconfig.getoption("--exhaustive") else [points[len(points) // 2]]):
         path = Path(shutil.copytree(interrupted_lake, tmp_path / f"ended {nth}"))
         with Lake.open(path, spark, hook=crash_at(point)) as lake, pytest.raises(SimulatedCrash):
             command(lake, box)

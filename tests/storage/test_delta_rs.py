@@ -405,7 +405,7 @@ def test_delta_rs_is_not_used_for_paths_it_misreads(name: str, tmp_path: Path) -
     assert not delta_rs.can_access(tmp_path / "link" / "lake")  # delta-rs resolves symbolic links
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_lake_works_at_path_that_delta_rs_misreads(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.create(tmp_path / "C# [1] 50%25?", spark) as lake:
         lake.organization("o", start="2026-01-05T00:00:00Z")

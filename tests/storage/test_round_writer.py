@@ -83,7 +83,7 @@ def folder_edit_id(spark: SparkSession) -> Iterator[str]:
     spark.sql(f"DROP SCHEMA {SCHEMA} CASCADE")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_large_outputs_are_appended_from_executors(
     folder_edit_id: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

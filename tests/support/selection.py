@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 import pytest
 
@@ -13,13 +13,6 @@ def only(regular: object, *, among: Iterable[object]) -> list[object]:
     values = list(among)
     assert regular in values
     return [pytest.param(value, marks=() if value == regular else pytest.mark.exhaustive) for value in values]
-
-
-def sample(config: pytest.Config, values: Sequence, count: int) -> list:
-    """Return `count` evenly spaced values, including the first and the last, or all of them with `--exhaustive`."""
-    if config.getoption("--exhaustive") or len(values) <= count:
-        return list(values)
-    return [values[round(nth * (len(values) - 1) / (count - 1))] for nth in range(count)]
 
 
 def is_selected(item: pytest.Item) -> bool:

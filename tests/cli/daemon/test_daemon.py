@@ -500,9 +500,8 @@ def test_concurrent_commands_start_one_daemon(sandbox: Sandbox, gap_lake_path: P
     assert sandbox.run("engine", "status")[1] == "No engine is running.\n"
 
 
-def test_daemon_matches_in_process_behavior(
-    sandbox: Sandbox, gap_lake_path: Path, tmp_path: Path, pytestconfig: pytest.Config
-) -> None:
+@pytest.mark.exhaustive
+def test_daemon_matches_in_process_behavior(sandbox: Sandbox, gap_lake_path: Path, tmp_path: Path) -> None:
     """Covers results, refusals, usage errors, relative paths and concurrent clients."""
     lake_args = ("--lake", str(gap_lake_path))
 
@@ -524,7 +523,7 @@ def test_daemon_matches_in_process_behavior(
     assert sandbox.run("report", "page.html", *lake_args, cwd=tmp_path / "there")[0] == 0
     assert (tmp_path / "there" / "page.html").stat().st_size > 5_000
     done = sandbox.status()["done"]
-    repeats = 25 if pytestconfig.getoption("--exhaustive") else 3
+    repeats = 25
     for _ in range(repeats):
         shells = [sandbox.command(*commands[0]) for _ in range(4)]
         assert [(*child.communicate(), child.returncode) for child in shells] == [(*baseline[0][1:], baseline[0][0])] * 4
