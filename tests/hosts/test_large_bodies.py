@@ -118,7 +118,7 @@ def soak(root):
             "posted": sorted(posted),
             "items": sorted(row["hash"] for row in paris.items("PFS2", "/Sales").select("hash").collect()),
             "stored": sorted(paris._context.tables.arrow("content", columns=["hash"])["hash"].to_pylist()),
-            "violations": failed_checks(paris),  # the audit checks every body against its hash
+            "violations": sorted(failed_checks(paris)),  # the audit checks every body against its hash
         }
     print(json.dumps(result))
 
