@@ -85,13 +85,16 @@ def _copy_user_table(source: Snapshot, target: Tables, name: str, previous: Ledg
     read_rows = replace(source, user_table_versions={name: version}).read(name)
     if previous is None:
         target.save(name, read_rows, "overwrite", {})
-        boundary = target.version(name)
-    elif _any(absent_rows(name, target.read_raw(name), read_rows)):  # rows of the previous backup are still pending
-        boundary, version = previous.versions[name], -1
+        latest = boundary = target.version(name)
     else:
-        _append_absent(target, name, read_rows)
-        boundary = target.version(name)
-    if version < source.user_table_versions[name]:
+        latest = boundary = target.version(name)
+        # An earlier or interrupted backup may have copied rows that are still pending. All that were read then precede them.
+        while boundary > previous.versions[name] and _any(absent_rows(name, target.read_raw(name, boundary), read_rows)):
+            boundary -= 1
+        if boundary == latest:
+            _append_absent(target, name, read_rows)
+            latest = boundary = target.version(name)
+    if boundary < latest or version < source.user_table_versions[name]:
         _append_absent(target, name, source.read(name))
     return boundary
 
