@@ -16,6 +16,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.maintenance.hosts.comparison import compare
 from pfspark.query import store_state
+from pfspark.query.hosts import undrained
 from pfspark.rules.dataframe_ops import in_ranges
 from tests.support.hosts import THREE, Sites, assert_one_meaning_per_number, declaration, named
 from tests.support.lakes import SimulatedCrash
@@ -145,16 +146,33 @@ class Story:
         with self.sites.unreachable(host):
             self.sites.step(*(other for other in THREE if other != host))
 
+    def settle(self):
+        """Run rounds until the hosts agree. If only the retired host has some changes, follow the advice to reactivate it."""
+        if len(self.serving) < len(THREE):
+            for _ in range(2):
+                self.sites.step()
+            with suppress(AssertionError):
+                self.sites.settle(*self.serving, limit=6)
+            reader = self.sites[self.serving[0]].answers()
+            for retired in undrained(reader.replication, "main", reader.hosts["main"], reader.peers):
+                self.log.append(("reactivate", retired))
+                self.serving.append(retired)
+                for host in THREE:
+                    self.sites[host].store(THREE[retired][0], retired=False)
+        self.sites.settle(*self.serving)
+
     def converge(self):
-        """Run rounds until the hosts in service agree. Every store gets a replica of /Moved, so that all show its items."""
+        """Return the items at each store in service. Each gets a replica of /Moved, so that all must show its items."""
         self.sites.step()
         self.required |= self.held()
-        self.sites.settle(*self.serving)
-        [store], stores = THREE[self.serving[0]], [THREE[host][0] for host in self.serving]
-        for other in stores:
-            with suppress(RefusedError):  # it has one
-                self.sites[self.serving[0]].replica_add(store, "/Moved", other, at=self.sites.now)
-        self.sites.settle(*self.serving)
+        self.settle()
+        stores = []
+        while len(stores) < len(self.serving):
+            stores = [THREE[host][0] for host in self.serving]
+            for store in stores:
+                with suppress(RefusedError):  # it has one
+                    self.sites[self.serving[0]].replica_add(stores[0], "/Moved", store, at=self.sites.now)
+            self.settle()
         return [sorted(each for folder in FOLDERS for each in self.sites.bodies(store, folder)) for store in stores]
 
 
