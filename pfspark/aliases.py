@@ -295,7 +295,7 @@ ALIASES: dict[str, str] = {
     "lake:Lake.whatif_lines": "lake.whatif:whatif_records called=label",
     "lake:Lake.where": "lake.context:LakeContext.where",
     "lake:Lake.why_lines": "lake.diagnostics:why_records",
-    "maintenance.repair:Remedy.line": "maintenance.repair:Remedy.to_record",
+    "maintenance.remedy:Remedy.line": "maintenance.remedy:Remedy.to_record",
     "materializer": "spark.checkpoint",
     "merging": "replication.tree_rebuild",
     **{
