@@ -22,7 +22,7 @@ from pfspark.model.units import did_you_mean
 TOPICS = (
     "concepts", "tutorial", "python-api", "import-export", "outlook", "mail-export", "troubleshooting",
     "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
-    "operations", "backup", "performance", "architecture",
+    "operations", "backups", "performance", "architecture",
 )  # fmt: skip
 """The pages in `pfspark/docs`, in reading order."""
 TOPIC_LIST = f"Manual topics: {', '.join(TOPICS)}."
