@@ -32,6 +32,32 @@ def damaged_log_files(log: Log, pinned: int = UNKNOWN_VERSION) -> list[str]:
     return [LOG] if has_existed else []
 
 
+class LogChecks:
+    """Checks logs for damage, each again only after its directory has changed, and then from its last checkpoint."""
+
+    def __init__(self) -> None:
+        """Nothing is read until a log is checked."""
+        self._intact: dict[Path, tuple[int, int, int]] = {}
+        """The modification time, the last version and the last checkpoint of each log that was found intact."""
+
+    def first_damaged_file(self, table: Path, pinned: int) -> str | None:
+        """Return the first of `damaged_log_files`, or None."""
+        try:
+            modified = (table / LOG).stat().st_mtime_ns
+        except FileNotFoundError:
+            return LOG
+        checked_at, latest, checkpoint = self._intact.get(table, (None, UNKNOWN_VERSION, UNKNOWN_VERSION))
+        if checked_at == modified and latest >= pinned:
+            return None
+        log = Log(table, since=checkpoint)
+        if checkpoint > 0 and checkpoint not in log.checkpoints:  # the log was cleaned or replaced
+            log = Log(table)
+        if files := damaged_log_files(log, pinned):
+            return files[0]
+        self._intact[table] = modified, log.latest, log.checkpoint_before(log.latest)
+        return None
+
+
 def find(lake: Path, row: LedgerRow) -> Iterator[Damage]:
     """Yield the damaged files of the ledger and of the tables that its last `row` pins."""
     for name, pinned in {LEDGER: UNKNOWN_VERSION, **row.versions}.items():

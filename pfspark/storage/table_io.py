@@ -108,8 +108,7 @@ class TableIO(WithAliases):
         self._cached_ledger: tuple[tuple[int, delta_rs_cache.Fingerprint | None], CachedLedger] | None = None
         """The cached ledger, with its version and the fingerprint of that commit."""
         self._updated_tables: set[str] = set()
-        self._intact_logs: dict[str, tuple[int, int, int]] = {}
-        """For each table whose log was found intact, its modification time, its last version and its last checkpoint."""
+        self._log_checks = damage.LogChecks()
         self._session_lock = Lock()
         self.hook = hook
         location = os.fspath(where)
@@ -549,24 +548,9 @@ class TableIO(WithAliases):
             durability.sync_table(self.local_dir / name)
 
     def require_intact_log(self, name: str, pinned: int = UNKNOWN_VERSION) -> None:
-        """Raise `DamageError` if a local table has lost a commit. Spark and delta-rs would silently read it without these rows.
-
-        The log is checked again only after its directory has changed.
-        """
-        if self.local_dir is None:
-            return
-        try:
-            modified = (self.local_dir / name / delta_log.LOG).stat().st_mtime_ns
-        except FileNotFoundError:
-            raise damage_error(name, self.where, delta_log.LOG) from None
-        checked_at, latest, checkpoint = self._intact_logs.get(name, (None, UNKNOWN_VERSION, UNKNOWN_VERSION))
-        if checked_at != modified or latest < pinned:
-            log = delta_log.Log(self.local_dir / name, since=checkpoint)
-            if checkpoint > 0 and checkpoint not in log.checkpoints:  # the log was cleaned or replaced
-                log = delta_log.Log(self.local_dir / name)
-            for file in damage.damaged_log_files(log, pinned):
-                raise damage_error(name, self.where, file)
-            self._intact_logs[name] = modified, log.latest, log.checkpoint_before(log.latest)
+        """Raise `DamageError` if a local table has lost a commit. Spark and delta-rs would read it without these rows."""
+        if self.local_dir is not None and (file := self._log_checks.first_damaged_file(self.local_dir / name, pinned)):
+            raise damage_error(name, self.where, file)
 
     def read_raw(self, name: str, version: int | None = None) -> DataFrame:
         """Return all rows of a table, including uncommitted ones."""
