@@ -210,15 +210,13 @@ def test_catalog_error_reports_its_cause(spark: SparkSession, tmp_path: Path) ->
 
 @pytest.mark.integration
 def test_failed_time_travel_reports_its_cause(schema: str, spark: SparkSession) -> None:
-    """Covers a version missing from the history, a table without time travel and a missing table."""
+    """Covers a table that is behind the ledger, a table without time travel and a missing table."""
     spark.sql(f"CREATE SCHEMA {schema}")
     tables = Tables(spark, schema)
     table_creation.create(tables, "stores", timedelta(days=30))
     row = LedgerRow(round=3, kind=RoundKind.PLAYED, writer="w", began=START, ended=START, versions={}, cursors={})
     past = Snapshot(tables, row, frozenset(), user_table_versions={"stores": 7})
-    with pytest.raises(
-        LakeError, match=r"Round 3 of .* can no longer be read: it is older than the retained history of table `stores`"
-    ):
+    with pytest.raises(DamageError, match=r"`stores` in .* cannot be read: its file _delta_log/0+7\.json is missing"):
         past.read("stores")
     name = tables.name("stores")
     spark.sql(f"DROP TABLE {name}")

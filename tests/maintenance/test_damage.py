@@ -8,9 +8,11 @@ from datetime import timedelta
 
 import pytest
 
+from pfspark.cli.output import screen
 from pfspark.errors import DamageError, RefusedError
 from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs, tables_for_audit
+from pfspark.storage import file_repair
 from pfspark.storage.delta_log import Log, commit_name
 from pfspark.storage.tables import Tables
 from tests.support.hosts import TWO, Sites, declaration, named
@@ -56,13 +58,20 @@ def names(lake, store="PFS1"):
 
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("table", ["state", "changes", "rounds", "edits", "content", "stores"])
-def test_damage_is_noticed_before_a_round_starts(table, damage, copy_one_round_lake, spark):
+def test_damage_stops_a_round_until_it_is_repaired(table, damage, copy_one_round_lake, spark):
     root = copy_one_round_lake("lake")
     DAMAGES[damage](root, table)
     rounds = Log(root / "rounds").latest
     with pytest.raises(DamageError, match=rf"`{table}` .* is missing or corrupt.*pfspark audit"):
         open_round(root, spark)
     assert Log(root / "rounds").latest == rounds
+    if table != "content" or "commit" in damage:  # the data files of `content` have a repair of their own
+        tables = Tables(spark, root)
+        with tables.writing() as writer:
+            file_repair.apply(root, file_repair.plan(root))
+            writer.forget_rounds(tables.version("rounds"))
+        open_round(root, spark)
+        assert tables.snapshot().row.round == (3 if table in ("state", "changes", "rounds") else 4)
 
 
 def test_lost_commit_is_not_read_as_an_empty_one(copy_one_round_lake, spark):
@@ -115,6 +124,20 @@ def test_command_recovers_ingested_edits_and_asks_before_it_drops_pending_ones(c
     with Lake.open(root, spark) as lake:
         lake.round(f"{DAY}00:05:00Z")
         assert names(lake) == ["first", "pending"]  # their data files were intact
+        assert lake._context.tables.read_raw("edits").count() == 3
+
+
+@pytest.mark.integration
+def test_command_repairs_the_ledger_in_a_session_that_has_read_the_lost_round(copy_one_round_lake, spark, run):
+    root = copy_one_round_lake("lake")
+    assert Tables(spark, root).read_raw("changes").count() == 2
+    DAMAGES["short commit"](root, "rounds")
+    assert "discard rounds" in run("audit", "--repair", "--lake", str(root), stderr="Audited round 2")
+    with Lake.open(root, spark) as lake:
+        lake.post("PFS1", "/Sales", b"second", name="second", at=f"{DAY}00:00:00Z")
+        lake.round(f"{DAY}00:00:00Z")
+        assert names(lake) == ["first", "second"]
+    assert Tables(spark, root).read_raw("changes").count() == 3
 
 
 def test_lake_without_an_intact_round_gets_the_manual_step(copy_one_round_lake, spark):
@@ -167,7 +190,7 @@ def test_repair_does_not_discard_the_last_copy_of_a_pulled_change(template, spar
 
 
 @pytest.mark.integration
-def test_audit_names_the_items_that_differ_between_hosts(template, tmp_path, run):
+def test_audit_names_the_items_that_differ_between_hosts(template, tmp_path, run, capsys):
     """The hosts hold the same numbers, so they count as in sync."""
     from deltalake import DeltaTable
 
@@ -186,5 +209,7 @@ def test_audit_names_the_items_that_differ_between_hosts(template, tmp_path, run
             ("/Sales", "PFS1:3", "missing_there", "rowless", None),
             ("/Sales", "PFS1:4", "no_body", "bodyless", "bodyless"),
         ]
+        screen.print_records(records, json=False)
+        assert "a different meaning at each host" in capsys.readouterr().out
         with sites.unreachable("paris"):
             run("audit", "--peers", "--lake", str(sites.path("redmond")), code=1, stderr="a host could not be compared")

@@ -23,6 +23,7 @@ from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
 from pfspark.storage import delta_rs, quoting, snapshot, table_creation
 from pfspark.storage import ledger as ledger_module
 from pfspark.storage import tables as delta
+from pfspark.storage.delta_log import Log
 from pfspark.storage.failures import RewrittenError, is_blocked_by_catalog
 from pfspark.storage.ledger import HISTORY_TABLES, AsOf, LedgerRow, resolve_as_of
 from pfspark.storage.round_commit import LedgerWriter
@@ -130,6 +131,24 @@ def test_expired_pinned_version_is_read_after_an_interrupted_round(
         assert stores(tables) == {"PFS1"}
     finally:
         spark.conf.set(setting, value)
+
+
+def test_pinned_version_that_log_cleanup_deleted_is_read_from_the_next(spark: SparkSession, tmp_path: Path) -> None:
+    tables = Tables.create(spark, tmp_path / "lake")
+    tables.set_properties("replicas", {"delta.checkpointInterval": "1"})
+    with tables.writing() as writer:
+        writer.open()
+        pinned = commit_round(writer, tables, "PFS1", MONDAY).versions["replicas"]
+    tables.append("replicas", replica_row("PFS2"), 4)
+    for file in Log(tmp_path / "lake" / "replicas").paths(range(pinned + 1)):
+        file.unlink()
+    assert stores(Tables.open(spark, tmp_path / "lake")) == {"PFS1"}
+    tables.set_properties("edits", {"delta.checkpointInterval": "1"})
+    tables.append("edits", edit("later"))
+    for file in Log(tmp_path / "lake" / "edits").paths(range(tables.version("edits"))):
+        file.unlink()
+    with pytest.raises(LakeError, match=r"Round 3 of .* is older than the retained history of table `edits`"):
+        tables.read("edits", 3)
 
 
 def test_missing_state_table_is_damage_only_if_pinned(tmp_path: Path, spark: SparkSession) -> None:
