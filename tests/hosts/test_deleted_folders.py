@@ -180,8 +180,8 @@ CATALOG_LAKE = """
 import json, logging, sys
 from pfspark import Lake
 from tests.support.lakes import DAY, two_stores
-logging.getLogger("pfspark").addHandler(logging.StreamHandler(sys.stdout))
-with Lake.create("spark_catalog.deleted_folder") as lake:
+with Lake.create("spark_catalog.deleted_folder") as lake:  # warns that the catalog is in memory
+    logging.getLogger("pfspark").addHandler(logging.StreamHandler(sys.stdout))
     two_stores(lake)
     lake.round(f"{DAY}00:00:00Z")
     lake.round(f"{DAY}00:15:00Z")
