@@ -17,6 +17,7 @@ from pfspark.model.constants import Action, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
 from pfspark.query import folder_refs, pending
+from pfspark.query.bodies import CORRUPT, MISSING, NOT_TRANSFERRED
 from pfspark.query.item_lookup import ItemLookup
 from pfspark.query.lookup import Lookup
 from pfspark.replication.hosts.topology import Hosts
@@ -247,9 +248,7 @@ def _stored_bodies(snapshot: Snapshot, digest: str) -> list[bytes]:
 
 def missing_body(item: str, *, at_host: bool) -> LakeError:
     """Return the error for a visible item that has no row in `content`."""
-    problem = f"The body of {item} is missing from the `content` table. Run `pfspark audit` to check all bodies."
-    superseded = " If this version was superseded at another host, its body was never transferred. Run `pfspark why`."
-    return LakeError(problem + (superseded if at_host else ""))
+    return LakeError(MISSING % item + (NOT_TRANSFERRED if at_host else ""))
 
 
 def _verified_body(bodies: Iterable[bytes], item: str, digest: str) -> bytes:
@@ -257,7 +256,7 @@ def _verified_body(bodies: Iterable[bytes], item: str, digest: str) -> bytes:
     for body in bodies:
         if hashlib.sha256(body).hexdigest() == digest:
             return body
-    raise LakeError(f"The body of {item} does not match its hash. Run `pfspark audit --repair-plan`.")
+    raise LakeError(CORRUPT % item)
 
 
 def _body(body: bytes | str) -> bytes:

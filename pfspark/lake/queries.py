@@ -13,7 +13,7 @@ from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.record_queries import query_records
 from pfspark.lake.snapshots import check_exists, check_queryable, open_reader, record_filter
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
-from pfspark.query import folder_refs, records
+from pfspark.query import folder_refs, item_rows, records
 from pfspark.query.reader import SnapshotReader
 from pfspark.spark.conversion import records_to_arrow, struct
 from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
@@ -208,25 +208,51 @@ class DataFrameQueries:
         )
 
     def items(
-        self, store: str | None = None, folder: str | None = None, as_of: When = None, *, org: str | None = None
+        self,
+        store: str | None = None,
+        folder: str | None = None,
+        as_of: When = None,
+        *,
+        org: str | None = None,
+        bodies: bool = False,
+        since: int | None = None,
     ) -> DataFrame:
         """List the items at each store. Delete-pending replicas are excluded (R146).
+
+        The result is lazy and keeps reading the same round. Its key is `org`, `store`, `folder` (the ID) and `item`.
+
+        To keep a table current, choose the round first, and pass it as `since` the next time:
+
+            last = lake.rounds().selectExpr("max(round)").first()[0]
+            changes = lake.items("PFS1", "/Sales", as_of=last, since=previous, bodies=True)
+
+        With `since`, the result has one row for each item whose visible version differs between the two rounds:
+
+        - The cause may be a post, a modification, a deletion, late backfill, a new winner of a conflict or a restore.
+        - An item that disappeared without a deletion, through an age limit, a restore or the removal of its replica or folder,
+          has `deleted` true and a null `version`. Of its other columns, only the key and the earlier `name` and `path` are set.
+        - A new `path` or a new loser of a conflict alone is not a change.
+        - A folder is followed by its ID if it was renamed or moved. If `folder` is a path that belonged to another folder at
+          `since`, that folder's items disappear and all of the present folder's items are new.
 
         Args:
             store: Limit the result to this store.
             folder: Limit the result to this folder path or ID.
             as_of: Round number or time to query. Defaults to the current state.
             org: Limit the result to this organization. Required with other filters if the lake has several.
+            bodies: Add the column `body`, verified against `hash`. It is null for a deleted item, and for an item of a
+                scenario, which has no hash. If a body is missing or corrupt, the action that reads it fails and names the item.
+            since: Return only the items that changed after this round, up to and including `as_of`. 0 returns all items.
 
         Returns:
             A DataFrame with one row per store and item, including `item`, `version`, `path`, `deleted` and the columns of
             the winning change.
 
         Raises:
-            UsageError: If a name is unknown or an argument is invalid.
-            LakeError: If the requested round is not available.
+            UsageError: If a name is unknown, an argument is invalid, or `since` is later than the queried round.
+            LakeError: If the requested round or `since` is not available.
         """
-        return query_items(self._context, store, folder, as_of, org=org)
+        return query_items(self._context, store, folder, as_of, org=org, bodies=bodies, since=since)
 
     def messages(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -280,15 +306,20 @@ class DataFrameQueries:
 
 
 def query_items(
-    context: LakeContext, store: str | None = None, folder: str | None = None, as_of: When = None, *, org: str | None = None
-) -> DataFrame:
+    context: LakeContext, store: str | None = None, folder: str | None = None, as_of: When = None, *, org: str | None = None,
+    bodies: bool = False, since: int | None = None,
+) -> DataFrame:  # fmt: skip
     """Return the winning change of each item at each store; see `Lake.items`."""
     if {org, store, folder} != {None}:
         org = context.resolve_org(org, store)
     check_queryable(context, store, org)
     reader = open_reader(context, as_of, org)
+    if since is not None and not 0 <= since <= reader.snapshot.row.round:
+        raise UsageError(f"Invalid round since={since}. Use a round from 0 to {reader.snapshot.row.round}, the queried round.")
+    if since:
+        return item_rows.since_round(reader, since, lambda: context.state(since), store, folder, bodies=bodies)
     folder_ids = None if folder is None else folder_refs.resolve_query_folders(reader.replication, str(org), store, folder)
-    return records.winning_changes(reader.selection_by_id(store, folder_ids), reader.conflict_methods).dataframe()
+    return item_rows.visible(reader, store, folder_ids, bodies=bodies)
 
 
 def _filtered(

@@ -24,6 +24,7 @@ from pfspark.replication.hosts import topology
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.loading import load_state
 from pfspark.replication.round_times import last_round_times
+from pfspark.replication.state import ReplicationState
 from pfspark.storage.snapshot import Snapshot
 
 
@@ -82,6 +83,14 @@ def open_reader(context: LakeContext, as_of: When = None, org: str | None = None
         state = load_state(snapshot, context.runner.materializer, from_history=True)
     else:
         state = context.state(as_of, org)
+    return reader_of(context, snapshot, state, org, is_latest=as_of is None, as_found=as_found)
+
+
+def reader_of(
+    context: LakeContext, snapshot: Snapshot, state: ReplicationState, org: str | None = None, *, is_latest: bool = False,
+    as_found: bool = False,
+) -> SnapshotReader:  # fmt: skip
+    """Return a reader of a snapshot and its state. Peers and due times are read as they are now only if `is_latest`."""
     orgs = {name: row for (name,), row in context.directory("organizations", snapshot).items() if org in (None, name)}
     policies = {}
     for name, row in list(orgs.items()):
@@ -96,7 +105,7 @@ def open_reader(context: LakeContext, as_of: When = None, org: str | None = None
     hosts = {name: each for name, each in topology.by_organization(entries).items() if name in orgs} if entries else {}
 
     def read_peers() -> Sequence[Peer]:
-        return context.runner.exchange.reader.read(hosts, snapshot.row.cursors, entries) if as_of is None else ()
+        return context.runner.exchange.reader.read(hosts, snapshot.row.cursors, entries) if is_latest else ()
 
     return SnapshotReader(
         snapshot,
@@ -106,7 +115,7 @@ def open_reader(context: LakeContext, as_of: When = None, org: str | None = None
         has_run={name: name in last for name in orgs},
         policies=policies,
         organizations=orgs,
-        load_next_due=partial(_next_due, context, snapshot, is_current=as_of is None and not as_found),
+        load_next_due=partial(_next_due, context, snapshot, is_current=is_latest and not as_found),
         hosts=hosts,
         read_peers=read_peers,
     )

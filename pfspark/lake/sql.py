@@ -10,9 +10,11 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.snapshots import reader_of
 from pfspark.model.schemas import STATE_TABLES, TABLES
-from pfspark.query import store_state
+from pfspark.query import item_rows, store_state
 from pfspark.query.paths import folder_paths
+from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import Query, usage_errors
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.evaluator import Evaluator
@@ -25,7 +27,11 @@ VIEWS: Mapping[str, Callable[[ReplicationState], DataFrame]] = {
     "pending_edits": store_state.pending_edits,
     "folder_paths": folder_paths,
 }
-"""The views that a query can name in addition to the tables."""
+"""The views of the replication state that a query can name in addition to the tables."""
+ITEM_VIEWS: Mapping[str, Callable[[SnapshotReader], DataFrame]] = {
+    "current_items": partial(item_rows.visible, bodies=True),
+}
+"""The views of the items at each store, which also read the policies and the bodies."""
 
 
 class Sql:
@@ -37,8 +43,9 @@ class Sql:
         """Run a Spark SQL query on the tables as of one round.
 
         State tables, such as `replica_lists`, contain their current rows, without the columns `deleted` and `round`. Other
-        tables contain their committed rows. The views `current_cnsets`, `current_replicas`, `pending_edits` and `folder_paths`
-        are also available. The session's temporary views are not changed. See `pfspark docs sql`.
+        tables contain their committed rows. The views `current_items`, `current_cnsets`, `current_replicas`,
+        `pending_edits` and `folder_paths` are also available. The session's temporary views are not changed.
+        See `pfspark docs sql`.
 
         Args:
             query: One query. Statements that change data or metadata are rejected.
@@ -62,7 +69,7 @@ class Sql:
         else:
             snapshot = context.tables.snapshot(round_or_time(as_of), org)
             state = context.state(snapshot.row.round)
-        return parsed.run(state.spark, [*TABLES, *VIEWS], partial(_load, snapshot, state))
+        return parsed.run(state.spark, [*TABLES, *VIEWS, *ITEM_VIEWS], partial(_load, context, snapshot, state))
 
 
 def stream_pages(context: LakeContext, result: DataFrame) -> Iterator[pa.Table]:
@@ -85,7 +92,9 @@ def stream_pages(context: LakeContext, result: DataFrame) -> Iterator[pa.Table]:
             yield page.select(columns).rename_columns(result.columns)
 
 
-def _load(snapshot: Snapshot, state: ReplicationState, name: str) -> DataFrame:
+def _load(context: LakeContext, snapshot: Snapshot, state: ReplicationState, name: str) -> DataFrame:
+    if name in ITEM_VIEWS:
+        return ITEM_VIEWS[name](reader_of(context, snapshot, state))
     if name in VIEWS:
         return state.evaluator.dataframe(state.evaluator.view(VIEWS[name](state)))
     if name in STATE_TABLES:

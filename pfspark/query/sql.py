@@ -12,6 +12,7 @@ from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.errors import UsageError
 from pfspark.model.units import did_you_mean
+from pfspark.query.bodies import as_body_error
 from pfspark.storage.failures import as_damage_error
 
 _TOKEN = re.compile(r"""--[^\r\n]*|/\*|[rR]'[^']*'|[rR]"[^"]*"|'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|(?:`[^`]*`)+|\w+|\S""", re.S)
@@ -65,7 +66,7 @@ class Query:
         Raises:
             UsageError: If Spark rejects the query.
         """
-        frames = {name: _in_session(spark, load(name)) for name in names if name in self.tables}
+        frames = {name: in_session(spark, load(name)) for name in names if name in self.tables}
         # Spark's grammar allows only a query in parentheses, and gives the user's own CTEs a scope there.
         text = f"(\n{self.text}\n)"
         if frames:  # PySpark treats the text as a format string only if there are arguments
@@ -96,7 +97,7 @@ def usage_errors(explain: Callable[[PySparkException], str] | None = None) -> It
     try:
         yield
     except PySparkException as error:
-        if cause := as_damage_error(error):
+        if cause := as_damage_error(error) or as_body_error(error):
             raise cause from error
         if not (error.getSqlState() or "").startswith(_USER_ERRORS):
             raise
@@ -133,7 +134,7 @@ def _table_names(words: list[str]) -> Iterator[str]:
             yield word.strip("`")
 
 
-def _in_session(spark: SparkSession, frame: DataFrame) -> DataFrame:
+def in_session(spark: SparkSession, frame: DataFrame) -> DataFrame:
     """Rebind a DataFrame to `spark`. A materialized result may belong to a session whose views `spark` cannot see."""
     if frame.sparkSession is spark:
         return frame

@@ -1,0 +1,86 @@
+"""The DataFrames of `Lake.items`: the items that stores show, or those that changed after a round."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import replace
+
+from pyspark.sql import DataFrame
+
+from pfspark.errors import LakeError, UsageError
+from pfspark.query import folder_refs, item_changes, records
+from pfspark.query.bodies import with_bodies
+from pfspark.query.reader import SnapshotReader
+from pfspark.query.sql import in_session
+from pfspark.replication.state import ReplicationState
+
+
+def visible(
+    reader: SnapshotReader, store: str | None = None, folders: Collection[str] | None = None, *, bodies: bool = False
+) -> DataFrame:
+    """Return the items at one store or all, in the folders with these IDs or in all."""
+    selection = reader.selection_by_id(store, folders)
+    items = _winners(reader, selection)
+    if not bodies:
+        return items
+    max_items = None if folders is None else item_changes.max_items(selection)
+    return with_bodies(items, reader.snapshot, at_host=bool(reader.hosts), max_items=max_items)
+
+
+def since_round(
+    reader: SnapshotReader, number: int, load: Callable[[], ReplicationState], store: str | None, folder: str | None, *,
+    bodies: bool = False,
+) -> DataFrame:  # fmt: skip
+    """Return the items that changed after the round `number`, whose state `load` returns.
+
+    If `folder` is given, the reader must have one organization.
+
+    Raises:
+        UsageError: If the folder is unknown at both rounds.
+        LakeError: If the earlier round cannot be read.
+    """
+    try:
+        past = replace(reader, replication=load())
+        past_folders = None if folder is None else _folders_at_path(past, store, folder)
+    except LakeError as error:
+        raise _unavailable(number, error) from error
+    folders = None if folder is None else _present_folders(reader, store, folder, may_be_gone=bool(past_folders))
+    selection = reader.selection_by_id(store, folders)
+    try:
+        earlier = past.selection_by_id(store, past_folders or folders)
+        earlier_items = _winners(past, earlier)
+    except LakeError as error:
+        raise _unavailable(number, error) from error
+    items = item_changes.changed_items(_winners(reader, selection), earlier_items)
+    if not bodies:
+        return items
+    return with_bodies(items, reader.snapshot, at_host=bool(reader.hosts), max_items=item_changes.max_items(selection, earlier))
+
+
+def _winners(reader: SnapshotReader, selection: records.Selection) -> DataFrame:
+    # In the user's session, so that a temporary view of the result can be the source of a MERGE.
+    return in_session(reader.replication.spark, records.winning_changes(selection, reader.conflict_methods).dataframe())
+
+
+def _unavailable(number: int, error: LakeError) -> LakeError:
+    return LakeError(f"Cannot compare with round {number}. To start over, load all items with since=0. Cause: {error}")
+
+
+def _folders_at_path(reader: SnapshotReader, store: str | None, folder: str) -> set[str]:
+    """Return the IDs of the folders that exist at a path. There are none if `folder` is not a path."""
+    [org], state = reader.folder_names, reader.replication
+    if not folder_refs.normalize(folder).startswith("/"):
+        return set()
+    viewers = folder_refs.stores_of(state, org) if store is None else [store]
+    found = {each for viewer in viewers for each in folder_refs.folders_at_path(state, org, viewer, folder)}
+    return {each for each in found if not each.startswith("@")}
+
+
+def _present_folders(reader: SnapshotReader, store: str | None, folder: str, *, may_be_gone: bool) -> set[str]:
+    [org] = reader.folder_names
+    try:
+        return folder_refs.resolve_query_folders(reader.replication, org, store, folder)
+    except UsageError:
+        if may_be_gone:
+            return set()
+        raise
