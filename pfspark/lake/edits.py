@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 import pyarrow as pa
@@ -175,23 +175,41 @@ def submissions(context: LakeContext, org: str, part: str) -> Iterator[tuple[str
     several times. At a host, a change that was pulled from a peer counts as a submission.
     """
     lookup, ids = context.current(), Contains(part)
-    snapshot, state = lookup.snapshot, lookup.state
+    snapshot = lookup.snapshot
     assert snapshot is not None
 
+    @cache
     def matching(table: str, *columns: str) -> Relation:
         if snapshot.is_readable_on_driver(table):
             return lookup.history(table, *columns, org=org, edit_id=ids)
         return lookup.where(scan(snapshot, table), *columns, org=org, edit_id=ids)
 
-    edits, is_restored = matching("edits", *EDIT_KEY), _was_restored(snapshot, org)
-    pulled = matching("changes", *CHANGE_KEY, "edit_id") if context.hosts(org) else None
-    edits = edits if pulled is None else edits.union(pulled)
+    edits, _ = _submitted(context, org, matching)
     if edits.is_empty:
         return
-    if not is_restored and not any(_refusals(context, org, ids)):  # all edits are effective, so Spark is not needed
+    if not _was_restored(snapshot, org) and not any(_refusals(context, org, ids)):  # all are effective, so Spark is not needed
         yield from ((edit_ids.original_id(row["edit_id"]), 1, True) for row in lookup.records(edits, "edit_id"))
         return
+    for row in lookup.evaluator.records(submission_attempts(context, org, matching), ["original_id"]):
+        yield row["original_id"], row["attempts"], row["is_effective"]
+
+
+def _submitted(context: LakeContext, org: str, matching: Callable[..., Relation]) -> tuple[Relation, Relation | None]:
+    """Return the IDs of the matching submissions and, at a host, the changes that count as submissions."""
+    edits = matching("edits", *EDIT_KEY)
+    pulled = matching("changes", *CHANGE_KEY, "edit_id") if context.hosts(org) else None
+    return edits if pulled is None else edits.union(pulled), pulled
+
+
+def submission_attempts(context: LakeContext, org: str, matching: Callable[..., Relation]) -> DataFrame:
+    """Return `resubmission.attempts` for some edit IDs. `matching(table, *columns)` returns a table's rows with these IDs."""
+    lookup = context.current()
+    assert lookup.snapshot is not None
+    state, is_restored = lookup.state, _was_restored(lookup.snapshot, org)
+    edits, pulled = _submitted(context, org, matching)
     lost = Relation.empty(edits.columns).node
+    if edits.is_empty:
+        return resubmission.attempts(edits.node, receipts=lost, lost=lost)
     receipts = matching("receipts", *EDIT_KEY, "outcome", "reason")
     outcomes = receipts.node
     if pulled is not None:
@@ -203,9 +221,7 @@ def submissions(context: LakeContext, org: str, part: str) -> Iterator[tuple[str
         lost = _lost(
             changes, state_table=state.node("state"), replicas=store_state.replicas(state), in_flight=state.node("in_flight")
         )
-    submissions = resubmission.attempts(edits.node, receipts=outcomes, lost=lost)
-    for row in lookup.evaluator.records(submissions, ["original_id"]):
-        yield row["original_id"], row["attempts"], row["is_effective"]
+    return resubmission.attempts(edits.node, receipts=outcomes, lost=lost)
 
 
 def _lost_at_all_hosts(context: LakeContext, org: str, changes: Relation, receipts: Relation) -> Relation:

@@ -15,10 +15,10 @@ from typing import BinaryIO, NamedTuple
 
 from pfspark.mail import mbox
 from pfspark.mail.mime import MIB, Reason
+from pfspark.model.constants import MAX_BODY_BYTES
 
-# Larger messages are not imported. A row is copied several times between Python, Arrow and the JVM: with two tasks writing
-# Parquet, rows of 120 MiB exhausted a 2 GiB heap, and rows of 64 MiB did not.
-KEPT_BYTES = 64 * MIB
+KEPT_BYTES = MAX_BODY_BYTES
+"""Larger messages are not imported."""
 PST_POSITIONS = 2**22
 """Positions reserved for the items of one PST folder, which are numbered consecutively."""
 EMLX_LENGTH = re.compile(rb"(?:\xef\xbb\xbf)?[ \t]*(\d{1,12})[ \t\r]*\n")

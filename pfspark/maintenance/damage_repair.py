@@ -230,6 +230,7 @@ def _rebuilt_edits(changes: DataFrame, deferred: DataFrame, *, receipts: DataFra
     )  # fmt: skip
     return (
         ingested.unionByName(deferred)
+        .unionByName(edits.limit(0), allowMissingColumns=True)
         .withColumn("written", F.col("at"))
         .join(edits, list(EDIT_KEY), "left_anti")
         .select(*edits.columns)

@@ -267,6 +267,9 @@ class TaskKind(StrEnum):
     """The organization's policy, stores or links have changed."""
 
 
+MAX_BODY_BYTES = 64 << 20
+"""The largest body of a bulk write. A row is copied several times between Python, Arrow and the JVM: with two tasks writing
+Parquet, rows of 120 MiB exhausted a 2 GiB heap, and rows of 64 MiB did not."""
 MAX_FOLDER_DEPTH = 32
 """The maximum depth at which an edit may place a folder. No client displays a deeper hierarchy."""
 MIN_TIME, MAX_TIME = datetime(1900, 1, 1, tzinfo=UTC), datetime(8999, 12, 31, tzinfo=UTC)

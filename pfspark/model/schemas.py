@@ -107,6 +107,8 @@ properties | map<string,string> | folder properties or item headers to set
 size | bigint | body size in bytes
 hash | string | SHA-256 of the body
 written | timestamp | when the row was written
+batch_id | string | the `batch_id` of `Lake.submit`, or `stream:APP_ID:NUMBER` for a micro-batch
+query_id | string | ID of the streaming query that submitted the micro-batch, if it is known
 """),
             "any client, at any time",
         ),
@@ -276,8 +278,13 @@ facts | map<string,string> | SHA-256 of this round's rows in each table, or of a
     ]
 )
 
-ADDED_COLUMNS = {"rounds": ("facts",), "receipts": ("counts",), "organizations": ("host", "hosts", "rejoined")}
-"""The columns introduced by lake formats 2, 3 and 4 (`ledger.FORMAT`).
+ADDED_COLUMNS = {
+    "rounds": ("facts",),
+    "receipts": ("counts",),
+    "organizations": ("host", "hosts", "rejoined"),
+    "edits": ("batch_id", "query_id"),
+}
+"""The columns that the tables of an older release may lack.
 
 An older table gains them with its next write, and they are null in its earlier rows.
 """
@@ -296,11 +303,13 @@ _VERSIONING = columns("""
 deleted | boolean | whether the row is a tombstone, which has only its key and removes the earlier rows of that key
 round | bigint | round that wrote the row; the rows of the latest committed round are current for their key
 """)
+SUBMISSION_COLUMNS = ("written", *ADDED_COLUMNS["edits"])
+"""The columns of `edits` that rounds do not read."""
 _DEFERRED = Table(
     "deferred_edits",
     "an edit that a round has read but not ingested, because it was not due or its organization did not run",
     EDIT_KEY,
-    tuple(column for column in TABLES["edits"].columns if column.name != "written"),
+    tuple(column for column in TABLES["edits"].columns if column.name not in SUBMISSION_COLUMNS),
 )
 TABLES |= by_name(
     Table(view.name, view.row_description, REPLACEMENT_KEYS[view.name], view.columns + _VERSIONING)

@@ -161,6 +161,10 @@ class Runner:
         """Return the state after the last round, with the edits and directory changes made since."""
         return self._refresh()
 
+    def release_scratch(self) -> None:
+        """Remove the scratch tables that are no longer referenced, as a round does when it ends."""
+        self._scratch.release()
+
     def close(self) -> None:
         """Give up the writer role and drop the cached state."""
         self._head, self._scratch.is_writer = None, False

@@ -16,7 +16,7 @@ from pyspark.sql.types import BooleanType, StructField, StructType
 from pfspark.aliases import ByTableName, WithAliases, current_table, with_released_keys
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.round_data import RoundInputs
-from pfspark.model.schemas import STATE_TABLES
+from pfspark.model.schemas import STATE_TABLES, SUBMISSION_COLUMNS
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication.state_table import StateTable, combine_updates
 from pfspark.rules import scheduling
@@ -28,7 +28,7 @@ from pfspark.spark.relation import ArrowTables, Relation
 _UNUSED_COLUMNS = {
     "stores": ("at",),
     "links": ("at",),
-    "edits": ("written",),
+    "edits": SUBMISSION_COLUMNS,
     "changes": ("round",),
     "replicas": ("round",),
     "state": ("round", "at"),

@@ -86,6 +86,13 @@ def _has_bodies(name: str) -> bool:
     return name in TABLES and row_groups.has_bodies(schema_of(name))  # maintenance also handles a table of an older format
 
 
+def _with_added_columns(name: str, rows: DataFrame) -> DataFrame:
+    absent_columns = [column for column in ADDED_COLUMNS.get(name, ()) if column not in rows.columns]
+    if not absent_columns:  # Spark Connect rejects withColumns({})
+        return rows
+    return rows.withColumns({column: F.lit(None).cast(schema_of(name)[column].dataType) for column in absent_columns})
+
+
 class TableIO(WithAliases):
     """Reader and writer for the tables of one lake, in a directory or a catalog schema."""
 
@@ -345,7 +352,7 @@ class TableIO(WithAliases):
         reader = self.spark.read.option("readChangeFeed", "true").option("startingVersion", str(first + 1))
         reader = reader.option("endingVersion", str(last))
         feed = reader.table(self.name("edits")) if self._schema else reader.format("delta").load(f"{self._spark_path}/edits")
-        return feed.where("_change_type = 'insert'").select(*TABLES["edits"].names)
+        return _with_added_columns("edits", feed.where("_change_type = 'insert'")).select(*TABLES["edits"].names)
 
     def append(
         self, name: str, rows: pa.Table | DataFrame, round: int | None = None, precondition: Callable[[], None] = lambda: None
@@ -487,7 +494,7 @@ class TableIO(WithAliases):
         """Return the rows as a DataFrame with the table's columns. A small Arrow input becomes one partition."""
         if isinstance(rows, DataFrame):
             frame = rows if round is None else rows.withColumn("round", F.lit(round).cast("bigint"))
-            return frame.select(*TABLES[name].names)
+            return _with_added_columns(name, frame).select(*TABLES[name].names)
         frame = to_frame(self.spark, self.conform(name, rows, round), schema_of(name))
         return frame.coalesce(1) if rows.num_rows < limits.MAX_ROWS else frame
 
@@ -495,6 +502,9 @@ class TableIO(WithAliases):
         """Cast Arrow rows to the table's schema, adding the `round` column if a round is given."""
         if round is not None:
             rows = rows.append_column("round", pa.repeat(round, rows.num_rows))
+        for column in ADDED_COLUMNS.get(name, ()):
+            if column not in rows.column_names:
+                rows = rows.append_column(column, pa.nulls(rows.num_rows))
         return rows.select(list(TABLES[name].names)).cast(arrow_schema_of(name))
 
     def append_with_delta_rs(self, name: str, rows: pa.Table, round: int | None) -> None:
@@ -566,10 +576,7 @@ class TableIO(WithAliases):
             raise as_damage_error(error) or read_error(self.where, name, error) from error  # such as unreachable storage
         if tasks := self._max_tasks(name, version):
             rows = rows.coalesce(tasks)
-        absent_columns = [column for column in ADDED_COLUMNS.get(name, ()) if column not in rows.columns]
-        if not absent_columns:  # Spark Connect rejects withColumns({})
-            return rows
-        return rows.withColumns({column: F.lit(None).cast(schema_of(name)[column].dataType) for column in absent_columns})
+        return _with_added_columns(name, rows)
 
     def damaged_log_files(self, name: str) -> list[str]:
         """Return the missing or corrupt log files of a local table. See `damage.damaged_log_files`."""

@@ -1,0 +1,236 @@
+"""Turn the rows of a DataFrame into edits, and commit edits with their bodies from the executors."""
+
+from __future__ import annotations
+
+import logging
+import time
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from itertools import accumulate
+from typing import Any, NamedTuple
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.errors import UsageError
+from pfspark.lake.context import LakeContext, When
+from pfspark.lake.submission import columns, duplicates, validation
+from pfspark.model.constants import MAX_TIME, Action
+from pfspark.model.schemas import TABLES
+from pfspark.model.units import MAX_AHEAD, counted
+from pfspark.spark.dag import rule
+from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
+from pfspark.spark.runtime.file_systems import executors_are_local
+from pfspark.spark.runtime.requirements import validate_session
+from pfspark.spark.runtime.tuning import max_tasks
+
+logger = logging.getLogger(__name__)
+
+ROW_BITS = 33
+"""`monotonically_increasing_id` has the position within a partition in this many bits, and the partition above them."""
+
+_PARTITIONS = (
+    "partition bigint, before bigint, org string, store string, first_place bigint, id_prefix string, written timestamp, "
+    "batch_id string, query_id string"
+)
+_EDITS = f"{TABLES['edits'].ddl}, row bigint, number bigint, has_id boolean, folder_name string, problem string"
+
+
+@dataclass(frozen=True)
+class SubmitResult:
+    """The outcome of `Lake.submit`.
+
+    Attributes:
+        submitted: The number of new edits.
+        known: The number of rows that were skipped, because their `edit_id` or their batch had been submitted.
+    """
+
+    submitted: int
+    known: int
+
+
+class Batch(NamedTuple):
+    """The identity of a submission.
+
+    Attributes:
+        id: The idempotency key, if there is one.
+        query_id: The ID of the streaming query, which its checkpoint stores, if it is available.
+        on_repeat: Called if the ID was used before, with the number of rows that the earlier batch lacks and whether the same
+            streaming query submitted it.
+    """
+
+    id: str | None
+    query_id: str | None
+    on_repeat: Callable[[int, bool], None]
+
+
+def submit(
+    context: LakeContext, df: DataFrame, store: str, folder: str | None = None, *,
+    batch_id: str | None = None, org: str | None = None, at: When = None,
+) -> SubmitResult:  # fmt: skip
+    """Submit the rows of a DataFrame; see `Lake.submit`."""
+    if batch_id == "":
+        raise UsageError("The batch_id is empty. Name the batch, or omit the argument.")
+
+    def warn(different: int, _is_same_query: bool) -> None:
+        if different:
+            logger.warning(
+                "Batch %r is skipped because it was submitted before, although it now has %s that it did not have then. To "
+                "submit new data, use a new batch_id.", batch_id, counted(different, "row"),
+            )  # fmt: skip
+
+    return submit_batch(context, df, store, folder, Batch(batch_id, None, warn), org=org, at=at)
+
+
+def submit_batch(
+    context: LakeContext, df: DataFrame, store: str, folder: str | None, batch: Batch, *, org: str | None, at: When
+) -> SubmitResult:
+    """Evaluate a DataFrame once, validate its rows, and commit those that are new."""
+    org, when = writable_org(context, org, store), context.checked_time(at)
+    _check_frame(context, df)
+    evaluator = context.current().evaluator
+    latest = MAX_TIME if context.allow_ahead else datetime.now(UTC) + MAX_AHEAD
+    staged = evaluator.run(Relation.lazy(columns.staged(df, folder=folder, latest=latest)).node)
+    partitions = evaluator.collect(_partitions(staged.node)).sort_by("partition").to_pylist()
+    total = sum(each["rows"] for each in partitions)
+    if not total:
+        return SubmitResult(0, 0)
+
+    lookup = context.current()  # evaluating the input may have taken long
+    names = {each["folder"] for each in partitions} - {None}
+    if any(each["has_other_folders"] for each in partitions):
+        names = lookup.values(evaluator.run(_folder_names(staged.node)), "folder")
+    # Concurrent submissions of one batch get the same edit IDs, so a round ingests only one of them.
+    id_prefix = f"batch:{store}:{batch.id or uuid.uuid4().hex}#"
+    shared: dict[str, Any] = {
+        "org": org, "store": store, "first_place": time.time_ns(), "id_prefix": id_prefix, "written": datetime.now(UTC),
+        "batch_id": batch.id, "query_id": batch.query_id,
+    }  # fmt: skip
+    offsets = accumulate((each["rows"] for each in partitions), initial=0)
+    numbering = Relation.of(
+        ({**each, **shared, "before": before} for each, before in zip(partitions, offsets, strict=False)), _PARTITIONS
+    )
+    targets = validation.targets(context, org, store, names, when)
+    edits = evaluator.view(_as_edits(staged.node, partitions=numbering.node, targets=targets.node))
+    if any(each["invalid"] for each in partitions) or lookup.table(targets)["folder"].null_count:
+        validation.require_valid(lookup, edits.node)
+
+    submitted = total
+    if any(each["with_id"] for each in partitions):
+        edits = evaluator.run(duplicates.without_known(context, org, edits.node))
+        submitted = edits.count or 0
+    if batch.id and not (earlier := duplicates.earlier_batch(context, org, batch.id, id_prefix)).is_empty:
+        is_same_query = batch.query_id is not None and lookup.exists(earlier, query_id=batch.query_id)
+        batch.on_repeat(duplicates.count_differences(lookup, edits.node, earlier), is_same_query)
+        return SubmitResult(0, total)
+    if submitted:
+        if any(each["revisions"] for each in partitions):
+            validation.require_valid(lookup, validation.with_item_problems(lookup, org, store, edits.node))
+        commit(context, edits, staged, largest_body=max(each["largest"] for each in partitions))
+    return SubmitResult(submitted, total - submitted)
+
+
+def writable_org(context: LakeContext, org: str | None, store: str) -> str:
+    """Resolve an organization, and check that this lake accepts edits at the store."""
+    name = context.resolve_org(org, store)
+    context.check_local(name, store)
+    context.check_not_retired(name, store)
+    return name
+
+
+def _check_frame(context: LakeContext, df: object) -> None:
+    if not isinstance(df, DataFrame):
+        kind = f"{type(df).__module__.partition('.')[0]}.{type(df).__name__}"
+        raise UsageError(f"Cannot submit a {kind}. Convert it to a Spark DataFrame with spark.createDataFrame.")
+    if df.isStreaming:
+        raise UsageError("Cannot submit a streaming DataFrame. Use df.writeStream.foreachBatch(lake.sink(...)).")
+    spark = context.tables.spark
+    if getattr(df.sparkSession, "session_id", None) != getattr(spark, "session_id", None):
+        raise UsageError("The DataFrame and the lake belong to different sessions. Use Lake.open(where, df.sparkSession).")
+    validate_session(df.sparkSession)
+
+
+def commit(context: LakeContext, edits: Relation, bodies: Relation, *, largest_body: int) -> None:
+    """Append edits in one commit, after their bodies, so that no edit refers to a missing body.
+
+    Both relations have the key `row`. `bodies` is materialized, has `body`, `hash` and `size`, and may have rows that no edit
+    needs. Equal bodies are written once. A body that the lake has is written again, because maintenance may be removing it.
+    """
+    evaluator, tables = context.current().evaluator, context.tables
+    needed = evaluator.run(_first_bodies(edits.node))
+    if not needed.is_empty:
+        chosen = bodies.node if needed.count == bodies.count else _chosen(bodies.node, needed=needed.node)
+        written = Relation.of([{"written": datetime.now(UTC)}], "written timestamp")
+        content = evaluator.view(_as_content(chosen, written=written.node))
+        tables.append("content", content.rows if content.is_cached else _limited(evaluator, content, largest_body))
+    tables.append("edits", edits.rows if edits.is_cached else evaluator.frame(edits))
+
+
+def _limited(evaluator: Evaluator, bodies: Relation, largest_body: int) -> DataFrame:
+    frame = evaluator.frame(bodies)
+    tasks = max_tasks(evaluator.spark, largest_body) if executors_are_local(evaluator.spark) else None
+    return frame.coalesce(tasks) if tasks else frame
+
+
+@rule(
+    "partition bigint, rows bigint, largest bigint, invalid bigint, with_id bigint, revisions bigint, folder string, "
+    "has_other_folders boolean"
+)
+def _partitions(staged: DataFrame) -> DataFrame:
+    """Summarize each partition of the input, to number the rows and to skip the checks that do not apply."""
+    folder = F.make_valid_utf8("folder")
+    return staged.groupBy(F.shiftright("row", ROW_BITS).alias("partition")).agg(
+        F.count("*").alias("rows"),
+        F.max("size").alias("largest"),
+        F.count("problem").alias("invalid"),
+        F.count("edit_id").alias("with_id"),
+        F.count_if(F.col("action") != Action.POST).alias("revisions"),
+        F.min(folder).alias("folder"),
+        (F.min(folder) != F.max(folder)).alias("has_other_folders"),
+    )
+
+
+@rule("folder string")
+def _folder_names(staged: DataFrame) -> DataFrame:
+    return staged.select(F.make_valid_utf8("folder").alias("folder")).distinct()
+
+
+@rule(_EDITS, inline=True)
+def _as_edits(staged: DataFrame, *, partitions: DataFrame, targets: DataFrame) -> DataFrame:
+    """Return the rows as `edits`. `number` counts them from 1, which orders edits with equal times."""
+    rows = staged.drop("body").withColumnRenamed("folder", "folder_name").withColumn("partition", F.shiftright("row", ROW_BITS))
+    number = F.col("before") + F.col("row") - F.shiftleft("partition", ROW_BITS) + 1
+    return (
+        rows.join(F.broadcast(partitions), "partition")
+        .join(F.broadcast(targets), "folder_name", "left")
+        .withColumns({"number": number, "has_id": F.col("edit_id").isNotNull()})
+        .withColumns(
+            {
+                "edit_id": F.coalesce("edit_id", F.concat("id_prefix", "number")),
+                "at": F.coalesce("at", "default_at"),
+                "place": F.col("first_place") + F.col("number"),
+                "problem": F.coalesce("problem", "folder_problem"),
+            }
+        )
+    )
+
+
+@rule("row bigint")
+def _first_bodies(edits: DataFrame) -> DataFrame:
+    return edits.where("hash is not null").groupBy("hash").agg(F.min("row").alias("row"))
+
+
+@rule(like="bodies", inline=True)
+def _chosen(bodies: DataFrame, *, needed: DataFrame) -> DataFrame:
+    return bodies.join(needed, "row", "left_semi")
+
+
+@rule(TABLES["content"].ddl, inline=True)
+def _as_content(bodies: DataFrame, *, written: DataFrame) -> DataFrame:
+    envelope = F.col("envelope") if "envelope" in bodies.columns else F.lit(None).cast("binary")
+    return bodies.crossJoin(F.broadcast(written)).select(
+        "hash", "body", envelope.alias("envelope"), "size", F.col("written").alias("at")
+    )

@@ -1,0 +1,107 @@
+"""Recognize the rows and batches that were submitted before."""
+
+from __future__ import annotations
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.lake.context import LakeContext
+from pfspark.lake.edits import submission_attempts
+from pfspark.model.constants import Action
+from pfspark.model.keys import EDIT_KEY
+from pfspark.query import store_state
+from pfspark.query.lookup import Contains, Lookup
+from pfspark.replication import resubmission
+from pfspark.replication.loading import scan
+from pfspark.rules import intake
+from pfspark.spark.dag import rule
+from pfspark.spark.relation import Relation
+
+_CONTENT = ("org", "folder", "action", "item", "name", "hash", "properties")
+_EARLIER = (
+    "org string, folder string, action string, item string, name string, hash string, properties map<string,string>, "
+    "query_id string"
+)
+
+
+def attempts(context: LakeContext, org: str, ids: DataFrame) -> DataFrame:
+    """Return the `resubmission.attempts` of the earlier edits with these `original_id` values."""
+    lookup = context.current()
+
+    def matching(table: str, *columns: str) -> Relation:
+        assert lookup.snapshot is not None
+        rows = lookup.where(scan(lookup.snapshot, table), *columns, org=org)
+        return lookup.evaluator.run(_with_original_ids(rows.node, ids=ids))
+
+    return submission_attempts(context, org, matching)
+
+
+@rule(like="rows", needs=("rows", "ids"))
+def _with_original_ids(rows: DataFrame, *, ids: DataFrame) -> DataFrame:
+    return rows.join(ids.select("original_id"), resubmission.original_id("edit_id") == F.col("original_id"), "left_semi")
+
+
+def without_known(context: LakeContext, org: str, edits: DataFrame) -> DataFrame:
+    """Drop the rows whose `edit_id` is that of an effective edit or of an earlier row, as `submission_id` does for one edit."""
+    ids = context.current().evaluator.run(_first_rows(edits)).node
+    return resubmitted(_first_only(edits, ids=ids), attempts=attempts(context, org, ids))
+
+
+@rule("original_id string, row bigint")
+def _first_rows(edits: DataFrame) -> DataFrame:
+    return edits.where("has_id").groupBy(F.col("edit_id").alias("original_id")).agg(F.min("row").alias("row"))
+
+
+@rule(like="edits", inline=True)
+def _first_only(edits: DataFrame, *, ids: DataFrame) -> DataFrame:
+    return edits.where("not has_id").unionByName(edits.join(ids, "row", "left_semi")).select(*edits.columns)
+
+
+@rule(amends="edits", needs=("edits", "attempts"), inline=True)
+def resubmitted(edits: DataFrame, *, attempts: DataFrame) -> DataFrame:
+    """Drop the edits that are effective, and give those that were refused or lost their next ID (`edit_ids.next_id`)."""
+    joined = edits.join(attempts.withColumnRenamed("original_id", "edit_id"), list(EDIT_KEY), "left")
+    next_id = F.concat_ws("~", "edit_id", F.col("attempts") + 1)
+    return joined.where("is_effective is not true").withColumn("edit_id", next_id).select(*edits.columns)
+
+
+def earlier_batch(context: LakeContext, org: str, batch_id: str, id_prefix: str) -> Relation:
+    """Return the rows that were submitted under a batch ID.
+
+    A host that was rebuilt from its peers has lost its edits, but has their changes, whose IDs start with `id_prefix`.
+    """
+    lookup = context.current()
+    assert lookup.snapshot is not None
+    edits = lookup.where(scan(lookup.snapshot, "edits"), *_CONTENT, "query_id", org=org, batch_id=batch_id)
+    if lookup.exists(edits, org=org):
+        return edits
+    if not context.hosts(org):
+        return Relation.empty(edits.columns)
+    return lookup.evaluator.run(_as_edits(lookup.where("changes", org=org, edit_id=Contains(id_prefix)).node))
+
+
+@rule(_EARLIER)
+def _as_edits(changes: DataFrame) -> DataFrame:
+    return changes.withColumns(
+        {
+            "item": F.when(F.col("action") != Action.POST, F.col("object")),
+            "name": F.nullif("name", "object"),
+            "properties": F.map_from_arrays("properties.name", "properties.value"),
+            "query_id": F.lit(None).cast("string"),
+        }
+    )
+
+
+def count_differences(lookup: Lookup, edits: DataFrame, earlier: Relation) -> int:
+    """Count the `edits` that have no counterpart in an `earlier_batch`. Times are not compared."""
+    changes = lookup.state.node("changes")
+    new, old = (store_state.with_ids(each, names=intake.referenced_ids(changes, edits=each)) for each in (edits, earlier.node))
+    return sum(lookup.evaluator.collect(_differences(new, earlier=old))["rows"].to_pylist())
+
+
+@rule("rows bigint")
+def _differences(edits: DataFrame, *, earlier: DataFrame) -> DataFrame:
+    name = F.when(F.col("action") == Action.POST, F.col("name"))
+    properties = F.array_sort(F.coalesce(F.map_entries("properties"), F.array()))
+    new, old = (each.select("folder", "action", "item", "hash", name, properties) for each in (edits, earlier))
+    return new.exceptAll(old).agg(F.count("*").alias("rows"))

@@ -1,0 +1,62 @@
+"""The `foreachBatch` function of `Lake.sink`."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Any
+
+from pyspark.sql import DataFrame, SparkSession
+
+from pfspark.errors import RefusedError, UsageError
+from pfspark.lake.context import LakeContext, When
+from pfspark.lake.submission.bulk import Batch, submit_batch, writable_org
+from pfspark.model.units import counted
+from pfspark.spark.conversion import Session
+from pfspark.spark.small import is_classic
+from pfspark.storage.tables import Tables
+
+logger = logging.getLogger(__name__)
+
+
+class Sink:
+    """Submits micro-batches. It opens the lake itself, because it runs in another thread or process than the caller."""
+
+    def __init__(self, context: LakeContext, store: str, folder: str | None, app_id: str, org: str | None, at: When) -> None:
+        if not app_id:
+            raise UsageError("The app_id is empty. Name the stream.")
+        self._org, self._at = writable_org(context, org, store), context.checked_time(at)
+        if folder is not None:
+            context.resolve_folder(self._org, store, folder)
+        self._store, self._folder, self._app_id, self._ahead = store, folder, app_id, context.allow_ahead
+        self._where = f"file:{context.where}" if context.tables.local_dir else context.where
+        self._session: Session | None = context.tables.session
+        self._context: LakeContext | None = None
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_session": None, "_context": None}
+
+    def __call__(self, batch: DataFrame, number: int) -> None:
+        """Submit a micro-batch, unless it is a replay."""
+        if self._context is None:
+            self._context = LakeContext(Tables.open(self._session or batch.sparkSession, self._where), ahead=self._ahead)
+        identity = Batch(f"stream:{self._app_id}:{number}", _query_id(batch.sparkSession), partial(self._check_replay, number))
+        try:
+            submit_batch(self._context, batch, self._store, self._folder, identity, org=self._org, at=self._at)
+        finally:
+            self._context.runner.release_scratch()
+
+    def _check_replay(self, number: int, different: int, is_same_query: bool) -> None:
+        if different and not is_same_query:
+            raise RefusedError(
+                f"Micro-batch {number} of app_id {self._app_id!r} was submitted before, but it now has "
+                f"{counted(different, 'row')} that it did not have then. Nothing was submitted. If the checkpoint is new or "
+                "another stream uses this app_id, choose a new app_id. If the stream was restarted and its rows are not "
+                "deterministic, skip this micro-batch (see `pfspark docs dataframes`)."
+            )
+        logger.warning("Micro-batch %d of app_id %r is skipped because it was submitted before.", number, self._app_id)
+
+
+def _query_id(spark: SparkSession) -> str | None:
+    """Return the ID of the streaming query that runs this thread. Spark Connect does not provide it."""
+    return spark.sparkContext.getLocalProperty("sql.streaming.queryId") if is_classic(spark) else None

@@ -1,0 +1,113 @@
+"""`Lake.sink` in Structured Streaming."""
+
+import json
+import pickle
+
+import pytest
+from pyspark.errors import StreamingQueryException
+
+from pfspark.errors import RefusedError, UsageError
+from pfspark.lake import Lake
+from tests.support.processes import ROOT, python
+
+
+@pytest.fixture
+def lake(idle_lake_path, spark):
+    with Lake.open(idle_lake_path, spark) as opened:
+        yield opened
+
+
+def streamed(lake):
+    edits = lake._context.tables.arrow("edits", columns=["name", "batch_id"]).to_pylist()
+    return sorted((row["batch_id"], row["name"]) for row in edits if row["batch_id"])
+
+
+def test_restart_after_a_failure_before_the_checkpoint_adds_nothing(lake, spark, tmp_path):
+    """The bodies differ in each evaluation, so only the query ID shows that the micro-batch is a replay."""
+    (source := tmp_path / "source").mkdir()
+    sink = lake.sink("PFS1", "/Sales", app_id="orders")
+
+    def fail_after_writing(batch, number):
+        sink(batch, number)
+        raise OSError("stopped")
+
+    def run(function, checkpoint):
+        rows = spark.readStream.text(str(source)).selectExpr("value as name", "uuid() as body")
+        writer = rows.writeStream.foreachBatch(function).option("checkpointLocation", str(tmp_path / checkpoint))
+        writer.trigger(availableNow=True).start().awaitTermination()
+
+    (source / "1").write_text("a\nb\n")
+    with pytest.raises(StreamingQueryException, match="stopped"):
+        run(fail_after_writing, "first")
+    (source / "2").write_text("c\n")
+    run(sink, "first")
+    expected = [("stream:orders:0", "a"), ("stream:orders:0", "b"), ("stream:orders:1", "c")]
+    assert streamed(lake) == expected
+
+    with pytest.raises(StreamingQueryException, match="Micro-batch 0 of app_id 'orders' was submitted before, but it now has 3"):
+        run(sink, "second")
+    assert streamed(lake) == expected
+
+
+def test_pickled_sink_compares_the_rows_of_a_repeated_micro_batch(lake, spark, caplog):
+    sink = pickle.loads(pickle.dumps(lake.sink("PFS1", "/Sales", app_id="orders")))
+    batch = spark.sql("SELECT 'a' AS name, '' AS body, map('k', 'v') AS properties")
+    sink(batch, 0)
+    sink(batch, 0)
+    assert "Micro-batch 0 of app_id 'orders' is skipped" in caplog.text
+    for other in (batch.union(batch), batch.selectExpr("'b' as name", "body", "properties"), batch.drop("properties")):
+        with pytest.raises(RefusedError, match="choose a new app_id"):
+            sink(other, 0)
+    assert streamed(lake) == [("stream:orders:0", "a")]
+
+
+def test_arguments_are_checked_before_the_stream_starts(lake):
+    for store, folder, app_id in (("PFS9", "/Sales", "a"), ("PFS1", "/Sale", "a"), ("PFS1", "/Sales", "")):
+        with pytest.raises(UsageError):
+            lake.sink(store, folder, app_id=app_id)
+
+
+THROUGH_CONNECT = """
+import json, os, signal, sys, uuid
+from pathlib import Path
+from pyspark.errors import StreamingQueryException
+from pfspark import Lake
+from pfspark.spark.session import open_session
+from tests.support.lakes import two_stores
+
+spark, place = open_session(), Path(sys.argv[1])
+lake = Lake.create(f"spark_catalog.sink_{uuid.uuid4().hex}", spark)
+two_stores(lake)
+sink = lake.sink("PFS1", "/Sales", app_id="orders")
+
+def killed_after_writing(batch, number):
+    sink(batch, number)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+def run(function, checkpoint):
+    rows = spark.readStream.text(str(place / "source")).selectExpr("value as name", "value as body")
+    writer = rows.writeStream.foreachBatch(function).option("checkpointLocation", str(place / checkpoint))
+    failure = None
+    try:
+        writer.trigger(availableNow=True).start().awaitTermination()
+    except StreamingQueryException as error:
+        failure = "new app_id" if "choose a new app_id" in str(error) else "other"
+    edits = lake.table("edits").where("batch_id is not null").join(lake.table("content"), "hash")
+    print(json.dumps([failure, sorted(row["body"].decode() for row in edits.collect())]))
+
+(place / "source").mkdir()
+(place / "source/1").write_text("a\\nb\\n")
+run(killed_after_writing, "first")
+(place / "source/2").write_text("c\\n")
+run(sink, "first")
+run(sink, "second")
+"""
+
+
+@pytest.mark.integration
+def test_killed_stream_adds_nothing_on_restart_through_connect(service, tmp_path):
+    done = python(THROUGH_CONNECT, str(tmp_path), cwd=ROOT, SPARK_REMOTE=service)
+    assert done.returncode == 0, done.stderr
+    assert list(map(json.loads, done.stdout.splitlines())) == [
+        ["other", ["a", "b"]], [None, ["a", "b", "c"]], ["new app_id", ["a", "b", "c"]],
+    ]  # fmt: skip
