@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 
 from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
 
 from pfspark.errors import LakeError, UsageError
 from pfspark.query import folder_refs, item_changes, records
@@ -13,6 +15,7 @@ from pfspark.query.bodies import with_bodies
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import in_session
 from pfspark.replication.state import ReplicationState
+from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 
 
 def visible(
@@ -39,18 +42,15 @@ def since_round(
         UsageError: If the folder is unknown at both rounds.
         LakeError: If the earlier round cannot be read.
     """
-    try:
+    with _reading_round(number):
         past = replace(reader, replication=load())
         past_folders = None if folder is None else _folders_at_path(past, store, folder)
-    except LakeError as error:
-        raise _unavailable(number, error) from error
     folders = None if folder is None else _present_folders(reader, store, folder, may_be_gone=bool(past_folders))
     selection = reader.selection_by_id(store, folders)
-    try:
+    with _reading_round(number):
         earlier = past.selection_by_id(store, past_folders or folders)
+        _open_files(earlier.state)
         earlier_items = _winners(past, earlier)
-    except LakeError as error:
-        raise _unavailable(number, error) from error
     items = item_changes.changed_items(_winners(reader, selection), earlier_items)
     if not bodies:
         return items
@@ -62,8 +62,25 @@ def _winners(reader: SnapshotReader, selection: records.Selection) -> DataFrame:
     return in_session(reader.replication.spark, records.winning_changes(selection, reader.conflict_methods).dataframe())
 
 
-def _unavailable(number: int, error: LakeError) -> LakeError:
-    return LakeError(f"Cannot compare with round {number}. To start over, load all items with since=0. Cause: {error}")
+@contextmanager
+def _reading_round(number: int) -> Iterator[None]:
+    """Report a round that does not exist any longer, or whose files have been vacuumed."""
+    problem = f"Cannot compare with round {number}. To start over, load all items with since=0."
+    try:
+        yield
+    except LakeError as error:
+        raise LakeError(f"{problem} Cause: {error}") from error
+    except SPARK_ERRORS as error:
+        if damage := as_damage_error(error):
+            raise LakeError(f"{problem} Cause: a file of table `{damage.table}` has been vacuumed or is corrupt.") from error
+        raise
+
+
+def _open_files(state: ReplicationState) -> None:
+    """Scan one column of the large tables, so that a vacuumed file is found now and not by the caller's action."""
+    for name in ("changes", "state", "replicas"):
+        if state.relation(name).count is None:
+            state.frame(name).agg(F.max("folder")).collect()
 
 
 def _folders_at_path(reader: SnapshotReader, store: str | None, folder: str) -> set[str]:

@@ -87,18 +87,18 @@ def history(idle_lake_template: Path, spark: SparkSession, tmp_path_factory: pyt
         for minute in ("01", "15", "20"):
             lake.round(f"2026-01-10T01:{minute}:00Z", cut=["PFS2"])
         rounds["missed"] = last_round(lake)
-        lake.run(until_quiet=True)
-        rounds["backfilled"], at = last_round(lake), "2026-01-20T00:00:00Z"
+        stage("backfilled", "2026-01-12T12:00:00Z")
+        at = "2026-01-13T00:00:00Z"
         lake.folder_set("PFS2", "/Aging", age_limit="1d", at=at)
         lake.folder_rename("PFS2", "/Moved", "Renamed", at=at)
         lake.folder_delete("PFS2", "/Dropped", at=at)
         lake.folder_delete("PFS2", "/Replaced", at=at)
         lake.replica_remove("PFS2", "/Sales", "PFS2", at=at)
         lake.round(at)
-        lake.folder_create("PFS2", "/Replaced", ["PFS2"], at="2026-01-20T00:01:00Z")
-        lake.post("PFS2", "/Replaced", b"new", name="new", at="2026-01-20T00:01:00Z")
-        stage("removed", "2026-01-21T12:00:00Z")
-        lake.restore("PFS2", rounds["start"], now="2026-01-21T13:00:00Z")
+        lake.folder_create("PFS2", "/Replaced", ["PFS2"], at="2026-01-13T00:01:00Z")
+        lake.post("PFS2", "/Replaced", b"new", name="new", at="2026-01-13T00:01:00Z")
+        stage("removed", "2026-01-13T12:00:00Z")
+        lake.restore("PFS2", rounds["start"], now="2026-01-13T13:00:00Z")
         rounds["restored"] = last_round(lake)
         yield History(lake, rounds)
 
