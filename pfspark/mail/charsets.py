@@ -1,4 +1,4 @@
-"""Decode header text as mail clients do: encoded words (RFC 2047), charset labels and raw 8-bit bytes."""
+"""Decode text as mail clients do: encoded words (RFC 2047), charset labels and raw 8-bit bytes."""
 
 from __future__ import annotations
 
@@ -30,6 +30,18 @@ EXTENSIONS = {"big5hkscs": "cp950", "euc_jp": "euc_jis_2004", "iso2022_jp_ext": 
 """Fallback codecs for text that fails to decode. They add vendor characters such as circled digits but are not supersets."""
 NOT_CHARSETS = frozenset({"unicode-escape", "raw-unicode-escape", "punycode"})
 UNLABELLED = frozenset({"", "unknown", "unknown-8bit", "x-unknown", "x-user-defined", "default", "default_charset"})
+NOT_LIKE_ASCII = ("utf-16", "utf-32", "utf-7", "iso2022", "hz")
+"""The codecs whose text can be valid UTF-8 with another meaning."""
+
+
+def decode_body(data: bytes, label: str) -> str:
+    """Decode a text part. Labels are often wrong, so valid UTF-8 is read as such, as in `decode_raw`."""
+    codec = _codec(label) or ""
+    if codec.startswith(NOT_LIKE_ASCII):
+        return _decode(data, codec)
+    if codec == "utf-8" and not data.decode(errors="ignore").isascii():  # possibly damaged, but not in another charset
+        return _decode(data, codec)
+    return decode_raw(data, label).removeprefix("\ufeff")
 
 
 def decode_raw(data: bytes, declared: str) -> str:

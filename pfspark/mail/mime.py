@@ -1,7 +1,7 @@
-"""Extract the headers of a message and check it against the parsing limits.
+"""Extract the headers of a message, locate its MIME parts and check it against the parsing limits.
 
-Only the first 100 KiB of headers are parsed, and irregular lines are skipped. MIME parts are scanned in one pass without building
-a tree. Any input therefore produces a result in linear time.
+Only the first 100 KiB of headers are parsed, and irregular lines are skipped. MIME parts are scanned in one pass without copying
+their content. Any input therefore produces a result in linear time.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import codecs
 import logging
 import re
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from email.message import Message
 from email.policy import compat32  # policy.default fails on `Message-ID: <[..@example.com]>` and on `To: (c):`
@@ -49,6 +50,8 @@ class Reason(StrEnum):
     """The message exceeds `KEPT_BYTES`, the limit for one row, so `raw` is null."""
     UNREADABLE = "unreadable"
     """The file is a link, not a regular file, missing or not readable, so `raw` is null."""
+    NO_BODY = "no_body"
+    """The item has no body, like the items of a scenario."""
 
 
 class ParsedHeaders(NamedTuple):
@@ -60,6 +63,41 @@ class ParsedHeaders(NamedTuple):
     message_id: str | None = None
     in_reply_to: str | None = None
     reason: Reason | None = None
+
+
+@dataclass(slots=True, eq=False)
+class Part:
+    """A MIME part, or the whole message. Its headers are `raw[start:body]` and its content is `raw[body:end]`.
+
+    Attributes:
+        kind: The lower-case content type, or the default type of its container. It is empty if there is neither.
+        parent: The multipart or embedded message that contains it.
+    """
+
+    kind: bytes
+    start: int
+    body: int
+    end: int
+    parent: Part | None
+
+
+class Outline(NamedTuple):
+    """The result of scanning a message.
+
+    Attributes:
+        raw: The message, converted to UTF-8 if it was UTF-16.
+        fields: The lower-case name and the value of each header, in order.
+        headers: The first value of each header.
+        charset: The label with which to decode 8-bit headers; it may be empty.
+        parts: The message and its parts, each before its own parts. It is incomplete if there is a `reason`.
+    """
+
+    raw: bytes
+    fields: list[tuple[bytes, bytes]]
+    headers: dict[bytes, bytes]
+    charset: str
+    parts: list[Part]
+    reason: Reason | None
 
 
 HEAD_END = re.compile(rb"\r\r\n?|^(?:\r?\n|\r|--)", re.M)  # an empty line, or a boundary that comes before one
@@ -86,38 +124,43 @@ def parse_headers(raw: bytes) -> ParsedHeaders:
     ('Lancement à Paris', None, None, '<1@example.com>')
     """
     try:
-        return _parse_headers(raw)
+        _, _, headers, charset, _, reason = outline(raw)
+        return ParsedHeaders(
+            header_text(headers.get(b"subject"), charset),
+            header_text(headers.get(b"from"), charset),
+            header_time(headers.get(b"date", b"")),
+            header_id(headers.get(b"message-id")),
+            header_id(headers.get(b"in-reply-to")),
+            reason,
+        )
     except Exception as error:  # the email package raises arbitrary types on malformed input; one mail must not fail the job
         logger.info("Could not parse the message headers: %r", error)
         return ParsedHeaders(reason=Reason.UNPARSABLE)
 
 
-def _parse_headers(raw: bytes) -> ParsedHeaders:
+def outline(raw: bytes) -> Outline:
+    """Find the headers and parts of a message without decoding them. Malformed input may raise any exception."""
     size = len(raw)
     if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         raw = raw[:MAIL_BYTES].decode("utf-16", "replace").encode()
     preamble = PREAMBLE.match(raw, 0, HEADER_BYTES)
     start = preamble.end() if preamble else 0
-    headers, complete = _headers(raw, start)
+    fields, complete = _fields(raw, start)
+    parts: list[Part] = []
     if size > MAIL_BYTES:
         reason: Reason | None = Reason.TOO_LARGE
-    elif not headers:
+    elif not fields:
         reason = Reason.NO_HEADERS
+    elif not complete:
+        reason = Reason.HEADERS_TOO_LONG
     else:
-        reason = _structure(raw, start) if complete else Reason.HEADERS_TOO_LONG
-    charset = _declared_charset(headers.get(b"content-type", b""), raw)
-    return ParsedHeaders(
-        _text(headers.get(b"subject"), charset),
-        _text(headers.get(b"from"), charset),
-        _time(headers.get(b"date", b"")),
-        _id(headers.get(b"message-id")),
-        _id(headers.get(b"in-reply-to")),
-        reason,
-    )
+        parts, reason = _structure(raw, start)
+    headers = dict(reversed(fields))
+    return Outline(raw, fields, headers, _declared_charset(headers.get(b"content-type", b""), raw), parts, reason)
 
 
-def _headers(raw: bytes, start: int) -> tuple[dict[bytes, bytes], bool]:
-    """Return the first value of each header by lower-case name, and whether the headers end within HEADER_BYTES."""
+def _fields(raw: bytes, start: int) -> tuple[list[tuple[bytes, bytes]], bool]:
+    """Return the lower-case name and the value of each header, and whether the headers end within HEADER_BYTES."""
     end = EMPTY_LINE.search(raw, start, HEADER_BYTES)
     complete = end is not None or len(raw) <= HEADER_BYTES
     last_line = len(raw) if complete else raw.rfind(b"\n", 0, HEADER_BYTES) + 1 or HEADER_BYTES
@@ -126,14 +169,14 @@ def _headers(raw: bytes, start: int) -> tuple[dict[bytes, bytes], bool]:
     if b"\n--" in head and (boundary := _content_type(head)[1]):  # the first part may follow without an empty line
         head, found, _ = head.partition(b"\n--" + boundary)
         complete = complete or bool(found)
-    headers = {name.lower(): value for name, value in reversed(FIELD.findall(head))}
+    fields = [(name.lower(), value) for name, value in FIELD.findall(head)]
     # Any text or binary file can have a line with a colon, so an irregular start needs more evidence.
     starts_blank = raw[:1].isspace()
-    if (starts_blank or not FIELD.match(head)) and COMMON_FIELDS.isdisjoint(headers):
-        return {}, complete
-    if starts_blank and len(headers) == 1 and end is None:  # empty headers and a one-line body
-        return {}, complete
-    return headers, complete
+    if (starts_blank or not FIELD.match(head)) and COMMON_FIELDS.isdisjoint(dict(fields)):
+        return [], complete
+    if starts_blank and len(dict(fields)) == 1 and end is None:  # empty headers and a one-line body
+        return [], complete
+    return fields, complete
 
 
 def _declared_charset(content_type: bytes, raw: bytes) -> str:
@@ -144,36 +187,36 @@ def _declared_charset(content_type: bytes, raw: bytes) -> str:
     return found[1].decode() if found else ""
 
 
-def _structure(raw: bytes, at: int) -> Reason | None:
-    """Scan the MIME parts in linear time and return the first limit that the message exceeds, if any.
+def _structure(raw: bytes, at: int) -> tuple[list[Part], Reason | None]:
+    """Scan the MIME parts in linear time. Stop at the first limit that the message exceeds, and return that too.
 
-    No tree is built, because the standard parser takes seconds for 50,000 parts and is quadratic in the nesting depth.
+    The standard parser is not used, because it takes seconds for 50,000 parts and is quadratic in the nesting depth.
     """
-    # The open containers, outermost first. The key is the delimiter line of a multipart or the offset of an embedded message; the
-    # value is the default content type of its parts.
-    containers: dict[bytes | int, bytes] = {}
-    parts = 0
+    # The open containers, outermost first. The key is the delimiter line of a multipart or the offset of an embedded message.
+    containers: dict[bytes | int, Part] = {}
+    parts: list[Part] = []
     while at >= 0:
-        parts += 1
-        if parts > PARTS:
-            return Reason.TOO_MANY_PARTS
+        if len(parts) >= PARTS:
+            return parts, Reason.TOO_MANY_PARTS
         if len(containers) >= LEVELS:
-            return Reason.TOO_DEEP
+            return parts, Reason.TOO_DEEP
         end = HEAD_END.search(raw, at, at + HEADER_BYTES)
         if end is None and len(raw) - at > HEADER_BYTES:
-            return Reason.HEADERS_TOO_LONG
+            return parts, Reason.HEADERS_TOO_LONG
         body = len(raw) if end is None else end.start() if end[0] == b"--" else end.end()
         kind, boundary = _content_type(raw[at : end.start() if end else body])
-        if not kind and containers:
-            kind = containers[next(reversed(containers))]
+        parent = next(reversed(containers.values()), None)
+        if not kind and parent and parent.kind == b"multipart/digest":
+            kind = b"message/rfc822"
+        parts.append(part := Part(kind, at, body, len(raw), parent))
         if kind.startswith(b"message/"):
-            containers[at] = b""
+            containers[at] = part
             at = body
             continue
         if kind.startswith(b"multipart/") and boundary:
-            containers[b"--" + boundary] = b"message/rfc822" if kind == b"multipart/digest" else b""
-        at = _next_part(raw, body, containers)
-    return None
+            containers[b"--" + boundary] = part
+        at = _next_part(raw, part, containers)
+    return parts, None
 
 
 def _content_type(head: bytes) -> tuple[bytes, bytes]:
@@ -189,17 +232,19 @@ def _content_type(head: bytes) -> tuple[bytes, bytes]:
     return kind, (message.get_boundary() or "").encode("latin-1", "replace")
 
 
-def _next_part(raw: bytes, at: int, containers: dict[bytes | int, bytes]) -> int:
-    """Return the offset of the next part's headers, or -1. Remove the containers that end before it."""
-    at = raw.find(b"\n--", max(at - 1, 0)) if containers else -1
+def _next_part(raw: bytes, part: Part, containers: dict[bytes | int, Part]) -> int:
+    """Return the offset of the next part's headers, or -1. Set the end of `part`, and close the containers that end with it."""
+    at = raw.find(b"\n--", max(part.body - 1, 0)) if containers else -1
     while at >= 0:
         line_end = raw.find(b"\n", at + 1)
         line = raw[at + 1 : line_end if line_end >= 0 else len(raw)].rstrip()
         closes = line not in containers and line.endswith(b"--") and line[:-2] in containers
         if closes or line in containers:
             delimiter = line[:-2] if closes else line
+            end = at - raw.endswith(b"\r", 0, at)  # the line break belongs to the delimiter
             while next(reversed(containers)) != delimiter:
-                containers.popitem()
+                containers.popitem()[1].end = end
+            part.end = min(part.end, end)
             if not closes:
                 return line_end + 1 if line_end >= 0 else len(raw)
             containers.popitem()
@@ -207,7 +252,7 @@ def _next_part(raw: bytes, at: int, containers: dict[bytes | int, bytes]) -> int
     return -1
 
 
-def _text(value: bytes | None, charset: str = "") -> str | None:
+def header_text(value: bytes | None, charset: str = "") -> str | None:
     """Unfold and decode a header. The result can always be encoded as UTF-8."""
     if value is None:
         return None
@@ -217,7 +262,8 @@ def _text(value: bytes | None, charset: str = "") -> str | None:
     return text.encode("utf-8", "replace").decode("utf-8")
 
 
-def _time(value: bytes) -> datetime | None:
+def header_time(value: bytes) -> datetime | None:
+    """Parse a date header into UTC, or return None if it is invalid or outside `YEARS`."""
     try:
         parsed = parsedate_to_datetime(value[:TEXT_CHARS].decode("ascii", "replace"))
         time = parsed.replace(tzinfo=parsed.tzinfo or UTC).astimezone(UTC)
@@ -226,8 +272,8 @@ def _time(value: bytes) -> datetime | None:
     return time if time.year in YEARS else None
 
 
-def _id(value: bytes | None) -> str | None:
+def header_id(value: bytes | None) -> str | None:
     """Return the first `<…>` in the header, otherwise its text, or None if it is empty."""
-    text = _text(value)
+    text = header_text(value)
     found = MESSAGE_ID.search(text or "")
     return found[0] if found else text or None
