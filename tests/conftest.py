@@ -98,6 +98,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--without-native", action="store_true", help="access local tables only through Spark, as if deltalake were missing"
     )
     group.addoption("--outlook-samples", type=Path, help="directory of public .pst and .msg samples to convert")
+    group.addoption("--notmuch-corpora", type=Path, help="the directory test/corpora of notmuch, to compare `search` with it")
     group.addoption("--bench-items", type=int, default=1_000_000, help="maximum items per benchmark batch (default: 1,000,000)")
     group.addoption("--bench-bytes", type=int, default=1000, help="bytes per benchmark item (default: 1,000)")
     group.addoption("--bench-baseline", type=Path, help="another checkout of pfspark to compare small rounds with")

@@ -30,6 +30,7 @@ COMMAND_MODULES = {
     "rounds": ("round", "run", "wait"),
     "play": ("play",),
     "inspection": ("status", "state", "items", "cat", "gaps", "referrals", "trace", "why", "metrics", "report", "diff"),
+    "search": ("search",),
     "sql": ("sql",),
     "logs": ("log",),
     "whatif": ("whatif", "drain"),

@@ -45,6 +45,7 @@ EXAMPLES = {
     "metrics": "--lake lake",
     "report": "report.html",
     "diff": "3 5 --folder /Sales",
+    "search": "offer --store PFS2 --since 2026-01-05",
     "sql": "'SELECT * FROM replica_lists' --as-of 5",
     "log messages": "--since 2h",
     "log edits": "--refused",

@@ -13,7 +13,7 @@ from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.record_queries import query_records
 from pfspark.lake.snapshots import check_exists, check_queryable, open_reader, record_filter
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
-from pfspark.query import folder_refs, item_rows, records
+from pfspark.query import folder_refs, item_rows, mail_rows, records
 from pfspark.query.reader import SnapshotReader
 from pfspark.spark.conversion import records_to_arrow, struct
 from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
@@ -253,6 +253,31 @@ class DataFrameQueries:
             LakeError: If the requested round or `since` is not available.
         """
         return query_items(self._context, store, folder, as_of, org=org, bodies=bodies, since=since)
+
+    def mail(self, store: str, folder: str | None = None, as_of: When = None, *, org: str | None = None) -> DataFrame:
+        """Parse the items at a store as mail. See `pfspark docs search`.
+
+        The result is lazy and keeps reading the same round. Parsing runs on the executors, which must be able to import pfspark.
+        An item that is not mail, or that exceeds a parsing limit, has a reason in `unparsed` and null in the parsed columns. If
+        a body is missing or corrupt, the action that reads it fails and names the item.
+
+        Args:
+            store: Store to read from.
+            folder: Limit the result to this folder path or ID.
+            as_of: Round number or time to query. Defaults to the current state.
+            org: Organization name. Optional if the lake has only one.
+
+        Returns:
+            A DataFrame with one row per undeleted item: `org`, `store`, `path`, `item`, `version`, `hash`, `size`, `message_id`,
+            `in_reply_to`, `references`, `subject`, `sender`, `sender_name`, `to`, `cc`, `bcc`, `sent_at`, `text`, `attachments`
+            and `unparsed`.
+
+        Raises:
+            UsageError: If a name is unknown or an argument is invalid.
+            RefusedError: If another host runs the store.
+            LakeError: If the requested round is not available.
+        """
+        return mail_rows.parsed(query_items(self._context, store, folder, as_of, org=org, bodies=True))
 
     def messages(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None

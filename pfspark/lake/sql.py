@@ -12,7 +12,7 @@ from pyspark.sql import functions as F
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.snapshots import reader_of
 from pfspark.model.schemas import STATE_TABLES, TABLES
-from pfspark.query import item_rows, store_state
+from pfspark.query import item_rows, mail_rows, store_state
 from pfspark.query.paths import folder_paths
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import Query, usage_errors
@@ -30,6 +30,7 @@ VIEWS: Mapping[str, Callable[[ReplicationState], DataFrame]] = {
 """The views of the replication state that a query can name in addition to the tables."""
 ITEM_VIEWS: Mapping[str, Callable[[SnapshotReader], DataFrame]] = {
     "current_items": partial(item_rows.visible, bodies=True),
+    "current_mail": lambda reader: mail_rows.parsed(item_rows.visible(reader, bodies=True)),
 }
 """The views of the items at each store, which also read the policies and the bodies."""
 
@@ -43,8 +44,8 @@ class Sql:
         """Run a Spark SQL query on the tables as of one round.
 
         State tables, such as `replica_lists`, contain their current rows, without the columns `deleted` and `round`. Other
-        tables contain their committed rows. The views `current_items`, `current_cnsets`, `current_replicas`,
-        `pending_edits` and `folder_paths` are also available. The session's temporary views are not changed.
+        tables contain their committed rows. The views `current_items`, `current_mail`, `current_cnsets`,
+        `current_replicas`, `pending_edits` and `folder_paths` are also available. The session's temporary views are not changed.
         See `pfspark docs sql`.
 
         Args:

@@ -112,6 +112,24 @@ conflict | boolean | whether the item has concurrent versions that no later chan
 losers | array<string> | change numbers of the conflicting versions that are not visible
 """),
         _record(
+            "mail", "a mail that matches a search", "search", f"""
+{_ORG_COLUMNS.strip()}
+store | string | store name
+folder | string | folder path at the store
+item | string | item ID
+version | string | change number of the visible version
+size | bigint | body size in bytes
+sent_at | time? | time in the Date header
+sender | string? | address in the From header
+sender_name | string? | name in the From header
+to | array<string> | addresses in the To headers
+cc | array<string> | addresses in the Cc headers
+subject | string? | decoded subject
+message_id | string? | message ID, with its angle brackets
+attachments | array<struct<name:string?,media_type:string,size:bigint,sha256:string>> | the attachments; the size and hash \
+are those of the decoded bytes
+"""),
+        _record(
             "folder", "a folder in a store's copy of the hierarchy", "folder list, folder show, replica list, play", f"""
 {_ORG_COLUMNS.strip()}
 store | string | store name

@@ -193,6 +193,12 @@ def _item(record: JsonRecord) -> Sequence[Part]:
     return record["store"], _folder_of(record), record["item"], record["name"] or "", record["version"], remark
 
 
+def _mail(record: JsonRecord) -> Sequence[Part]:
+    sent = short_time(record["sent_at"]) if record["sent_at"] else ""
+    sender = record["sender"] or record["sender_name"] or ""
+    return sent, sender, record["subject"] or "", record["folder"], record["item"], str(len(record["attachments"]) or "")
+
+
 def _folder(record: JsonRecord) -> Sequence[Part]:
     replicas = (name if status == "active" else f"{name} ({status})" for name, status in record["replicas"].items())
     parts = filter(None, (join_stores(replicas), _format_pairs(record.get("properties", {}))))
@@ -375,6 +381,7 @@ WHATIF_METRICS: Sequence[tuple[str, Callable[[JsonRecord], str]]] = (
 TABLE_LAYOUTS: Mapping[str, tuple[str, Sequence[str], Callable[[JsonRecord], Sequence[Part]]]] = {
     "state": ("state", ("store", "folder", "applied", "unsent", "missing", "lost", "status"), _state),
     "item": ("items", ("store", "folder", "item", "name", "version", ""), _item),
+    "mail": ("mail", ("sent", "from", "subject", "folder", "item", "attachments"), _mail),
     "folder": ("folders", ("seen by", "folder", "id", "replicas"), _folder),
     "scenario": ("built-in scenarios", ("name", "profile", "duration", "description"), _scenario),
     "edit": ("edits", ("time", "store", "action", "folder", "item", "outcome"), _edit),
