@@ -14,8 +14,6 @@ from itertools import accumulate
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
-from pyspark.sql import DataFrame
-from pyspark.sql import functions as F
 
 from pfspark import mail
 from pfspark.errors import MailError
@@ -25,11 +23,9 @@ from pfspark.lake.folders import ensure_folders
 from pfspark.lake.import_history import legacy_identities, stable_names
 from pfspark.model.constants import Action
 from pfspark.model.paths import escape_name, slash_path
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.runtime.tuning import persisted
 
 if TYPE_CHECKING:
-    from pfspark.mail.selection import Selection
+    from pfspark.mail.selection import Counts, Request
 
 LOCAL_BATCH_BYTES = 64 * 2**20
 Progress = Callable[[int, int], object]
@@ -85,8 +81,7 @@ class Imports:
         # Imported here so that other commands do not load the mail parsers.
         from pfspark.mail.discovery import discover
         from pfspark.mail.files import extent
-        from pfspark.mail.register import Register
-        from pfspark.mail.selection import Selection
+        from pfspark.mail.selection import Request
 
         context = self._context
         discovered = discover([paths] if isinstance(paths, str | os.PathLike) else paths)
@@ -111,22 +106,12 @@ class Imports:
         for file, reason in discovered.unreadable:
             report(file, reason)
         import_messages = _import_locally if context.tables.uses_delta_rs else _import_with_spark
-        try:
-            with closing(Register(names.values())) as register:
-                register.load(submissions(context, org, f"mail:{names[mail_folders[0]]}:" if len(mail_folders) == 1 else "mail:"))
-                selection = Selection(
-                    discovered.sources, names, register, partial(legacy_identities, context, org), include_deleted, report
-                )
-                import_messages(context, selection, posting, progress or (lambda done, total: None))
-        except sqlite3.OperationalError as error:
-            raise MailError(
-                f"Cannot write the import's temporary index: {error}. Set TMPDIR to a directory with free space and run the "
-                "same import again to add the rest."
-            ) from error
+        request = Request(discovered.sources, names, include_deleted, report)
+        counts = import_messages(context, org, request, posting, progress or (lambda done, total: None))
         if per_folder:
             for each in folders:
-                per_folder(_path(folder, each), _result(selection.counts[each]))
-        return _result(sum(selection.counts.values(), Counter(unkept=len(discovered.unreadable))))
+                per_folder(_path(folder, each), _result(counts[each]))
+        return _result(sum(counts.values(), Counter(unkept=len(discovered.unreadable))))
 
 
 def _existing_targets(
@@ -150,37 +135,36 @@ def _existing_targets(
     return targets
 
 
-def _import_locally(context: LakeContext, selection: Selection, posting: mail.Import | None, progress: Progress) -> None:
+def _import_locally(context: LakeContext, org: str, request: Request, posting: mail.Import | None, progress: Progress) -> Counts:
     """Parse in local processes and write without Spark. `posting` is None for a dry run."""
-    for mails in mail.read_locally(selection.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
-        new = selection.select(mails)
-        if posting and new.num_rows:  # bodies first, so that no edit refers to a missing body
-            context.tables.append("content", mail.bodies(new, datetime.now(UTC)))
-            context.tables.append("edits", pa.Table.from_batches(mail.edits(new.to_batches(), posting)))
-        del mails, new  # free this batch before the next one is read
+    from pfspark.mail.register import Register
+    from pfspark.mail.selection import Selection
+
+    names = [*request.names.values()]
+    try:
+        with closing(Register(names)) as register:
+            register.load(submissions(context, org, f"mail:{names[0]}:" if len(names) == 1 else "mail:"))
+            selection = Selection(request, register, partial(legacy_identities, context, org))
+            for mails in mail.read_locally(request.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
+                new = selection.select(mails)
+                if posting and new.num_rows:  # bodies first, so that no edit refers to a missing body
+                    context.tables.append("content", mail.bodies(new, datetime.now(UTC)))
+                    context.tables.append("edits", pa.Table.from_batches(mail.edits(new.to_batches(), posting)))
+                del mails, new  # free this batch before the next one is read
+    except sqlite3.OperationalError as error:
+        raise MailError(
+            f"Cannot write the import's temporary index: {error}. Set TMPDIR to a directory with free space and run the "
+            "same import again to add the rest."
+        ) from error
+    return selection.counts
 
 
-def _import_with_spark(context: LakeContext, selection: Selection, posting: mail.Import | None, progress: Progress) -> None:
-    """Parse and write on the executors. The driver receives the hashes and two headers of one batch at a time."""
-    from pfspark.mail.selection import COLUMNS, HEADERS
+def _import_with_spark(
+    context: LakeContext, org: str, request: Request, posting: mail.Import | None, progress: Progress
+) -> Counts:
+    from pfspark.lake.import_with_spark import import_messages
 
-    spark, key = context.tables.spark, ["no", "position"]
-    for mails in mail.read_batches(spark, selection.sources, progress=progress):
-        with persisted(mails) as batch:
-            new = selection.select(batch.select(*COLUMNS, *HEADERS).toArrow().sort_by([(name, "ascending") for name in key]))
-            if posting and new.num_rows:
-                chosen = spark.createDataFrame(new.select([*key, "edit_id", "is_first"]).combine_chunks())
-                _write_mails(context, batch.where("raw is not null").join(F.broadcast(chosen), key), posting)
-
-
-def _write_mails(context: LakeContext, mails: DataFrame, posting: mail.Import) -> None:
-    at = F.lit(datetime.now(UTC))
-    bodies = mails.where("is_first").select(
-        F.col("sha256").alias("hash"), F.col("raw").alias("body"), "envelope", "size", at.alias("at")
-    )
-    context.tables.append("content", bodies)
-    edits = mails.drop("raw").mapInArrow(partial(mail.edits, context=posting), schema_of("edits"))
-    context.tables.append("edits", edits)
+    return import_messages(context, org, request, posting, progress)
 
 
 def _path(parent: str, relative: tuple[str, ...]) -> str:

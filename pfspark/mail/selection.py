@@ -13,20 +13,38 @@ from pfspark.mail.register import Register
 
 COLUMNS = ("no", "position", "sha256", "identity", "deleted", "reason", "problem")
 HEADERS = ("subject", "message_id")
+Counts = defaultdict[tuple[str, ...], Counter[str]]
+"""The counts of `Lake.import_mail` for each destination folder, by relative path."""
 
 
-@dataclass
-class Selection:
-    """The state of one import. It needs no message bodies, so local and Spark imports share it."""
+@dataclass(frozen=True)
+class Request:
+    """What an import reads, and where it reports the messages that it leaves out."""
 
     sources: Sequence[Source]
     names: Mapping[tuple[str, ...], str]
     """The name that identifies each destination folder in edit IDs, by relative path."""
-    register: Register
-    legacy_identities: Callable[[Collection[tuple[str | None, str | None]]], Iterable[tuple[str, str]]]
     include_deleted: bool
     left_out: Callable[[str, str], object]
-    counts: defaultdict[tuple[str, ...], Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
+
+    def report(self, no: int, position: int, reason: str, problem: str | None) -> None:
+        """Report a message of source `no` that is unreadable or incomplete."""
+        source = self.sources[no]
+        if source.kind == Kind.PST:
+            reason += f" at item {position + 1} of /{'/'.join(source.member)}"
+        elif position:
+            reason += f" at byte {position:,}"
+        self.left_out(source.path, f"{reason}: {problem}" if problem else reason)
+
+
+@dataclass
+class Selection:
+    """The state of an import that runs without Spark."""
+
+    request: Request
+    register: Register
+    legacy_identities: Callable[[Collection[tuple[str | None, str | None]]], Iterable[tuple[str, str]]]
+    counts: Counts = field(default_factory=lambda: defaultdict(Counter))
 
     def select(self, mails: pa.Table) -> pa.Table:
         """Return the messages that were not imported before. The rows of `mails` must be in import order.
@@ -51,19 +69,19 @@ class Selection:
     def _admit(
         self, no: int, position: int, sha256: str | None, identity: str, deleted: bool, reason: str, problem: str | None
     ) -> str | None:
-        source = self.sources[no]
+        source = self.request.sources[no]
         counts = self.counts[source.folder]
-        if deleted and not self.include_deleted:
+        if deleted and not self.request.include_deleted:
             counts["deleted"] += 1
             return None
         if sha256 is None:
             counts["unkept"] += 1
-            self._report(source, position, reason, problem)
+            self.request.report(no, position, reason, problem)
             return None
         if problem:
             counts["incomplete"] += 1
-            self._report(source, position, "incomplete", problem)
-        edit_id = self.register.admit(self.names[source.folder], no, sha256, identity)
+            self.request.report(no, position, "incomplete", problem)
+        edit_id = self.register.admit(self.request.names[source.folder], no, sha256, identity)
         counts["posted" if edit_id else "known"] += 1
         return edit_id
 
@@ -75,11 +93,4 @@ class Selection:
         for row, no in enumerate(mails["no"].to_pylist()):
             if (edit_id := ids[row]) and self.register.has_alias(edit_id):
                 ids[row] = None
-                self.counts[self.sources[no].folder].update(posted=-1, known=1)
-
-    def _report(self, source: Source, position: int, reason: str, problem: str | None) -> None:
-        if source.kind == Kind.PST:
-            reason += f" at item {position + 1} of /{'/'.join(source.member)}"
-        elif position:
-            reason += f" at byte {position:,}"
-        self.left_out(source.path, f"{reason}: {problem}" if problem else reason)
+                self.counts[self.request.sources[no].folder].update(posted=-1, known=1)

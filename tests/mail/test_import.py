@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import shutil
 from itertools import pairwise
 
 import pytest
@@ -10,6 +11,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from pfspark import Lake
+from pfspark.lake import imports
 from pfspark.mail import Kind, Source, files, mbox, rows, split_mbox, write_eml, write_mbox
 
 LINE = b"From a@example.com Mon Jan  5 08:00:00 2026\n"
@@ -75,3 +77,42 @@ def test_tree_with_deleted_mail(lake, tmp_path):
     for dry_run in (True, False):
         assert lake.import_mail(tree, "A", "/F", dry_run=dry_run) == {"posted": 1, "known": 0, "unkept": 0, "deleted": 4}
     assert lake.import_mail(tree, "A", "/F", include_deleted=True) == {"posted": 4, "known": 1, "unkept": 0}
+
+
+@pytest.mark.integration
+def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake, tmp_path, monkeypatch):
+    def labelled(label, text=b""):
+        return LINE + f"X-Gmail-Labels: {label}\n".encode() + MAIL + text + b"\n"
+
+    inputs = {
+        "old": labelled("a", b"old") * 2 + labelled("a", b"same bytes"),
+        "tree/1": labelled("a") + labelled("b") + labelled("a") + LINE + b"X-Status: D\n" + MAIL,
+        "tree/2": labelled("c") * 4 + labelled("b", b"old") * 3 + labelled("a", b"same bytes"),
+        "tree/sub/1.eml": MAIL,
+        "tree/sub/2.gz": gzip.compress(LINE + MAIL + b"\n" + LINE + MAIL + b"other\n")[:-12],
+    }
+    for name, content in inputs.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(content)
+    with monkeypatch.context() as patch:
+        patch.setattr(rows, "canonical", lambda raw, envelope: (raw, False))
+        lake.import_mail(tmp_path / "old", "A", "/F", at="2026-01-05")
+    lake.folder_create("A", "/F/sub", ["A"])
+
+    def outcome(path):
+        copy, reported = Lake.open(shutil.copytree(tmp_path / "lake", path), spark), []
+        paths = [tmp_path / "tree/1", tmp_path / "tree/2"]
+        results = [
+            copy.import_mail(paths, "A", "/F", dry_run=True),
+            copy.import_mail(paths, "A", "/F", at="2026-01-06"),
+            copy.import_mail(tmp_path / "tree/sub", "A", "/F/sub", at="2026-01-07", left_out=lambda *each: reported.append(each)),
+            copy.import_mail(paths, "A", "/F", at="2026-01-08", include_deleted=True),
+        ]
+        edits = copy._context.tables.arrow("edits").sort_by("place").drop_columns(["place", "written"]).to_pylist()
+        bodies = copy._context.tables.arrow("content").drop_columns("at").sort_by("hash").to_pylist()
+        return results, reported, edits, bodies
+
+    local = outcome(tmp_path / "local")
+    monkeypatch.setattr(imports, "_import_locally", imports._import_with_spark)
+    assert outcome(tmp_path / "spark") == local
+    assert local[0][1] == {"posted": 5, "known": 6, "unkept": 0, "deleted": 1} and local[1]

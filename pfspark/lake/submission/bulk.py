@@ -129,7 +129,7 @@ def submit_batch(
     if submitted:
         if any(each["revisions"] for each in partitions):
             validation.require_valid(lookup, validation.with_item_problems(lookup, org, store, edits.node))
-        commit(context, edits, staged, largest_body=max(each["largest"] for each in partitions))
+        commit(context, edits, staged, keys=edits.node, largest_body=max(each["largest"] for each in partitions))
     return SubmitResult(submitted, total - submitted)
 
 
@@ -153,14 +153,14 @@ def _check_frame(context: LakeContext, df: object) -> None:
     validate_session(df.sparkSession)
 
 
-def commit(context: LakeContext, edits: Relation, bodies: Relation, *, largest_body: int) -> None:
+def commit(context: LakeContext, edits: Relation, bodies: Relation, *, keys: DataFrame, largest_body: int) -> None:
     """Append edits in one commit, after their bodies, so that no edit refers to a missing body.
 
-    Both relations have the key `row`. `bodies` is materialized, has `body`, `hash` and `size`, and may have rows that no edit
-    needs. Equal bodies are written once. A body that the lake has is written again, because maintenance may be removing it.
+    `bodies` is materialized, with a unique `row`, `body`, `hash` and `size`. `keys` has the `row` and `hash` of each edit.
+    Equal bodies are written once. A body that the lake has is written again, because maintenance may be removing it.
     """
     evaluator, tables = context.current().evaluator, context.tables
-    needed = evaluator.run(_first_bodies(edits.node))
+    needed = evaluator.run(_first_bodies(keys))
     if not needed.is_empty:
         chosen = bodies.node if needed.count == bodies.count else _chosen(bodies.node, needed=needed.node)
         written = Relation.of([{"written": datetime.now(UTC)}], "written timestamp")
@@ -219,8 +219,8 @@ def _as_edits(staged: DataFrame, *, partitions: DataFrame, targets: DataFrame) -
 
 
 @rule("row bigint")
-def _first_bodies(edits: DataFrame) -> DataFrame:
-    return edits.where("hash is not null").groupBy("hash").agg(F.min("row").alias("row"))
+def _first_bodies(keys: DataFrame) -> DataFrame:
+    return keys.where("hash is not null").groupBy("hash").agg(F.min("row").alias("row"))
 
 
 @rule(like="bodies", inline=True)
