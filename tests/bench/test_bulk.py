@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pfspark.config.policy import DEFAULT_ORG
 from pfspark.lake import Lake
 from pfspark.model.constants import HIERARCHY
 from pfspark.spark.runtime import tuning
@@ -79,13 +78,10 @@ def empty_folder(lake: Lake) -> str:
 
 
 def post(spark: SparkSession, lake: Path, folder: str, items: int, size: int) -> None:
-    """Append post edits directly to the `edits` table, as an external writer would."""
-    rows = spark.range(items).selectExpr(
-        f"'{DEFAULT_ORG}' as org", "concat('post ', id) as edit_id", "'PFS1' as store", "timestamp'2026-01-05 01:00:00' as at",
-        "id as place", "'post' as action", f"'{folder}' as folder", "concat('item ', id) as name", f"{size}L as size",
-        "current_timestamp() as written",
-    )  # fmt: skip
-    rows.write.format("delta").mode("append").save(str(lake / "edits"))
+    """Submit posts that share one body."""
+    rows = spark.range(0, items, 1, int(tuning.CORES)).selectExpr("concat('item ', id) as name", f"repeat('x', {size}) as body")
+    with Lake.open(lake, spark) as opened:
+        opened.submit(rows, STORES[0], folder, at=START + timedelta(hours=1))
 
 
 def item_counts(lake: Lake) -> dict[str, int]:

@@ -27,7 +27,6 @@ from pathlib import Path
 import pytest
 from pyspark.sql import DataFrame, SparkSession
 
-from pfspark.config.policy import DEFAULT_ORG
 from pfspark.rules.transfer import INTACT
 from pfspark.spark.runtime import tuning
 from tests.support import dovecot, postgres
@@ -163,16 +162,8 @@ def loaded_sites(spark: SparkSession, root: Path, corpus: Corpus) -> Iterator[Si
     """Yield three lakes that share one folder, with the corpus in the source's pending edits. Delete them afterwards."""
     with Sites.create(spark, declaration(root, THREE, {FOLDER: list(STORES.values())})) as sites:
         sites.settle()
-        (folder,) = {str(record["id"]) for record in sites[SOURCE].folder_lines(FOLDER)}
-        mails = corpus.rows(spark)
-        content = mails.selectExpr("hash", "body", "size", "current_timestamp() as at")
-        edits = mails.selectExpr(
-            f"'{DEFAULT_ORG}' as org", "concat('post ', id) as edit_id", f"'{STORES[SOURCE]}' as store",
-            f"timestamp'{sites.now.isoformat()}' as at", "id as place", "'post' as action", f"'{folder}' as folder",
-            "concat('mail ', id) as name", "size", "hash", "current_timestamp() as written",
-        )  # fmt: skip
-        append(content, sites.path(SOURCE) / "content")
-        append(edits, sites.path(SOURCE) / "edits")
+        mails = corpus.rows(spark).selectExpr("body", "concat('mail ', id) as name")
+        sites[SOURCE].submit(mails, STORES[SOURCE], FOLDER, at=sites.now)
         os.sync()
         yield sites
     shutil.rmtree(root)
