@@ -153,6 +153,9 @@ resources:
         - task_key: losing_a_site
           notebook_task:
             notebook_path: ./notebooks/09_losing_a_site.py
+        - task_key: dataframes_and_mail
+          notebook_task:
+            notebook_path: ./notebooks/10_dataframes_and_mail.py
 
 targets:
   dev:

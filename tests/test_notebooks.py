@@ -160,6 +160,17 @@ def test_sites_notebook_rebuilds_a_lost_lake(spark: SparkSession) -> None:
     assert namespace["incarnation"] == 2
 
 
+@pytest.mark.exhaustive
+def test_dataframes_notebook_keeps_a_table_current_and_charts_mail(spark: SparkSession) -> None:
+    namespace = run("10_dataframes_and_mail.py")
+    units = [dict(zip(namespace[name]["product"], namespace[name]["units"], strict=True)) for name in ("before", "after")]
+    assert units == [{"desk": 2, "chair": 8, "lamp": 4}, {"desk": 3, "lamp": 4, "shelf": 1}]
+    assert (namespace["result"].submitted, namespace["changed"]) == (2, 3)
+    chart = namespace["chart"].pivot(index="sender", columns="month", values="count")
+    assert list(chart.columns) == ["2025-10", "2025-11", "2025-12"]
+    assert {sender.partition("@")[0]: tuple(counts) for sender, counts in chart.iterrows()} == namespace["mails_by_month"]
+
+
 def test_every_notebook_has_goals_and_two_exercises() -> None:
     for notebook in sorted(NOTEBOOKS.glob("*.py")):
         text = notebook.read_text()

@@ -54,6 +54,7 @@ EXPECTED: dict[str, tuple[str, object]] = {
     "07_what_if": ("list(outcomes['variant'])", ["baseline", "extra post", "post and outage", "post and 1h timeout"]),
     "08_databricks": ("now", {"PFS1": 2, "PFS2": 2}),
     "09_losing_a_site": ("sorted(rebuilt)", ["invoice", "offer", "reply"]),
+    "10_dataframes_and_mail": ("[after['units'].tolist(), int(chart['count'].sum())]", [[3, 4, 1], 32]),
 }
 """An expression to evaluate after each notebook, and its expected value."""
 RUN = """

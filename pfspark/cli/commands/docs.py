@@ -20,7 +20,7 @@ from pfspark.model.table import Column
 from pfspark.model.units import did_you_mean
 
 TOPICS = (
-    "concepts", "tutorial", "python-api", "import-export", "outlook", "mail-export", "search", "troubleshooting",
+    "concepts", "tutorial", "python-api", "dataframes", "import-export", "outlook", "mail-export", "search", "troubleshooting",
     "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
     "operations", "backups", "performance", "architecture",
 )  # fmt: skip
