@@ -35,6 +35,9 @@ ROW_GROUP_BYTES = 16 << 20
 FETCH_BATCH = 1 << 10
 """Rows that are read between two checks of the size limit."""
 
+MAX_PARQUET_OVERHEAD = 4
+"""How many times larger than in Arrow rows can be in uncompressed Parquet pages."""
+
 
 def to_frame(spark: SparkSession, rows: pa.Table, schema: StructType) -> DataFrame:
     """Convert an Arrow table to a DataFrame. A large one is passed as a file, so that the JVM need not hold all rows."""
@@ -71,6 +74,10 @@ def materialize_in_files(frame: DataFrame, parent: Path) -> Materialized:
 
 
 def _fetch(written: pa.dataset.Dataset, max_bytes: int) -> pa.Table | None:
+    # The scanner reads many row groups ahead, which for large bodies is far more than the limit.
+    stored = sum(group.total_byte_size for file in written.get_fragments() for group in file.row_groups)
+    if stored > MAX_PARQUET_OVERHEAD * max(max_bytes, limits.FETCH_BYTES):
+        return None
     batches, size = [], 0
     for batch in written.to_batches(batch_size=FETCH_BATCH):
         size += batch.nbytes
