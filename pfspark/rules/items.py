@@ -76,18 +76,19 @@ def winning_versions(versions: DataFrame) -> DataFrame:
     """
     version = cnset.number_of("origin", "cn").alias("version")
     by_item = Window.partitionBy(*ITEM_KEY).orderBy(*winners_first())
-    ranked = versions.where("not dominated").select("*", F.row_number().over(by_item).alias("rank"), version)
-    sortable_version = F.struct(cnset.order_of("origin").alias("order"), "cn", "version")
-    losers = ranked.groupBy(*ITEM_KEY).agg(
-        F.array_sort(F.collect_list(F.when(F.col("rank") > 1, sortable_version))).alias("sorted_losers")
+    whole_item = by_item.rowsBetween(Window.unboundedPreceding, Window.unboundedFollowing)
+    sortable_version = F.struct(cnset.order_of("origin").alias("order"), "cn", version)
+    # One window gives the winner and the losers. A join with an aggregate would evaluate the input twice in a lazy plan.
+    ranked = versions.where("not dominated").select(
+        "*", F.row_number().over(by_item).alias("rank"), version, F.collect_list(sortable_version).over(whole_item).alias("all")
     )
     return (
         ranked.where("rank = 1")
-        .join(losers, list(ITEM_KEY))
+        .withColumn("sorted_losers", F.array_sort(F.slice("all", 2, F.size("all"))))
         .withColumn("losers", F.col("sorted_losers.version"))
         .withColumn("conflict", F.size("losers") > 0)
         .withColumn("deleted", F.col("action") == Action.DELETE)
-        .drop("sorted_losers", "rank", "dominated")
+        .drop("all", "sorted_losers", "rank", "dominated")
     )
 
 
