@@ -30,7 +30,7 @@ from pfspark.spark.relation import Relation
 logger = logging.getLogger(__name__)
 
 _KEYS = [key.name for key in RECORD_SCHEMAS["mail"].keys]
-_ORDER = ("age", "folder", "item", "version")
+_ORDER = ("age", "folder", "number", "item", "version")
 
 
 @dataclass(frozen=True)
@@ -123,8 +123,9 @@ def search_mail(
     if folder is not None and not (recursive and folder_refs.normalize(folder) == "/"):
         folders = _searchable_folders(Lookup(reader.replication), org, store, folder, recursive=recursive)
     mail = mail_rows.parsed(item_rows.visible(reader, store, folders, bodies=True))
-    labelled = mail.withColumns({"at": F.lit(reader.at[org]), "folder": F.col("path"), "age": -F.unix_seconds("sent_at")})
-    wanted = labelled.where(F.col("unparsed").isNotNull() | criteria.condition()).select(*_KEYS, "age", "unparsed")
+    sort_keys = {"age": -F.unix_seconds("sent_at"), "number": F.substring_index("item", ":", -1).cast("bigint")}
+    labelled = mail.withColumns({"at": F.lit(reader.at[org]), "folder": F.col("path"), **sort_keys})
+    wanted = labelled.where(F.col("unparsed").isNotNull() | criteria.condition()).select(*_KEYS, *sort_keys, "unparsed")
     with usage_errors():
         rows = evaluator.run(Relation.lazy(wanted).node)
     unparsed = sum(evaluator.collect(_count_unparsed(rows.node))["items"].to_pylist())
