@@ -21,7 +21,7 @@ _LOCATION = "Cannot read %s at %s. "
 _RAISED = re.compile(r"Cannot read .+ at .+?\. The body of \S+ (?:is missing|does not match) .+`(?: to check all bodies)?\.")
 
 
-def with_bodies(items: DataFrame, snapshot: Snapshot, *, at_host: bool, max_items: int | None = None) -> DataFrame:
+def with_bodies(items: DataFrame, snapshot: Snapshot, *, at_host: bool, hashes: DataFrame | None = None) -> DataFrame:
     """Add `body` to items. It is null only for a deleted item and for one without a hash, such as those of a scenario.
 
     `content` may have several rows for a hash, and any intact one will do. If there is none, the action that reads `body` fails
@@ -32,15 +32,15 @@ def with_bodies(items: DataFrame, snapshot: Snapshot, *, at_host: bool, max_item
         items: Rows with at least `store`, `path`, `item`, `hash` and `deleted`.
         snapshot: The round of the items. If it does not pin `content`, the present version is pinned.
         at_host: Whether the lake is a host, where a missing body has another possible cause.
-        max_items: An upper bound of the number of items. If it is small, they are evaluated a second time to filter `content`
-            during the scan, so that no other body is shuffled or verified.
+        hashes: A `hash` column that includes those of the items. If it has few rows, it filters `content` during the scan, so
+            that no other body is shuffled or verified. It is evaluated twice.
     """
     if "content" not in snapshot.user_table_versions:
         versions = {**snapshot.user_table_versions, "content": snapshot.tables.version("content")}
         snapshot = replace(snapshot, user_table_versions=versions)
     content = snapshot.read("content").select("hash", "body")
-    if max_items is not None and max_items <= limits.MAX_ROWS:
-        content = content.join(F.broadcast(items.select("hash")), "hash", "left_semi")
+    if hashes is not None and hashes.limit(limits.MAX_ROWS).count() < limits.MAX_ROWS:
+        content = content.join(F.broadcast(hashes.select("hash")), "hash", "left_semi")
     # Repartitioning first saves the sort of a partial aggregation, which would rarely find a duplicate.
     intact = F.first(F.when(F.sha2("body", 256) == F.col("hash"), F.col("body")), ignorenulls=True)
     stored = content.repartition("hash").groupBy("hash").agg(intact.alias("body")).withColumn("is_stored", F.lit(True))

@@ -10,12 +10,12 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY
+from pfspark.model.keys import OBJECT_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY
 from pfspark.query import store_state
 from pfspark.query.records import Selection
 from pfspark.rules import items
 from pfspark.rules import state as state_rules
-from pfspark.rules.dataframe_ops import in_folders, union_all
+from pfspark.rules.dataframe_ops import in_folders, in_ranges, union_all
 from pfspark.spark.dag import rule
 
 _KEY = (*REPLICA_KEY, "item")
@@ -39,15 +39,16 @@ def changed_items(current: DataFrame, earlier: DataFrame) -> DataFrame:
     return changed.withColumns(filled).select(*current.columns)
 
 
-def max_items(current: Selection, earlier: Selection | None = None) -> int:
-    """Return an upper bound of the number of items in `current`, or of those that have changed since `earlier`.
+def narrow_to_candidates(current: Selection, earlier: Selection) -> None:
+    """Keep in both selections only the changes of the items that may differ: those of which a store gained or lost a change.
 
-    Only CNSets are read: an item cannot change unless its store gains or loses one of its changes.
+    This holds unless changes were withdrawn after a host's rollback, because their numbers may then be assigned again.
     """
-    ranges = _readable(current)
-    if earlier is not None:
-        ranges = _differing(ranges, _readable(earlier))
-    return sum(filter(None, current.state.evaluator.collect(_total_size(ranges))["size"].to_pylist()))
+    evaluator, both = current.state.evaluator, (current, earlier)
+    ranges = evaluator.run(_differing(*map(_readable, both))).node
+    objects = evaluator.run(_distinct_objects(*(in_ranges(each.state.node("changes"), ranges) for each in both)))
+    for state in (current.state, earlier.state):
+        state.replace("changes", evaluator.run(evaluator.matching(state.relation("changes"), objects).node))
 
 
 def _readable(selection: Selection) -> DataFrame:
@@ -60,6 +61,6 @@ def _differing(left: DataFrame, right: DataFrame) -> DataFrame:
     return union_all(cnset.subtract(left, right, REPLICA_ORIGIN_KEY), cnset.subtract(right, left, REPLICA_ORIGIN_KEY))
 
 
-@rule("size bigint")
-def _total_size(ranges: DataFrame) -> DataFrame:
-    return cnset.size(ranges, ())
+@rule("org string, folder string, object string")
+def _distinct_objects(left: DataFrame, right: DataFrame) -> DataFrame:
+    return union_all(left, right).select(*OBJECT_KEY).distinct()

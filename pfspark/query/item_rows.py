@@ -15,6 +15,7 @@ from pfspark.query.bodies import with_bodies
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import in_session
 from pfspark.replication.state import ReplicationState
+from pfspark.storage import cursors
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 
 
@@ -24,10 +25,7 @@ def visible(
     """Return the items at one store or all, in the folders with these IDs or in all."""
     selection = reader.selection_by_id(store, folders)
     items = _winners(reader, selection)
-    if not bodies:
-        return items
-    max_items = None if folders is None else item_changes.max_items(selection)
-    return with_bodies(items, reader.snapshot, at_host=bool(reader.hosts), max_items=max_items)
+    return _with_bodies(reader, items, None if folders is None else selection) if bodies else items
 
 
 def since_round(
@@ -50,11 +48,18 @@ def since_round(
     with _reading_round(number):
         earlier = past.selection_by_id(store, past_folders or folders)
         _open_files(earlier.state)
+    if all(each <= number for each in cursors.by_organization(reader.snapshot.row.cursors, cursors.WITHDRAWN).values()):
+        item_changes.narrow_to_candidates(selection, earlier)
+    with _reading_round(number):
         earlier_items = _winners(past, earlier)
     items = item_changes.changed_items(_winners(reader, selection), earlier_items)
-    if not bodies:
-        return items
-    return with_bodies(items, reader.snapshot, at_host=bool(reader.hosts), max_items=item_changes.max_items(selection, earlier))
+    return _with_bodies(reader, items, selection) if bodies else items
+
+
+def _with_bodies(reader: SnapshotReader, items: DataFrame, selection: records.Selection | None) -> DataFrame:
+    """Add the bodies. The changes of `selection` name a superset of them, and are much cheaper to read than the items."""
+    hashes = selection and selection.state.evaluator.dataframe(selection.state.relation("changes"))
+    return with_bodies(items, reader.snapshot, at_host=bool(reader.hosts), hashes=hashes)
 
 
 def _winners(reader: SnapshotReader, selection: records.Selection) -> DataFrame:
