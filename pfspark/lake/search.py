@@ -122,7 +122,7 @@ def search_mail(
     evaluator, folders = reader.replication.evaluator, None
     if folder is not None and not (recursive and folder_refs.normalize(folder) == "/"):
         folders = _searchable_folders(Lookup(reader.replication), org, store, folder, recursive=recursive)
-    mail = mail_rows.parsed(item_rows.visible(reader, store, folders, bodies=True))
+    mail = mail_rows.parsed(item_rows.visible(reader, store, folders, bodies=True, shallow=True))
     sort_keys = {"age": -F.unix_seconds("sent_at"), "number": F.substring_index("item", ":", -1).cast("bigint")}
     labelled = mail.withColumns({"at": F.lit(reader.at[org]), "folder": F.col("path"), **sort_keys})
     wanted = labelled.where(F.col("unparsed").isNotNull() | criteria.condition()).select(*_KEYS, *sort_keys, "unparsed")

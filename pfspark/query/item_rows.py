@@ -15,16 +15,22 @@ from pfspark.query.bodies import with_bodies
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import in_session
 from pfspark.replication.state import ReplicationState
+from pfspark.spark.small import is_classic
 from pfspark.storage import cursors
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 
 
 def visible(
-    reader: SnapshotReader, store: str | None = None, folders: Collection[str] | None = None, *, bodies: bool = False
-) -> DataFrame:
-    """Return the items at one store or all, in the folders with these IDs or in all."""
+    reader: SnapshotReader, store: str | None = None, folders: Collection[str] | None = None, *, bodies: bool = False,
+    shallow: bool = False,
+) -> DataFrame:  # fmt: skip
+    """Return the items at one store or all, in the folders with these IDs or in all.
+
+    A Spark Connect client cannot checkpoint a plan as deep as that of the items, or pass it to a SQL query. With `shallow`, it
+    materializes them first, without the bodies.
+    """
     selection = reader.selection_by_id(store, folders)
-    items = _winners(reader, selection)
+    items = _winners(reader, selection, materialize=shallow and not is_classic(reader.replication.spark))
     return _with_bodies(reader, items, None if folders is None else selection) if bodies else items
 
 
@@ -58,13 +64,16 @@ def since_round(
 
 def _with_bodies(reader: SnapshotReader, items: DataFrame, selection: records.Selection | None) -> DataFrame:
     """Add the bodies. The changes of `selection` name a superset of them, and are much cheaper to read than the items."""
-    hashes = selection and selection.state.evaluator.dataframe(selection.state.relation("changes"))
+    hashes = None if selection is None else selection.state.evaluator.dataframe(selection.state.relation("changes"))
     return with_bodies(items, reader.snapshot, at_host=bool(reader.hosts), hashes=hashes)
 
 
-def _winners(reader: SnapshotReader, selection: records.Selection) -> DataFrame:
+def _winners(reader: SnapshotReader, selection: records.Selection, *, materialize: bool = False) -> DataFrame:
+    query = records.winning_changes(selection, reader.conflict_methods)
+    if materialize:
+        query = replace(query, node=query.evaluator.run(query.node).node)
     # In the user's session, so that a temporary view of the result can be the source of a MERGE.
-    return in_session(reader.replication.spark, records.winning_changes(selection, reader.conflict_methods).dataframe())
+    return in_session(reader.replication.spark, query.dataframe())
 
 
 @contextmanager

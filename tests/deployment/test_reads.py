@@ -17,10 +17,10 @@ os.environ["PYSPARK_PYTHON"] = sys.executable
 SparkSession.builder.master("local[2]").config(map=%r).getOrCreate()
 """
 SCRIPT = r'''
-import json, sys
+import json, uuid
 from pfspark import Lake, cli
 from pfspark.spark.session import open_session
-spark, where, day = open_session(), "spark_catalog.pfspark_reads", "2026-01-05T"
+spark, where, day = open_session(), f"spark_catalog.reads_{uuid.uuid4().hex}", "2026-01-05T"
 mail = b"From: jean@example.com\nSubject: %s\nDate: Mon, 5 Jan 2026 09:00:00 +0100\nContent-Type: text/html\n\n<p>Ten units"
 
 def rows(frame, *columns):
@@ -51,7 +51,7 @@ with Lake.create(where, spark) as lake:
         "current_mail": rows(lake.sql("SELECT * FROM current_mail WHERE store = 'PFS1'", as_of=first), "subject", "unparsed"),
         "mail": rows(lake.mail("PFS1", "/Sales").where("unparsed is null"), "text", "string(sent_at)", "to", "attachments"),
     }))
-search = ["search", "UNITS", "--store", "PFS1", "--since", "2026-01-05", "--json", "--lake", where]
+search = ["search", "UNITS", "--store", "PFS1", "--folder", "/Sales", "--since", "2026-01-05", "--json", "--lake", where]
 assert cli.run(search) == 0
 spark.sql(f"UPDATE {where}.content SET body = X'00'")
 assert cli.run(search) == 1
