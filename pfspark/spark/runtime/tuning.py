@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from pfspark.spark.small import INTERPRETED, child_session, is_classic
 
 if TYPE_CHECKING:
-    from pyspark.sql import DataFrame, SparkSession
+    from pyspark.sql import DataFrame, Row, SparkSession
 
 SMALL_SETTINGS = {**INTERPRETED, "spark.sql.shuffle.partitions": "2"}
 CORES = str(os.cpu_count() or 2)
@@ -51,6 +51,14 @@ def persisted(frame: DataFrame) -> Iterator[DataFrame]:
         yield cached
     finally:
         cached.unpersist()
+
+
+def local_iterator(frame: DataFrame) -> Iterator[Row]:
+    """Stream rows to the driver, one partition at a time.
+
+    In a classic session, the JVM keeps every partition that `DataFrame.toLocalIterator` has served. The RDD method does not.
+    """
+    return frame.rdd.toLocalIterator() if is_classic(frame.sparkSession) else frame.toLocalIterator()
 
 
 def max_tasks(spark: SparkSession, largest_body: int) -> int | None:
