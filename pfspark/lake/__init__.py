@@ -25,6 +25,7 @@ from pfspark.lake import display
 from pfspark.lake.context import LakeContext
 from pfspark.lake.diagnostics import Diagnostics
 from pfspark.lake.directory import Directory
+from pfspark.lake.documents import Documents
 from pfspark.lake.exports import Exports
 from pfspark.lake.folders import Folders
 from pfspark.lake.former_members import WithFormerMembers
@@ -61,7 +62,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 @type_checked
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
-    HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, WithFormerMembers,
+    HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, WithFormerMembers,
 ):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 

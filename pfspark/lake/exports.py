@@ -1,36 +1,41 @@
-"""Export folders as mail files."""
+"""Export folders as mail files or as a directory tree of documents."""
 
 from __future__ import annotations
 
-import hashlib
 import os
-from collections.abc import Callable, Container, Iterable, Iterator
+import re
+from collections.abc import Callable, Container, Generator, Iterator
+from contextlib import closing
 from itertools import groupby
-from operator import itemgetter
 from typing import TYPE_CHECKING
 
-from pyspark.sql import Row
+from pyspark.sql import Column, DataFrame, Row
 from pyspark.sql import functions as F
 
 from pfspark import cnset, mail
+from pfspark.documents import MTIME
+from pfspark.documents.names import SUFFIX_PATTERN
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.items import missing_body
 from pfspark.lake.queries import query_items
 from pfspark.model import paths
-from pfspark.model.constants import ROOT, ReplicaStatus
+from pfspark.model.constants import ROOT, Action, ReplicaStatus
 from pfspark.query import folder_refs
+from pfspark.query.bodies import CORRUPT
+from pfspark.query.body_stream import stream_bodies
+from pfspark.query.documents import id_order, is_mail
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
-from pfspark.spark import limits
-from pfspark.spark.evaluator import PAGE_ROWS
 from pfspark.spark.relation import Relation
-from pfspark.spark.runtime.tuning import persisted
 
 if TYPE_CHECKING:
+    from pfspark.documents.writing import Document
     from pfspark.mail.writing import Item
 
 LeftOut = Callable[[str, str], object]
+
+_VERSION_COLUMNS = ("org", "folder", "item", "version", "name", "properties", "hash", "size", "made_at")
 
 
 class Exports:
@@ -72,15 +77,74 @@ class Exports:
             RefusedError: If another host runs the store, or it has no active replica of any selected folder (R146).
             LakeError: If a body is missing or does not match its hash. No partial mbox, Maildir or tree remains.
         """
-        from pfspark.mail.trees import (
-            TreeFolder,
-            write_tree,  # Other commands need not load the mail modules.
-        )
+        from pfspark.mail.trees import write_tree  # Other commands need not load the mail modules.
 
-        context = self._context
         if form not in ("mbox", "eml", "maildir"):
-            raise UsageError(f"Invalid export format {form!r}. Use mbox, eml or maildir.")
-        report = left_out or (lambda name, reason: None)
+            hint = " For documents, use Lake.export_files." if form == "files" else ""
+            raise UsageError(f"Invalid export format {form!r}. Use mbox, eml or maildir.{hint}")
+        source = _Source(self._context, store, folder, org, as_of, left_out, recursive=recursive)
+        with closing(source.messages()) as messages:
+            if not recursive and form != "maildir":
+                return (mail.write_mbox if form == "mbox" else mail.write_eml)((message for _, message in messages), target)
+            groups = groupby(messages, lambda pair: pair[0])
+            return write_tree(source.tree, ((each, (message for _, message in group)) for each, group in groups), target, form)
+
+    def export_files(
+        self,
+        store: str,
+        folder: str,
+        target: str | os.PathLike[str],
+        *,
+        org: str | None = None,
+        as_of: When = None,
+        left_out: LeftOut | None = None,
+        recursive: bool = False,
+    ) -> int:
+        """Export a store's copy of a folder or folder tree as one file per item, with its name and modification time.
+
+        If a name is taken, the item's ID is added before the extension. Each version that lost a conflict becomes another file.
+
+        Args:
+            store: Store to read from.
+            folder: Folder path or ID. With `recursive`, `/` selects all folders.
+            target: New or empty directory.
+            org: Organization name. Optional if the lake has only one.
+            as_of: Round number or time to query. Defaults to the current state.
+            left_out: Called with the item ID and reason when an item or a losing version has no body, and with the path and
+                reason for each folder of a tree that has no active replica at the store.
+            recursive: Include all subfolders.
+
+        Returns:
+            The number of files written.
+
+        Raises:
+            UsageError: If the organization, store or folder is unknown.
+            MailError: If the target cannot be written.
+            RefusedError: If another host runs the store, or it has no active replica of any selected folder.
+            LakeError: If a body is missing or does not match its hash. No partial tree remains.
+        """
+        from pfspark.documents.writing import write_documents
+
+        source = _Source(self._context, store, folder, org, as_of, left_out, recursive=recursive)
+        with closing(source.documents()) as documents:
+            return write_documents(source.tree, documents, target)
+
+
+class _Source:
+    """The folders and item versions of an export.
+
+    Attributes:
+        tree: The folders to write by ID, parents first.
+    """
+
+    def __init__(
+        self, context: LakeContext, store: str, folder: str, org: str | None, as_of: When, left_out: LeftOut | None, *,
+        recursive: bool,
+    ) -> None:  # fmt: skip
+        """Select the folders, and report those without an active replica."""
+        from pfspark.mail.trees import TreeFolder
+
+        self._left_out = left_out or (lambda name, reason: None)
         org = context.resolve_org(org, store)
         context.check_local(org, store)
         lookup = context.lookup(as_of, org)
@@ -88,42 +152,84 @@ class Exports:
         related = RelatedFolders(lookup, org, store)
         hierarchy = related.of_subtrees([root]) if recursive else related.of_folders([root], ["replicas"])
         active = {row["folder"] for row in hierarchy["replicas"].to_pylist() if row["standing"] == ReplicaStatus.ACTIVE}
-        tree = {root: TreeFolder(None, "")}
-        folder_paths: dict[str, str] = {}
+        self.tree = tree = {root: TreeFolder(None, "")}
+        self._paths: dict[str, str] = {}
         if recursive:
             view = StoreView(hierarchy, store)
-            folder_paths = _subtree_paths(view, root)
-            for each in _with_ancestors(view, folder_paths, active):
+            self._paths = _subtree_paths(view, root)
+            for each in _with_ancestors(view, self._paths, active):
                 entry = view.folders[each]
                 tree.setdefault(each, TreeFolder(entry.parent if entry.parent in tree else root, paths.unescape_name(entry.name)))
         if not (selected := sorted(active & tree.keys())):
             scope = f"{folder!r} or its subfolders" if recursive else repr(folder)
             raise RefusedError(f"Store {store} has no active replica of {scope}. Run `pfspark referrals` to find one.")
-        for each, path in folder_paths.items():
+        for each, path in self._paths.items():
             if each not in active:
-                report(path, f"store {store} has no active replica of this folder")
+                self._left_out(path, f"store {store} has no active replica of this folder")
 
-        columns = ("folder", "name", "item", "version", "properties", "conflict", "hash", "size")
         live = query_items(context, store, folder if len(tree) == 1 else None, as_of, org=org).where("not deleted")
-        items = lookup.where(Relation.lazy(live), *columns, folder=selected)
-        content = context.tables.read("content", round_or_time(as_of), org)
-        # Persisted because the items are used twice: to select the bodies to read, and to order the result.
-        with persisted(items.frame(live.sparkSession)) as visible:
-            needed_content = content.join(visible.select("hash").distinct(), "hash", "left_semi")
-            bodies = needed_content.select("hash", "body").dropDuplicates(["hash"])
-            label, number = cnset.order_of(F.split("item", ":")[0]), F.split("item", ":")[1].cast("bigint")
-            # The driver holds one partition at a time, so their number must grow with the export.
-            [(count, size)] = visible.agg(F.count("item"), F.sum(F.when(F.col("hash").isNotNull(), F.col("size")))).collect()
-            partitions = 1 + min(count, max(count // PAGE_ROWS, (size or 0) // limits.MAX_BYTES))
-            ranges = visible.join(bodies, "hash", "left").repartitionByRange(partitions, "folder", label, number)
-            ordered = ranges.sortWithinPartitions("folder", label, number).toLocalIterator()
-            rows = _with_bodies(ordered, at_host=context.hosts(org) is not None)
-            if not recursive and form != "maildir":
-                return (mail.write_mbox if form == "mbox" else mail.write_eml)(_messages(rows, report), target)
-            groups = groupby(rows, itemgetter("folder"))
-            return write_tree(
-                tree, ((each, _messages(group, report, folder_paths.get(each))) for each, group in groups), target, form
-            )
+        items = lookup.where(Relation.lazy(live), *_VERSION_COLUMNS, "conflict", "losers", folder=selected)
+        self._items = items.frame(live.sparkSession).withColumn("is_loser", F.lit(False))
+        self._changes = lookup.where("changes", org=org, folder=selected)
+        self._content = context.tables.read("content", round_or_time(as_of), org)
+        self._at_host = context.hosts(org) is not None
+
+    def messages(self) -> Generator[tuple[str, Item]]:
+        """Yield the folder and the winning version of each item, in ID order within each folder."""
+        for row, body in self._with_bodies(self._items, id_order("item"), exports_losers=False):
+            envelope = _property(row, mail.ENVELOPE)  # the separator lines of an item that came from an mbox
+            separators = None if envelope is None else envelope.encode("latin-1", "replace")
+            yield row["folder"], (row["name"] or row["item"], separators, body)
+
+    def documents(self) -> Generator[Document]:
+        """Yield the winning and losing versions. Those with the better claim to a file name come first."""
+        from pfspark.documents.writing import Document
+
+        changes = self._changes.frame(self._items.sparkSession).where(F.col("action") != Action.DELETE)
+        lost = self._items.where("conflict").select("folder", F.explode("losers").alias("version"))
+        losers = changes.withColumns({"version": cnset.number_of("origin", "cn"), "item": F.col("object")})
+        losers = losers.join(lost, ["folder", "version"], "left_semi").select(*_VERSION_COLUMNS, F.lit(True).alias("is_loser"))
+        versions = self._items.unionByName(losers, allowMissingColumns=True).withColumn("made_at", F.unix_micros("made_at"))
+        # An import matches plain names first, so a generated suffix must not take the name of another item.
+        resembles_suffix = F.col("name").rlike(SUFFIX_PATTERN)
+        order = [
+            F.col("is_loser"),
+            resembles_suffix.desc(),
+            is_mail(F.col("properties.name")),
+            *id_order("item"),
+            F.col("version"),
+        ]
+        for row, body in self._with_bodies(versions, order, exports_losers=True):
+            stored = _property(row, MTIME) or ""
+            mtime = int(stored) if re.fullmatch("-?[0-9]{1,20}", stored) else 1000 * (row["made_at"] or 0)
+            identifier = row["version" if row["is_loser"] else "item"]
+            name = row["item"] if row["name"] is None else row["name"]
+            yield Document(row["folder"], name, identifier, row["is_loser"], mtime, body)
+
+    def _with_bodies(self, versions: DataFrame, order: list[Column], *, exports_losers: bool) -> Iterator[tuple[Row, bytes]]:
+        """Yield the versions that have a body and report the others. Raise LakeError if a body is missing or damaged."""
+        with closing(stream_bodies(versions, self._content, [F.col("folder"), *order])) as rows:
+            for row, body, is_intact in rows:
+                item, version = row["item"], row["version"]
+                # Item IDs repeat across folders, so the reports of a tree export include the path.
+                location = f", in {path}" if (path := self._paths.get(row["folder"])) else ""
+                if row["conflict"] and not exports_losers:
+                    self._left_out(item, f"conflicting versions other than the winner, {version}{location}")
+                if body is None and row["is_loser"]:
+                    cause = ", which may not have been transferred from its host" if self._at_host else ""
+                    self._left_out(item, f"this lake lacks the body of the conflicting version {version}{location}{cause}")
+                elif row["hash"] is None:
+                    self._left_out(item, f"it has no body{location}")
+                elif body is None:
+                    raise missing_body(item, at_host=self._at_host)
+                elif not is_intact:
+                    raise LakeError(CORRUPT % item)
+                else:
+                    yield row, body
+
+
+def _property(row: Row, name: str) -> str | None:
+    return next((each["value"] for each in row["properties"] or () if each["name"] == name), None)
 
 
 def _subtree_paths(view: StoreView, root: str) -> dict[str, str]:
@@ -138,39 +244,3 @@ def _with_ancestors(view: StoreView, folders: dict[str, str], active: Container[
     """Return the folders that have an active replica, and their ancestors. Other folders would look empty if exported."""
     needed = {ancestor for each in folders if each in active for ancestor in view.ancestors(each)}
     return [each for each in folders if each in needed]
-
-
-def _with_bodies(rows: Iterable[Row], *, at_host: bool) -> Iterator[Row]:
-    """Yield the rows, and raise LakeError at the first whose body is missing."""
-    for row in rows:
-        if row["hash"] is not None and row["body"] is None:
-            raise missing_body(row["item"], at_host=at_host)
-        yield row
-
-
-def _messages(rows: Iterable[Row], left_out: LeftOut, path: str | None = None) -> Iterator[Item]:
-    """Yield the items that have a body, and report skipped items and versions to `left_out`.
-
-    Item IDs repeat across folders, so the reports of a tree export include `path`.
-    """
-    location = f", in {path}" if path else ""
-    for row in rows:
-        if row["conflict"]:
-            left_out(row["item"], f"conflicting versions other than the winner, {row['version']}{location}")
-        if row["hash"] is None:
-            left_out(row["item"], f"it has no body{location}")
-        else:
-            yield row["name"] or row["item"], _envelope(row), _verified_body(row)
-
-
-def _envelope(row: Row) -> bytes | None:
-    """Return the separator lines of an item that came from an mbox."""
-    value = next((each["value"] for each in row["properties"] if each["name"] == mail.ENVELOPE), None)
-    return None if value is None else value.encode("latin-1", "replace")
-
-
-def _verified_body(row: Row) -> bytes:
-    item, body = row["item"], row["body"]
-    if hashlib.sha256(body).hexdigest() != row["hash"]:
-        raise LakeError(f"The body of {item} does not match its hash. Run `pfspark audit --repair-plan`.")
-    return bytes(body)

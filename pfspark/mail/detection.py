@@ -24,6 +24,7 @@ _ARCHIVES = {
     b"7z\xbc\xaf": "7-Zip", b"Dovecot-LZ4": "Dovecot LZ4",
 }  # fmt: skip
 _ARCHIVE_SIGNATURES = tuple(_ARCHIVES)
+AS_FILES = "To import documents, specify their directory with --as files"
 
 
 class UnknownFormatError(Exception):
@@ -77,7 +78,7 @@ def _kind(name: str, head: bytes) -> Kind:
         return Kind.MBOX
     if _has_headers(head) or (named_eml and b"\0" not in head[:_TEXT_BYTES]):
         return Kind.EML
-    raise UnknownFormatError(f"not a mail file: it begins with {head[:24]!r}{_conversion_hint(head)}")
+    raise UnknownFormatError(f"not a mail file: it begins with {head[:24]!r}{_conversion_hint(head)}. {AS_FILES}")
 
 
 def _has_headers(head: bytes) -> bool:

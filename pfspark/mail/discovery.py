@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from pfspark.errors import MailError, UsageError
 from pfspark.mail import outlook
-from pfspark.mail.detection import UnknownFormatError, detect
+from pfspark.mail.detection import AS_FILES, UnknownFormatError, detect
 from pfspark.mail.files import Kind, Source
 from pfspark.mail.folder_names import ALIAS_FILE, decode_imap, from_file_name, from_maildir_name
 
@@ -150,10 +150,10 @@ class _Search:
             directory = pending.pop()
             pending += self._visit(directory, self._list(directory.path))[::-1]
         if not self.folders:
-            examples = "".join(f" {path!r}: {reason.rstrip('.')}." for path, reason in self.unreadable[:3])
+            examples = "".join(f" {path!r}: {why.removesuffix(AS_FILES).rstrip('. ')}." for path, why in self.unreadable[:3])
             raise MailError(
                 f"Directory {root!r} contains no .eml files (entries found: {len(entries)}) and no other readable mail."
-                f"{examples} {EXPECTED}"
+                f"{examples} {EXPECTED} {AS_FILES}."
             )
 
     def _list(self, path: str) -> list[os.DirEntry[str]]:
@@ -242,7 +242,7 @@ class _Search:
                 return source
             if not is_unusual and (is_message or os.path.splitext(entry.name)[1].lower() in ("", ".mbox", ".mbx")):
                 return source
-            reason = "not a mail file: it is empty"
+            reason = f"not a mail file: it is empty. {AS_FILES}"
         if is_index:
             self.ignored.append(entry.path)
         else:

@@ -68,7 +68,7 @@ class RawMessage(NamedTuple):
     deleted: bool = False
 
 
-def _open_regular(path: Path | bytes) -> BinaryIO:
+def open_regular(path: Path | bytes) -> BinaryIO:
     """Open a regular file for reading. Raise OSError for a link or a special file, since a pipe might never end."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
@@ -83,7 +83,7 @@ def _stream(path: Path | bytes, gzipped: bool, first: int = 0, size: int = 0) ->
 
     The function raises OSError if the file is damaged or shorter than `size`.
     """
-    with _open_regular(path) as file, gzip.GzipFile(fileobj=file, mode="rb") as unpacked:
+    with open_regular(path) as file, gzip.GzipFile(fileobj=file, mode="rb") as unpacked:
 
         def read(count: int) -> bytes:
             try:

@@ -461,12 +461,19 @@ round? | bigint? | round that applied or refused the edit
 number? | string? | change number assigned to the edit
 """),
         _record(
-            "import", "the result of a mail import", "import, demo", """
-posted | bigint | number of emails posted
-known | bigint | number of emails skipped because they were already imported
+            "import", "the result of an import", "import, demo", """
+posted | bigint | number of emails or new files posted
+known | bigint | number of emails or files skipped because they were already imported
 unkept | bigint | number of files and emails skipped as too large or unreadable; these are listed on stderr
-deleted? | bigint | number of emails skipped because the mail client flagged them as deleted
+deleted? | bigint | number of emails skipped because the mail client flagged them as deleted, or of items that `--delete` deleted
 incomplete? | bigint | number of emails read with a loss; these are listed on stderr
+modified? | bigint | with `--as files`, the number of files that became a new version of their item
+missing? | bigint | with `--as files`, the number of items whose file is missing
+"""),
+        _record(
+            "import_file", "a difference in a dry run of `import --as files`", "import", """
+path | string | folder path and item name
+status | string | `new`, `changed`, `missing` or `outdated`
 """),
         _record(
             "import_folder", "the counts for one folder in a dry run of a mail import", "import", """
@@ -478,10 +485,11 @@ deleted? | bigint | number of emails skipped because the mail client flagged the
 incomplete? | bigint | number of emails read with a loss; these are listed on stderr
 """),
         _record(
-            "export", "the result of a mail export", "export, demo", """
-mails | bigint | number of emails exported
+            "export", "the result of an export", "export, demo", """
+mails | bigint | number of emails or files exported
 target | string | output file or directory
 skipped_folders | bigint | number of folders without an active replica at the store; these are listed on stderr
+files? | bigint | with `--form files`, the number of files exported
 """),
         _record(
             "loss", "changes in a folder that a restore loses because no other store has them", "restore", """

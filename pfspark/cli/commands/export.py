@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -22,16 +23,16 @@ MAX_LISTED_ITEMS = 100
 def export(
     target: Annotated[str, typer.Argument(help="New file for a single mbox, otherwise a new or empty directory.")],
     store: options.Store, folder: options.Folder,
-    form: Annotated[str, typer.Option(help="Output format: mbox, eml or maildir.")] = "mbox",
+    form: Annotated[str, typer.Option(help="Output format: mbox, eml, maildir, or files for documents.")] = "mbox",
     recursive: Annotated[bool, typer.Option("--recursive", help="Include all subfolders.")] = False,
     lake: options.LakeName = None, org: options.Org = None, as_of: options.AsOf = None, json: options.Json = False,
 ) -> None:  # fmt: skip
-    """Export a folder or folder tree as mbox, .eml files or a Maildir.
+    """Export a folder or folder tree as mbox, .eml files, a Maildir or documents.
 
     Writes the store's copy, and reports skipped items and subfolders that have no replica at the store.
     """
-    if form not in ("mbox", "eml", "maildir"):
-        raise UsageError(f"Invalid --form {form!r}. Use mbox, eml or maildir.")
+    if form not in ("mbox", "eml", "maildir", "files"):
+        raise UsageError(f"Invalid --form {form!r}. Use mbox, eml or maildir for mail, or files for documents.")
     when = options.round_or_time(as_of)
     folders: list[str] = []
     items: list[str] = []
@@ -40,18 +41,19 @@ def export(
         (folders if name.startswith("/") else items).append(f"Not exported: {name} ({reason})")
 
     with options.open_lake(lake, "exporting") as opened:
-        written = opened.export_mail(store, folder, target, form, org=org, as_of=when, left_out=record, recursive=recursive)
+        write = opened.export_files if form == "files" else partial(opened.export_mail, form=form)
+        written = write(store, folder, target, org=org, as_of=when, left_out=record, recursive=recursive)
     for line in folders + items[:MAX_LISTED_ITEMS]:
         screen.note(line)
     if len(items) > MAX_LISTED_ITEMS:
         screen.note(f"Not exported: {len(items) - MAX_LISTED_ITEMS:,} more")
     target = os.path.abspath(target)
     if json:
-        screen.print_json({"kind": "export", "mails": written, "target": target, "skipped_folders": len(folders)})
+        files = {"files": written} if form == "files" else {}
+        screen.print_json({"kind": "export", "mails": written, "target": target, "skipped_folders": len(folders), **files})
         return
-    screen.print_line(
-        f"Exported {counted(written, 'email')} from {folder}{' and its subfolders' if recursive else ''} to {target}."
-    )
+    exported = counted(written, "file" if form == "files" else "email")
+    screen.print_line(f"Exported {exported} from {folder}{' and its subfolders' if recursive else ''} to {target}.")
     if folders:
         screen.print_line(
             f"Skipped {counted(len(folders), 'folder')} without a replica at {store}. Run `pfspark referrals` to find one."

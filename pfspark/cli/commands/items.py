@@ -91,15 +91,28 @@ def import_mail(
     store: options.Store, folder: options.Folder, lake: options.LakeName = None, org: options.Org = None,
     now: options.Now = None, json: options.Json = False,
     include_deleted: Annotated[bool, typer.Option("--include-deleted", help="Also import emails flagged as deleted.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the folders and counts without importing.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes and counts without importing.")] = False,
+    kind: Annotated[str, typer.Option("--as", help="Import `mail`, or the `files` of one directory as documents.")] = "mail",
+    delete: Annotated[bool, typer.Option("--delete", help="With `--as files`, delete the items of missing files.")] = False,
 ) -> None:  # fmt: skip
-    """Import email into a folder, recreating any subfolders.
+    """Import email or documents into a folder, recreating any subfolders.
 
-    Skips previously imported emails. Exits with code 1 if any file or email cannot be imported.
+    Skips previously imported emails and unchanged documents. Exits with code 1 if any file or email cannot be imported.
     """
     from pfspark.mail.discovery import discover
 
     at = options.parse_now(now)
+    if kind not in ("mail", "files"):
+        raise UsageError(f"Invalid --as {kind!r}. Use mail or files.")
+    if kind == "files":
+        if include_deleted:
+            raise UsageError("--include-deleted applies only to mail. Omit it with --as files.")
+        if paths[1:]:
+            raise UsageError(f"--as files takes one directory, but got {len(paths)} paths. Specify the directory that has them.")
+        _import_files(paths[0], store, folder, lake, org, at, delete=delete, dry_run=dry_run, json=json)
+        return
+    if delete:
+        raise UsageError("--delete applies only to documents. Add --as files, or omit it.")
     ignored = len(discover(paths).ignored)  # also rejects invalid input before the lake is opened
     folders: dict[str, dict[str, int]] = {}
     with options.open_lake(lake, "importing") as opened:
@@ -116,6 +129,47 @@ def import_mail(
         screen.print_line(_import_summary(counts, list(folders), ignored, dry_run=dry_run))
     if counts["unkept"]:
         raise typer.Exit(1)
+
+
+def _import_files(
+    directory: str, store: str, folder: str, lake: str | None, org: str | None, at: datetime | None, *,
+    delete: bool, dry_run: bool, json: bool,
+) -> None:  # fmt: skip
+    def report(path: str, status: str) -> None:
+        if dry_run and json:
+            screen.print_json({"kind": "import_file", "path": path, "status": status})
+        elif dry_run:
+            screen.print_line(f"{status:<8}  {path}")
+        elif status == "missing":
+            screen.note(f"Missing: {path}")
+        elif status == "outdated":
+            screen.note(f"Outdated: {path} ({store} has a later version. To replace that, touch the file and import again)")
+
+    with options.open_lake(lake, "importing") as opened:
+        _warn_if_backdated(opened, at, store, org)
+        counts = opened.import_files(
+            directory, store, folder, org=org, at=at, delete=delete, dry_run=dry_run, left_out=_report_skipped, per_file=report
+        )
+    if json:
+        screen.print_counts("import", counts, json=True)
+    else:
+        screen.print_line(_files_summary(counts, folder, dry_run=dry_run))
+    if counts["unkept"]:
+        raise typer.Exit(1)
+
+
+def _files_summary(counts: dict[str, int], folder: str, *, dry_run: bool) -> str:
+    imported, skipped, deleted = ("Would import", "Would skip", "Would delete") if dry_run else ("Imported", "Skipped", "Deleted")
+    sentences = [f"{imported} {counts['posted']:,} new and {counted(counts['modified'], 'changed file')} into {folder}."]
+    if counts["known"]:
+        sentences.append(f"{skipped} {counted(counts['known'], 'unchanged file')}.")
+    if counts["deleted"]:
+        sentences.append(f"{deleted} {counted(counts['deleted'], 'item')} whose file is missing.")
+    elif counts["missing"]:
+        sentences.append(f"Found {counted(counts['missing'], 'item')} whose file is missing (use --delete to delete such items).")
+    if counts["unkept"]:
+        sentences.append(f"Could not import {counted(counts['unkept'], 'file')} (listed above).")
+    return " ".join(sentences)
 
 
 def _report_skipped(file: str, reason: str) -> None:

@@ -1,0 +1,98 @@
+"""List the files and directories of a tree, without following links."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from pfspark.errors import UsageError
+
+_LINK = "a symbolic link. Links are not followed"
+_LAKE = "the lake itself"
+
+
+class File(NamedTuple):
+    """A regular file: the index of its directory, its absolute path and its size."""
+
+    directory: int
+    path: bytes
+    size: int
+
+
+class Directory(NamedTuple):
+    """A directory. `parent` is the index of another one, or None for the root."""
+
+    parent: int | None
+    path: bytes
+
+
+class Skipped(NamedTuple):
+    """An entry that is neither a regular file nor a readable directory. `directory` is the index of the one that contains it."""
+
+    directory: int
+    path: bytes
+    reason: str
+
+
+class Tree:
+    """A directory tree. Its files are streamed, and only the other entries stay in memory.
+
+    Attributes:
+        directories: The directories that `files` has found, parents first.
+        skipped: The other entries that `files` has found.
+    """
+
+    def __init__(self, root: str | os.PathLike[str], *, lake: str | os.PathLike[str] | None = None) -> None:
+        """Check that the root, which may be a link, is a readable directory. The directory of the `lake` is skipped.
+
+        Raises:
+            UsageError: If it is not.
+        """
+        try:
+            os.scandir(root).close()
+        except OSError as error:
+            raise _root_error(root, error.strerror) from error
+        except ValueError as error:
+            raise _root_error(root, str(error)) from error
+        self._lake = None if lake is None else os.fsencode(os.path.realpath(lake))
+        self.directories = [Directory(None, os.fsencode(os.path.realpath(root)))]
+        self.skipped: list[Skipped] = []
+        if self.directories[0].path == self._lake:
+            raise _root_error(root, f"It is {_LAKE}")
+
+    def files(self) -> Iterator[File]:
+        """Walk the tree once. A directory whose listing fails midway is in both `directories` and `skipped`."""
+        for index, (parent, path) in enumerate(self.directories):  # the list grows during the loop
+            try:
+                with os.scandir(path) as entries:
+                    for entry in entries:
+                        if file := self._visit(index, entry):
+                            yield file
+            except OSError as error:
+                if parent is None:
+                    raise _root_error(os.fsdecode(path), error.strerror) from error
+                self.skipped.append(Skipped(parent, path, f"unreadable: {error.strerror}"))
+
+    def _visit(self, directory: int, entry: os.DirEntry[bytes]) -> File | None:
+        try:
+            status = entry.stat(follow_symlinks=False)
+            if stat.S_ISREG(status.st_mode):
+                return File(directory, entry.path, status.st_size)
+            if stat.S_ISDIR(status.st_mode) and entry.path != self._lake:
+                os.scandir(entry.path).close()  # an unreadable directory must not become an empty folder
+                self.directories.append(Directory(directory, entry.path))
+                return None
+            reason = _LAKE if entry.path == self._lake else _LINK if stat.S_ISLNK(status.st_mode) else "not a regular file"
+        except OSError as error:
+            reason = f"unreadable: {error.strerror}"
+        self.skipped.append(Skipped(directory, entry.path, reason))
+        return None
+
+
+def _root_error(root: str | os.PathLike[str], cause: str | None) -> UsageError:
+    return UsageError(
+        f"Cannot import the files of {os.fspath(root)!r}: {cause}. Specify a readable directory, or use `pfspark post --file` "
+        "for a single file."
+    )

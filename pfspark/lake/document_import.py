@@ -1,0 +1,218 @@
+"""The steps of `Lake.import_files`: list a tree, hash it on the executors, compare it with a store and submit the differences."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import UTC, datetime
+from itertools import chain, islice
+from typing import Any
+
+import pyarrow as pa
+from pyspark.errors import PySparkException
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.documents import MTIME, reading
+from pfspark.documents.folders import match_folders
+from pfspark.documents.walking import Tree
+from pfspark.errors import UsageError
+from pfspark.lake.context import LakeContext
+from pfspark.lake.edits import check_edit, start_batch
+from pfspark.lake.folders import ensure_folders
+from pfspark.lake.submission import submit
+from pfspark.model.constants import MAX_BODY_BYTES, Action
+from pfspark.model.paths import escape_name
+from pfspark.model.units import TICK
+from pfspark.query.documents import DIRECTORIES, ITEMS, Status, compare, current_items
+from pfspark.spark import limits
+from pfspark.spark.conversion import struct
+from pfspark.spark.dag import rule
+from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
+from pfspark.spark.relation import Relation
+from pfspark.spark.runtime.file_systems import executors_are_local
+from pfspark.spark.runtime.tuning import max_tasks
+
+ArrowFunction = Callable[[Iterable[pa.RecordBatch]], Iterator[pa.RecordBatch]]
+
+TASK_FILES = 5_000
+"""The number of files for one task, unless they exceed `limits.MAX_BYTES`."""
+
+
+class DocumentImport:
+    """The differences between a tree and a store. The driver holds the directories, and one page of files at a time."""
+
+    def __init__(
+        self, context: LakeContext, tree: Tree, org: str, store: str, folder: str, left_out: Callable[[str, str], object]
+    ) -> None:
+        """Compare the tree with a folder, and report the entries that cannot be imported to `left_out`."""
+        self._context, self._org, self._store, self._left_out = context, org, store, left_out
+        root = context.resolve_folder(org, store, folder)
+        post = {"org": org, "store": store, "folder": root, "action": Action.POST, "properties": None}
+        check_edit(context, post, folder)
+        self._evaluator = context.current().evaluator
+        listed = _spooled(self._evaluator, _entries(tree))
+        hashed = self._read(listed, reading.hash_files, reading.HASHED, returns_bodies=False)
+
+        self._view = start_batch(context, org, store, [root]).view
+        subfolders = defaultdict(list)
+        for each, entry in self._view.folders.items():
+            if not entry.dead and each != root:
+                subfolders[entry.parent].append((each, entry.name))
+        self._match = match = match_folders(tree, root, subfolders)
+        directories = Relation.of(
+            chain(
+                ({"directory": index, "folder": each, "is_complete": False} for index, each in match.existing.items()),
+                ({"folder": each, "is_complete": True} for each in match.complete),
+            ),
+            DIRECTORIES,
+        )
+        items = current_items(context.current(), org, store, {*match.existing.values(), *match.complete})
+        keyed = self._mapped(items, lambda rows: rows, reading.add_item_keys, f"{ITEMS}, keys array<binary>")
+        self._compared = self._evaluator.run(compare(hashed.node, keyed.node, directories=directories.node))
+        self._counts = Counter[str]()
+        for row in self._evaluator.records(_totals(self._compared.node), ["directory", "status"]):
+            self._counts[row["status"]] += row["files"]
+            if row["status"] == Status.NEW and (target := match.existing.get(row["directory"])):
+                label = self._view.path(target) or target
+                self._view.validate({**post, "folder": target}, label, lambda: ". Add one with `pfspark replica add`.")
+        self._report_problems(self._compared)
+
+    def counts(self, *, delete: bool) -> dict[str, int]:
+        """Return the result of `Lake.import_files`."""
+        counts = self._counts
+        return {
+            "posted": counts[Status.NEW], "modified": counts[Status.CHANGED],
+            "known": counts[Status.KNOWN] + counts[Status.OUTDATED], "missing": counts[Status.MISSING],
+            "deleted": counts[Status.MISSING] if delete else 0, "unkept": counts[Status.UNKEPT],
+        }  # fmt: skip
+
+    def differences(self) -> Iterator[tuple[str, str]]:
+        """Yield the path in the lake and the status of each file or item that is not known or unkept."""
+        rows = self._with_status(Status.NEW, Status.CHANGED, Status.OUTDATED, Status.MISSING)
+        for row in self._evaluator.records(rows, ["path", "folder", "name", "item"]):
+            anchor, relative = self._match.new.get(row["directory"]) or (row["folder"], ())
+            parts = [self._view.path(anchor) or anchor, *map(escape_name, relative), row["name"] or row["item"]]
+            yield "/".join(parts), row["status"]
+
+    def submit(self, at: datetime | None, *, delete: bool) -> None:
+        """Read the new and changed files, create their folders, and submit the edits."""
+        evaluator, edited = self._evaluator, self._with_status(Status.NEW, Status.CHANGED)
+        loaded = self._read(edited, reading.load_files, reading.LOADED, returns_bodies=True)
+        self._report_problems(loaded)  # files that became unreadable after they were hashed
+        missing = self._with_status(*[Status.MISSING] * delete)
+        folders = Relation.of(({"directory": index, "folder": each} for index, each in self._create_folders(at)), DIRECTORIES)
+        if not (loaded.is_empty and missing.is_empty):
+            clock = Relation.of([{"now": at or datetime.now(UTC)}], "now timestamp")
+            edits = evaluator.plan(_edits(loaded.node, missing.node, folders=folders.node, clock=clock.node))
+            submit(self._context, edits.frame(evaluator.spark), self._store, org=self._org, at=at)
+
+    def _create_folders(self, at: datetime | None) -> Iterator[tuple[int, str]]:
+        """Create the missing folders, and yield the folder of each directory."""
+        yield from self._match.existing.items()
+        by_anchor = defaultdict[str, dict[int, tuple[str, ...]]](dict)
+        for index, (anchor, relative) in self._match.new.items():
+            by_anchor[anchor][index] = relative
+        for anchor, paths in by_anchor.items():
+            created = ensure_folders(self._context, self._org, self._store, anchor, [*paths.values()], at)
+            yield from ((index, created[relative]) for index, relative in paths.items())
+
+    def _with_status(self, *statuses: Status) -> Relation:
+        count = sum(self._counts[each] for each in statuses)
+        rows = self._context.current().where(self._compared, status=statuses if count else ())
+        return self._evaluator.run(rows.node)
+
+    def _read(self, files: Relation, function: ArrowFunction, schema: str, *, returns_bodies: bool) -> Relation:
+        """Run a function that reads the files, in tasks of similar size and in path order."""
+        if files.is_empty:
+            return Relation.empty(struct(schema))
+        spark, [sizes] = self._evaluator.spark, self._evaluator.collect(_sizes(files.node)).to_pylist()
+        tasks = 1 + max(sizes["files"] // TASK_FILES, sizes["bytes"] // limits.MAX_BYTES)
+        if returns_bodies and executors_are_local(spark):
+            tasks = min(tasks, max_tasks(spark, sizes["largest"]) or tasks)
+
+        def arranged(rows: DataFrame) -> DataFrame:
+            return rows.repartitionByRange(tasks, "path").sortWithinPartitions("path")
+
+        return self._mapped(files, arranged, function, schema)
+
+    def _mapped(
+        self, rows: Relation, arrange: Callable[[DataFrame], DataFrame], function: ArrowFunction, schema: str
+    ) -> Relation:
+        """Run a function on the executors once, and keep its result."""
+        if rows.is_empty:
+            return Relation.empty(struct(schema))
+        evaluator = self._evaluator
+        try:
+            return evaluator.run(Relation.lazy(arrange(rows.frame(evaluator.spark)).mapInArrow(function, struct(schema))).node)
+        except PySparkException as error:
+            if "No module named 'pfspark" not in str(error):
+                raise
+            raise UsageError(
+                "The executors cannot load pfspark, which they need to read the files. Install this version of it there (see "
+                "`pfspark docs deployment`)."
+            ) from error
+
+    def _report_problems(self, files: Relation) -> None:
+        """Report the files that were not read. Raise UsageError if only the executors lack access to one."""
+        for row in self._evaluator.records(_problems(files.node), ["is_accessible", "path"]):
+            path = row["path"].decode(errors="backslashreplace")
+            if not row["is_accessible"] and os.access(row["path"], os.R_OK):
+                raise UsageError(
+                    f"The executors cannot read {path!r} ({row['problem'].removeprefix('unreadable: ')}), although this process "
+                    "can. Nothing was imported. Put the files where every executor can read them under the same path, such as a "
+                    "shared mount or a volume."
+                )
+            self._left_out(path, row["problem"])
+            self._counts[row["status"]] -= 1
+            self._counts[Status.UNKEPT] += 1
+
+
+def _entries(tree: Tree) -> Iterator[Mapping[str, Any]]:
+    """Yield the `reading.LISTED` rows. Skipped entries are included, so that their items do not count as missing."""
+    for file in tree.files():
+        yield file._asdict()
+    for each in tree.skipped:
+        yield {"directory": each.directory, "path": each.path, "size": 0, "problem": each.reason}
+
+
+def _spooled(evaluator: Evaluator, rows: Iterator[Mapping[str, Any]]) -> Relation:
+    """Collect the listing. Each full page moves to the executors before the next one is read."""
+    listed = Relation.empty(struct(reading.LISTED))
+    while not (page := Relation.of(islice(rows, PAGE_ROWS), reading.LISTED)).is_empty:
+        listed = listed.union(evaluator.spilled(page) if page.count == PAGE_ROWS else page)
+    return listed
+
+
+@rule("files bigint, bytes bigint, largest bigint")
+def _sizes(files: DataFrame) -> DataFrame:
+    size = F.when(F.col("size") <= MAX_BODY_BYTES, F.col("size")).otherwise(0)
+    return files.agg(F.count("*").alias("files"), F.sum(size).alias("bytes"), F.max(size).alias("largest"))
+
+
+@rule("directory int, status string, files bigint")
+def _totals(compared: DataFrame) -> DataFrame:
+    return compared.groupBy("directory", "status").agg(F.count("*").alias("files"))
+
+
+@rule("path binary, status string, problem string, is_accessible boolean")
+def _problems(files: DataFrame) -> DataFrame:
+    return files.where("problem is not null").withColumn("is_accessible", F.expr("is_inaccessible is not true"))
+
+
+@rule("action string, folder string, item string, name string, body binary, properties map<string,string>, at timestamp")
+def _edits(files: DataFrame, missing: DataFrame, *, folders: DataFrame, clock: DataFrame) -> DataFrame:
+    """Return the rows for `submit`. A new version keeps the name and the other properties of its item."""
+    is_new = F.col("item").isNull()
+    others = F.map_filter(F.coalesce("properties", F.create_map().cast("map<string,string>")), lambda name, _: name != MTIME)
+    written = files.where("problem is null").join(F.broadcast(folders.select("directory", "folder")), "directory")
+    written = written.select(
+        F.when(is_new, Action.POST).otherwise(Action.MODIFY).alias("action"), "folder", "item", "body", "pending_at",
+        F.when(is_new, F.col("name")).alias("name"),
+        F.map_concat(others, F.create_map(F.lit(MTIME), "mtime")).alias("properties"),
+    )  # fmt: skip
+    deletions = missing.select(F.lit(str(Action.DELETE)).alias("action"), "folder", "item", "pending_at")
+    edits = written.unionByName(deletions, allowMissingColumns=True).crossJoin(F.broadcast(clock))
+    # An edit must follow the pending edits of its item, even if they have the same time or a later one.
+    return edits.withColumn("at", F.when(F.col("pending_at") >= F.col("now"), F.col("pending_at") + F.lit(TICK)))

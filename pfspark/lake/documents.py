@@ -1,0 +1,69 @@
+"""The `Lake` method that imports a directory tree as documents."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+
+from pfspark.documents.walking import Tree
+from pfspark.lake.context import LakeContext, When
+
+Report = Callable[[str, str], object]
+
+
+class Documents:
+    """The `Lake` method that imports documents."""
+
+    _context: LakeContext
+
+    def import_files(
+        self,
+        directory: str | os.PathLike[str],
+        store: str,
+        folder: str,
+        *,
+        org: str | None = None,
+        at: When = None,
+        delete: bool = False,
+        dry_run: bool = False,
+        left_out: Report | None = None,
+        per_file: Report | None = None,
+    ) -> dict[str, int]:
+        """Import each regular file of a tree as one item, with its name and modification time. Directories become folders.
+
+        The tree is compared with the store's items and pending edits. A changed file becomes a new version of its item. The edits
+        are committed all or none, after the new folders. The executors read the files, so they need access to them. See
+        `pfspark docs documents`.
+
+        Args:
+            directory: Root of the tree.
+            store: Store at which the edits are made.
+            folder: Path or ID of the folder for the root.
+            org: Organization name. Optional if the lake has only one.
+            at: Time of the edits. Defaults to the system time.
+            delete: Delete the items that came from files that are now missing. Folders are never deleted.
+            dry_run: Compare the tree without changing the lake.
+            left_out: Called with the file and reason for everything counted as `unkept`.
+            per_file: Called with the path in the lake and `"new"`, `"changed"`, `"missing"` or `"outdated"` for each difference.
+                An outdated file equals an earlier version of an item that was since edited elsewhere. It counts as `known`.
+
+        Returns:
+            File counts under the keys `posted`, `modified`, `known`, `missing`, `deleted` (the missing ones, with `delete`) and
+            `unkept` (symbolic links, special files, and files that are too large or unreadable).
+
+        Raises:
+            UsageError: If the organization, store or folder is unknown, or the driver or executors cannot read the directory.
+            RefusedError: If the store is retired or has no replica of a folder that has files. Nothing is imported.
+        """
+        from pfspark.lake.document_import import DocumentImport  # Other commands need not load the mail modules.
+
+        context = self._context
+        tree = Tree(directory, lake=context.tables.local_dir)
+        org, when = context.resolve_org(org, store), context.checked_time(at)
+        run = DocumentImport(context, tree, org, store, folder, left_out or (lambda file, reason: None))
+        if per_file:
+            for path, status in run.differences():
+                per_file(path, status)
+        if not dry_run:
+            run.submit(when, delete=delete)
+        return run.counts(delete=delete)

@@ -1,0 +1,299 @@
+"""Import and export of documents on real lakes."""
+
+import json
+import os
+import shutil
+from datetime import timedelta
+
+import pyarrow.compute as pc
+import pytest
+
+from pfspark.documents import reading
+from pfspark.errors import LakeError, RefusedError, UsageError
+from pfspark.lake import Lake
+from pfspark.model.constants import MAX_BODY_BYTES
+from pfspark.spark import limits
+from tests.support.documents import MTIME, contents, write_files
+from tests.support.hosts import START, TWO, Sites, declaration
+from tests.support.lakes import DAY
+from tests.support.processes import ROOT, python
+
+TREE = {
+    "Übersicht.txt": b"composed", "U\u0308bersicht.txt": b"decomposed", "readme": b"lower", "README": b"upper", "empty.bin": b"",
+    "Docs/a.txt": b"\x00\xff\r\n", "docs/a.txt": b"other", "Büro/leer/ganz": None, "B\udcfcro/\udcff.txt": b"Latin-1",
+    "24%2F7/100%25": b"percent", "é" * 125 + ".long": b"long", "\udce9" * 100 + "/a": b"long folder", "shared.txt": b"first",
+}  # fmt: skip
+AT = f"{DAY}00:01:00Z"
+
+pytestmark = pytest.mark.filterwarnings("ignore::pfspark.errors.NameWarning")
+
+
+def imported(lake, directory, store="PFS1", folder="/Sales", at=AT, **options):
+    """Return the nonzero counts of an import."""
+    return {name: count for name, count in lake.import_files(directory, store, folder, at=at, **options).items() if count}
+
+
+def exported(lake, target, store="PFS1", folder="/Sales", **options):
+    lake.export_files(store, folder, target, recursive=True, **options)
+    return contents(target)
+
+
+@pytest.fixture
+def sales(copy_one_round_lake, spark):
+    """A lake whose folder /Sales has the item `first`, PFS1:1, which did not come from a file."""
+    with Lake.open(copy_one_round_lake("lake"), spark) as lake:
+        yield lake
+
+
+@pytest.fixture
+def sites(spark, tmp_path):
+    with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]})) as created:
+        yield created
+
+
+@pytest.mark.integration
+def test_tree_passes_through_two_hosts_unchanged(sites, tmp_path):
+    files = {name: body for name, body in TREE.items() if not name.startswith("\udce9")}
+    source = write_files(tmp_path / "source", files)
+    write_files(source, {"before 1970": b"old"}, mtime=-1_500_000_001)
+    assert imported(sites["redmond"], source, at=sites.now) == {"posted": 12}
+    sites.settle()
+    assert exported(sites["paris"], tmp_path / "out", "PFS2") == contents(source)
+    os.utime(tmp_path / "out" / "readme")  # as in a copy that does not preserve times
+    assert imported(sites["paris"], tmp_path / "out", "PFS2", at=sites.now, delete=True) == {"known": 12}
+
+
+@pytest.mark.integration
+def test_delete_removes_only_the_items_of_files_that_are_gone(sales, tmp_path, run):
+    files = {"changed": b"1", "gone/deep/a": b"a", "link": b"l", "large": b"s", "linked/a": b"a", "same": b"s"}
+    source = write_files(tmp_path / "source", files)
+    assert imported(sales, source) == {"posted": 6}
+    shutil.rmtree(source / "gone")
+    shutil.rmtree(source / "linked")
+    (source / "link").unlink()
+    for name in ("link", "linked"):
+        (source / name).symlink_to("nowhere")
+    os.truncate(source / "large", MAX_BODY_BYTES + 1)
+    write_files(source, {"changed": b"2"})
+    command = ("import", str(source), "--as", "files", "--store", "PFS1", "--folder", "/Sales", "--lake", str(tmp_path / "lake"))
+    output = run(*command, "--now", AT, "--delete", "--json", code=1, stderr="large (larger than 64 MiB)")
+    assert json.loads(output) == {
+        "kind": "import",
+        "posted": 0,
+        "modified": 1,
+        "known": 1,
+        "missing": 1,
+        "deleted": 1,
+        "unkept": 3,
+    }
+    sales.round(f"{DAY}00:02:00Z")
+    assert {name: value and value[0] for name, value in exported(sales, tmp_path / "out").items()} == {
+        "first": b"first", "changed": b"2", "link": b"l", "large": b"s", "linked": None, "linked/a": b"a", "same": b"s",
+        "gone": None, "gone/deep": None,
+    }  # fmt: skip
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("with_rounds", [False, True])
+def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds):
+    source, times = tmp_path / "source", (START + timedelta(minutes=minute) for minute in range(1, 60))
+
+    def again(**options):
+        at = next(times) if with_rounds else AT
+        counts = imported(sales, source, at=at, **options)
+        if with_rounds:
+            sales.round(at)
+        return counts
+
+    write_files(source, {"sub/a": b"one"})
+    assert again() == {"posted": 1}
+    assert again() == {"known": 1}
+    write_files(source, {"sub/a": b"two"})  # the same size and time
+    assert again() == {"modified": 1}
+    write_files(source, {"sub/a": b"one"})
+    assert again() == {"modified": 1}
+    write_files(source, {"sub/a": b"one"}, MTIME - MTIME % 10**9)
+    assert again() == {"known": 1}
+    write_files(source, {"sub/a": b"one"}, MTIME + 1)
+    assert again() == {"modified": 1}
+    (source / "sub" / "a").unlink()
+    assert again() == {"missing": 1}
+    assert again(delete=True) == {"missing": 1, "deleted": 1}
+    assert again(delete=True) == {}
+    write_files(source, {"sub/a": b"one"}, MTIME + 1)
+    assert again() == {"posted": 1}
+    sales.round(f"{DAY}01:00:00Z")
+    items = sales.items("PFS1", "/Sales/sub").collect()
+    assert sorted((row["item"] == "PFS1:1", row["deleted"]) for row in items) == [(False, False), (True, True)]
+    assert max(row["cn"] for row in items) == 6
+    assert exported(sales, tmp_path / "out", folder="/Sales/sub") == {"a": (b"one", MTIME + 1)}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("cache_rows", ["100000", "0"])
+def test_export_with_suffixes_is_known_when_imported(sales, tmp_path, monkeypatch, cache_rows):
+    source = write_files(tmp_path / "source", TREE)
+    for name in ("a.txt", "a.txt", "a (PFS1-3).txt", "../x", "", None, "Docs", "x" * 300, "x" * 301, "nul\0"):
+        sales.post("PFS1", "/Sales", repr(name), name, {"owner": "me"}, at=AT)
+    sales.post("PFS1", "/Sales", b"Subject: readme\n\n", "readme", {"subject": "readme"}, at=AT)
+    monkeypatch.setenv(limits.CACHE_VARIABLE, cache_rows)
+    assert imported(sales, source) == {"posted": 12}
+    sales.round(f"{DAY}00:02:00Z")
+    out = tmp_path / "out"
+    tree = exported(sales, out)
+    posted = int((START + timedelta(minutes=1)).timestamp()) * 10**9
+    assert tree["a.txt"] == tree["a (PFS1-3, 2).txt"] == (b"'a.txt'", posted)
+    assert (tree["readme"], tree["readme (PFS1-12)"][0]) == ((b"lower", MTIME), b"Subject: readme\n\n")
+    assert {"a (PFS1-3).txt", "..%2Fx", "unnamed", "PFS1:7", "Docs (PFS1-8)", "x" * 255, "nul%00"} < tree.keys()
+    assert imported(sales, out, delete=True) == {"known": 24}
+    assert imported(sales, source, delete=True) == {"known": 12}
+
+    write_files(out, {"a (PFS1-3, 2).txt": b"edited"})
+    (out / "Büro").rename(out / "Bu\u0308ro")
+    (out / ("é" * 125 + ".long")).unlink()
+    assert imported(sales, out, at=f"{DAY}00:03:00Z") == {"modified": 1, "known": 22, "missing": 1}
+    sales.round(f"{DAY}00:04:00Z")
+    assert exported(sales, tmp_path / "later") == tree | {"a (PFS1-3, 2).txt": (b"edited", MTIME)}
+    assert exported(sales, tmp_path / "earlier", as_of=f"{DAY}00:02:00Z") == tree
+    [row] = sales.items("PFS1", "/Sales").where("item = 'PFS1:3'").collect()
+    assert (row["name"], [each["name"] for each in row["properties"]]) == ("a.txt", ["mtime_ns", "owner"])
+
+
+@pytest.mark.exhaustive
+def test_concurrent_imports_at_two_hosts_lose_nothing(sites, tmp_path, spark):
+    redmond, paris = sites["redmond"], sites["paris"]
+    here, there = (write_files(tmp_path / name, {"plan.txt": b"first", "notes": b"old"}) for name in ("here", "there"))
+    imported(redmond, here, at=sites.now)
+    sites.settle()
+    write_files(here, {"plan.txt": b"redmond", "both": b"r", "dir/a": b"r"})
+    write_files(there, {"plan.txt": b"paris", "both": b"p", "dir/a": b"p", "notes": b"new"})
+    imported(redmond, here, at=sites.now + timedelta(seconds=1))
+    imported(paris, there, "PFS2", at=sites.now + timedelta(seconds=2))
+    sites.step("paris")
+    with sites.unreachable("paris"):
+        sites.step("redmond")
+    paris = sites["paris"]
+    sites.settle()
+    differences = {}
+    assert imported(redmond, here, at=sites.now, delete=True, per_file=differences.__setitem__) == {"known": 4}
+    assert differences == {"/Sales/plan.txt": "outdated", "/Sales/notes": "outdated"}
+    out = tmp_path / "out"
+    tree = exported(paris, out, "PFS2")
+    assert {name: value[0] for name, value in tree.items() if value} == {
+        "plan.txt": b"paris", "plan (conflict PFS1-4).txt": b"redmond", "both": b"r", "both (PFS2-1)": b"p", "notes": b"new",
+        "dir/a": b"r", "dir (PFS2-1)/a": b"p",
+    }  # fmt: skip
+    assert imported(paris, out, "PFS2", at=sites.now, delete=True) == {"known": 7}
+
+    spark.sql(f"DELETE FROM {paris._context.tables.name('content')} WHERE body = cast('redmond' as binary)")
+    skipped = {}
+    assert tree.keys() - exported(paris, tmp_path / "partial", "PFS2", left_out=skipped.__setitem__).keys() == {
+        "plan (conflict PFS1-4).txt"
+    }
+    assert "lacks the body of the conflicting version PFS1:4" in skipped["PFS1:2"]
+    write_files(out, {"plan.txt": b"merged"})
+    assert imported(paris, out, "PFS2", at=sites.now) == {"modified": 1, "known": 6}
+    sites.step("paris")
+    assert imported(paris, out, "PFS2", at=sites.now, delete=True) == {"known": 7}
+
+
+@pytest.mark.exhaustive
+def test_commands_report_a_dry_run_and_an_export(sales, tmp_path, run):
+    source = write_files(tmp_path / "source", {"new/a": b"a", "first": b"changed"})
+    place = ("--store", "PFS1", "--folder", "/Sales", "--lake", str(tmp_path / "lake"))
+    command, version = ("import", str(source), "--as", "files", *place), sales._context.version()
+    assert run(*command, "--dry-run").splitlines() == [
+        "changed   /Sales/first", "new       /Sales/new/a", "Would import 1 new and 1 changed file into /Sales.",
+    ]  # fmt: skip
+    first, *_ = run(*command, "--dry-run", "--json").splitlines()
+    assert json.loads(first) == {"kind": "import_file", "path": "/Sales/first", "status": "changed"}
+    assert sales._context.version() == version
+    run(*command, "--now", AT)
+    (source / "new" / "a").unlink()
+    assert "Found 1 item whose file is missing" in run(*command, stderr="Missing: /Sales/new/a")
+    run("import", str(source), *place, "--delete", code=2, stderr="Add --as files")
+    run(*command, str(source), code=2, stderr="takes one directory")
+    run(*command, "--include-deleted", code=2, stderr="applies only to mail")
+    assert json.loads(run("export", str(tmp_path / "out"), "--form", "files", *place, "--json")) == {
+        "kind": "export", "mails": 1, "files": 1, "target": str(tmp_path / "out"), "skipped_folders": 0,
+    }  # fmt: skip
+
+
+@pytest.mark.exhaustive
+def test_failures_change_nothing(sales, tmp_path, monkeypatch):
+    sales.folder_create("PFS1", "/Sales/away", ["PFS2"], at=AT)
+    source, version = write_files(tmp_path / "source", {"away/a": b"a", "new/b": b"b"}), sales._context.version()
+    with pytest.raises(RefusedError, match="no replica of /Sales/away"):
+        imported(sales, source)
+    shutil.rmtree(source / "away")
+    hash_files = reading.hash_files
+
+    def on_another_machine(batches):
+        for batch in hash_files(
+            each.set_column(1, "path", pc.replace_substring(each["path"], b"source", b"absent")) for each in batches
+        ):
+            yield batch.set_column(1, "path", pc.replace_substring(batch["path"], b"absent", b"source"))
+
+    with monkeypatch.context() as patch, pytest.raises(UsageError, match=r"The executors cannot read .*new/b"):
+        patch.setattr(reading, "hash_files", on_another_machine)
+        imported(sales, source)
+    assert sales._context.version() == version
+
+
+@pytest.mark.exhaustive
+def test_file_that_vanishes_during_the_import_is_listed(sales, tmp_path):
+    source, skipped = write_files(tmp_path / "source", {"a": b"a", "b": b"b"}), {}
+    counts = imported(sales, source, per_file=lambda *_: (source / "a").unlink(missing_ok=True), left_out=skipped.__setitem__)
+    assert (counts, skipped) == ({"posted": 1, "unkept": 1}, {str(source / "a"): "unreadable: No such file or directory"})
+
+
+@pytest.mark.exhaustive
+def test_export_keeps_its_order_across_pages_and_uses_any_intact_body(sales, tmp_path, spark, monkeypatch):
+    bodies = [b"%d\n" % number * (3000 if number % 7 == 0 else 1) for number in range(40)]
+    sales.submit(spark.createDataFrame([(body,) for body in bodies], "body binary"), "PFS1", "/Sales", at=AT)
+    sales.round(AT)
+    content = sales._context.tables.name("content")
+    spark.sql(
+        f"INSERT INTO {content} SELECT hash, X'00', envelope, size, at + INTERVAL 1 DAY FROM {content} WHERE body = X'310A'"
+    )
+    monkeypatch.setattr("pfspark.query.body_stream.PAGE_BYTES", 5000)
+    monkeypatch.setattr("pfspark.query.body_stream.BROADCAST_ROWS", 10)
+    sales.export_mail("PFS1", "/Sales", tmp_path / "mbox")
+    lines = (tmp_path / "mbox").read_bytes().splitlines(keepends=True)
+    assert b"".join(line for line in lines if line[:1].isdigit()) == b"".join(bodies)
+    spark.sql(f"DELETE FROM {content} WHERE body = X'310A'")
+    with pytest.raises(LakeError, match="PFS1:3 does not match its hash"):
+        sales.export_files("PFS1", "/Sales", tmp_path / "out")
+    assert not (tmp_path / "out").exists()
+
+
+THROUGH_CONNECT = """
+import json, sys, uuid
+from pathlib import Path
+from pfspark import Lake
+from pfspark.spark.session import open_session
+from tests.support.documents import write_files
+from tests.support.lakes import DAY, two_stores
+source, at = Path(sys.argv[1]), f"{DAY}00:00:00Z"
+with Lake.create(f"spark_catalog.documents_{uuid.uuid4().hex}", open_session()) as lake:
+    two_stores(lake)
+    counts = [lake.import_files(source, "PFS1", "/Sales", at=at)]
+    (source / "gone").unlink()
+    write_files(source, {"Büro/a.txt": b"changed"})
+    counts.append(lake.import_files(source, "PFS1", "/Sales", at=at, delete=True))
+    lake.round(f"{DAY}00:01:00Z")
+    lake.export_files("PFS1", "/Sales", sys.argv[2], recursive=True)
+    counts.append(lake.import_files(sys.argv[2], "PFS1", "/Sales", delete=True))
+    print(json.dumps([{name: count for name, count in each.items() if count} for each in counts]))
+"""
+
+
+@pytest.mark.exhaustive
+def test_catalog_lake_through_connect(service, tmp_path):
+    source = write_files(tmp_path / "source", {"Büro/a.txt": b"a", "\udcff": b"", "gone": b"g", "empty": None})
+    done = python(THROUGH_CONNECT, str(source), str(tmp_path / "out"), cwd=ROOT, SPARK_REMOTE=service)
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout.splitlines()[-1]) == [
+        {"posted": 3}, {"modified": 1, "known": 1, "missing": 1, "deleted": 1}, {"known": 3},
+    ]  # fmt: skip
+    assert contents(tmp_path / "out") == contents(source) | {"first": (b"first", int(START.timestamp()) * 10**9)}
