@@ -14,6 +14,7 @@ from pfspark import mail
 from pfspark.lake.context import LakeContext
 from pfspark.model import edit_ids
 from pfspark.model.constants import HIERARCHY, Action
+from pfspark.spark.runtime.tuning import local_iterator
 
 CHUNK_ROWS = 10_000
 
@@ -82,4 +83,4 @@ def _lookup(
     matching = snapshot.read(table).join(keys, F.col(key).eqNullSafe(F.col("wanted")), "left_semi")
     for name, value in equal.items():
         matching = matching.where(F.col(name) == value)
-    yield from (row.asDict() for row in matching.select(key, *columns).toLocalIterator())
+    yield from (row.asDict() for row in local_iterator(matching.select(key, *columns)))

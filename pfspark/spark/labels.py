@@ -30,6 +30,11 @@ def prefix() -> str:
     return _PREFIX.get()
 
 
+def streaming_query_id(spark: SparkSession) -> str | None:
+    """Return the ID with which a streaming query labels this thread's jobs. Spark Connect does not provide it."""
+    return spark.sparkContext.getLocalProperty("sql.streaming.queryId") if hasattr(spark, "sparkContext") else None
+
+
 @contextmanager
 def labelled(spark: SparkSession, label: str) -> Iterator[None]:
     """Label the jobs that this thread starts. Spark Connect has no job descriptions, so the label is a job tag there."""

@@ -6,14 +6,14 @@ import logging
 from functools import partial
 from typing import Any
 
-from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql import DataFrame
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.submission.bulk import Batch, submit_batch, writable_org
 from pfspark.model.units import counted
 from pfspark.spark.conversion import Session
-from pfspark.spark.small import is_classic
+from pfspark.spark.labels import streaming_query_id
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
@@ -40,7 +40,9 @@ class Sink:
         """Submit a micro-batch, unless it is a replay."""
         if self._context is None:
             self._context = LakeContext(Tables.open(self._session or batch.sparkSession, self._where), ahead=self._ahead)
-        identity = Batch(f"stream:{self._app_id}:{number}", _query_id(batch.sparkSession), partial(self._check_replay, number))
+        identity = Batch(
+            f"stream:{self._app_id}:{number}", streaming_query_id(batch.sparkSession), partial(self._check_replay, number)
+        )
         try:
             submit_batch(self._context, batch, self._store, self._folder, identity, org=self._org, at=self._at)
         finally:
@@ -55,8 +57,3 @@ class Sink:
                 "deterministic, skip this micro-batch (see `pfspark docs dataframes`)."
             )
         logger.warning("Micro-batch %d of app_id %r is skipped because it was submitted before.", number, self._app_id)
-
-
-def _query_id(spark: SparkSession) -> str | None:
-    """Return the ID of the streaming query that runs this thread. Spark Connect does not provide it."""
-    return spark.sparkContext.getLocalProperty("sql.streaming.queryId") if is_classic(spark) else None
