@@ -9,7 +9,7 @@ pytest --bench -s tests/bench/test_hosts.py [-k 100k] [--bench-items 2000] [--be
 - PostgreSQL (Debian's `postgresql`): see `tests.support.postgres.replicate`.
 - Dovecot (Debian's `dovecot-core`): see `tests.support.dovecot.sync`. It is slow, so it fills only one target.
 
-PostgreSQL and Dovecot call fsync. Delta on a local disk does not.
+All contenders except the bare copy call fsync.
 """
 
 from __future__ import annotations
