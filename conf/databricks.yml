@@ -248,3 +248,5 @@ targets:
               job_cluster_key: pfspark
             - task_key: losing_a_site
               job_cluster_key: pfspark
+            - task_key: dataframes_and_mail
+              job_cluster_key: pfspark
