@@ -6,7 +6,7 @@ import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
-from itertools import chain, islice
+from itertools import chain
 from typing import Any
 
 import pyarrow as pa
@@ -29,9 +29,7 @@ from pfspark.query.documents import DIRECTORIES, ITEMS, Status, compare, current
 from pfspark.spark import limits
 from pfspark.spark.conversion import struct
 from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.spark.runtime.file_systems import executors_are_local
 from pfspark.spark.runtime.tuning import max_tasks
 
 ArrowFunction = Callable[[Iterable[pa.RecordBatch]], Iterator[pa.RecordBatch]]
@@ -52,7 +50,7 @@ class DocumentImport:
         post = {"org": org, "store": store, "folder": root, "action": Action.POST, "properties": None}
         check_edit(context, post, folder)
         self._evaluator = context.current().evaluator
-        listed = _spooled(self._evaluator, _entries(tree))
+        listed = self._evaluator.spooled(_entries(tree), reading.LISTED)
         hashed = self._read(listed, reading.hash_files, reading.HASHED, returns_bodies=False)
 
         self._view = start_batch(context, org, store, [root]).view
@@ -129,7 +127,7 @@ class DocumentImport:
             return Relation.empty(struct(schema))
         spark, [sizes] = self._evaluator.spark, self._evaluator.collect(_sizes(files.node)).to_pylist()
         tasks = 1 + max(sizes["files"] // TASK_FILES, sizes["bytes"] // limits.MAX_BYTES)
-        if returns_bodies and executors_are_local(spark):
+        if returns_bodies:
             tasks = min(tasks, max_tasks(spark, sizes["largest"]) or tasks)
 
         def arranged(rows: DataFrame) -> DataFrame:
@@ -175,14 +173,6 @@ def _entries(tree: Tree) -> Iterator[Mapping[str, Any]]:
         yield file._asdict()
     for each in tree.skipped:
         yield {"directory": each.directory, "path": each.path, "size": 0, "problem": each.reason}
-
-
-def _spooled(evaluator: Evaluator, rows: Iterator[Mapping[str, Any]]) -> Relation:
-    """Collect the listing. Each full page moves to the executors before the next one is read."""
-    listed = Relation.empty(struct(reading.LISTED))
-    while not (page := Relation.of(islice(rows, PAGE_ROWS), reading.LISTED)).is_empty:
-        listed = listed.union(evaluator.spilled(page) if page.count == PAGE_ROWS else page)
-    return listed
 
 
 @rule("files bigint, bytes bigint, largest bigint")

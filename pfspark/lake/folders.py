@@ -6,7 +6,7 @@ import difflib
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from itertools import chain, islice
+from itertools import chain
 from typing import Any
 
 from pyspark.sql import DataFrame
@@ -30,9 +30,8 @@ from pfspark.query.item_lookup import SUGGESTED_NAMES
 from pfspark.replication.loading import scan
 from pfspark.rules import items
 from pfspark.rules import state as state_rules
-from pfspark.spark import limits
 from pfspark.spark.conversion import schema_of
-from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
+from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 
 logger = logging.getLogger(__name__)
@@ -202,7 +201,7 @@ class Folders:
         )  # fmt: skip
         creation, evaluator = next(rows), context.current().evaluator
         check_edit(context, creation, "")
-        edits = _spooled(evaluator, chain([creation], rows))
+        edits = evaluator.spooled(chain([creation], rows), schema_of("edits"))
         edits_with_bodies = edits.frame(evaluator.spark).where("hash is not null")
         bodies = content.join(edits_with_bodies.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
         missing = edits_with_bodies.join(bodies.select("hash"), "hash", "left_anti")
@@ -345,20 +344,6 @@ def ensure_folders(
     name_warnings.check_folders(created, existing)
     submit_batch(context, batch, at)
     return refs
-
-
-def _spooled(evaluator: Evaluator, rows: Iterator[dict[str, Any]]) -> Relation:
-    """Collect edit rows for a single commit. To bound driver memory, only the first page stays on the driver."""
-    schema = schema_of("edits")
-    edits = Relation.of(list(islice(rows, PAGE_ROWS)), schema)
-
-    def spool(page: list[dict[str, Any]]) -> Relation:
-        materialized = evaluator.materializer.keep(Relation.of(page, schema).frame(evaluator.spark))
-        return Relation(lambda _spark: materialized.frame, schema=schema, count=materialized.rows, scratch=[materialized])
-
-    while page := list(islice(rows, limits.MAX_ROWS)):
-        edits = edits.union(spool(page))
-    return edits
 
 
 def _basename(path: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from threading import Lock
 from typing import Any, cast
 
@@ -11,6 +12,7 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
+from pfspark.spark import limits
 from pfspark.spark.arrow_keys import semi_join
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer, fetch_if_small
 from pfspark.spark.conversion import Session
@@ -97,6 +99,13 @@ class Evaluator:
         return Relation(
             lambda _spark: materialized.frame, schema=relation.schema, count=materialized.rows, scratch=[materialized]
         )
+
+    def spooled(self, rows: Iterator[Mapping[str, Any]], schema: StructType | str) -> Relation:
+        """Collect any number of rows that the driver produces. Only the first page stays there."""
+        collected = Relation.of(list(islice(rows, PAGE_ROWS)), schema)
+        while page := list(islice(rows, limits.MAX_ROWS)):
+            collected = collected.union(self.spilled(Relation.of(page, schema)))
+        return collected
 
     def cache_if_small(self, relation: Relation) -> Relation:
         """Return a lazy relation as cached rows if it is within the limits, and unchanged otherwise."""

@@ -23,7 +23,6 @@ from pfspark.model.units import MAX_AHEAD, counted
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.spark.runtime.file_systems import executors_are_local
 from pfspark.spark.runtime.requirements import validate_session
 from pfspark.spark.runtime.tuning import max_tasks
 
@@ -82,10 +81,10 @@ def submit(
                 "submit new data, use a new batch_id.", batch_id, counted(different, "row"),
             )  # fmt: skip
 
-    return submit_batch(context, df, store, folder, Batch(batch_id, None, warn), org=org, at=at)
+    return submit_rows(context, df, store, folder, Batch(batch_id, None, warn), org=org, at=at)
 
 
-def submit_batch(
+def submit_rows(
     context: LakeContext, df: DataFrame, store: str, folder: str | None, batch: Batch, *, org: str | None, at: When
 ) -> SubmitResult:
     """Evaluate a DataFrame once, validate its rows, and commit those that are new."""
@@ -171,7 +170,7 @@ def commit(context: LakeContext, edits: Relation, bodies: Relation, *, keys: Dat
 
 def _limited(evaluator: Evaluator, bodies: Relation, largest_body: int) -> DataFrame:
     frame = evaluator.frame(bodies)
-    tasks = max_tasks(evaluator.spark, largest_body) if executors_are_local(evaluator.spark) else None
+    tasks = max_tasks(evaluator.spark, largest_body)
     return frame.coalesce(tasks) if tasks else frame
 
 

@@ -10,7 +10,7 @@ from pyspark.sql import DataFrame
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.submission.bulk import Batch, submit_batch, writable_org
+from pfspark.lake.submission.bulk import Batch, submit_rows, writable_org
 from pfspark.model.units import counted
 from pfspark.spark.conversion import Session
 from pfspark.spark.labels import streaming_query_id
@@ -44,7 +44,7 @@ class Sink:
             f"stream:{self._app_id}:{number}", streaming_query_id(batch.sparkSession), partial(self._check_replay, number)
         )
         try:
-            submit_batch(self._context, batch, self._store, self._folder, identity, org=self._org, at=self._at)
+            submit_rows(self._context, batch, self._store, self._folder, identity, org=self._org, at=self._at)
         finally:
             self._context.runner.release_scratch()
 

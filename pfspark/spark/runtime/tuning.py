@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from pfspark.spark.runtime.file_systems import executors_are_local
 from pfspark.spark.small import INTERPRETED, child_session, is_classic
 
 if TYPE_CHECKING:
@@ -62,7 +63,12 @@ def local_iterator(frame: DataFrame) -> Iterator[Row]:
 
 
 def max_tasks(spark: SparkSession, largest_body: int) -> int | None:
-    """Return how many tasks with bodies of this size fit into the heap of a local master, or None if all its threads do."""
+    """Return how many tasks with bodies of this size fit into the heap of a local master, or None if all its threads do.
+
+    Other executors have their own memory, so they get no limit.
+    """
+    if not executors_are_local(spark):
+        return None
     jvm: Any = spark._jvm
     runtime = jvm.java.lang.Runtime.getRuntime()
     threads = re.match(r"local\[(\d+)", spark.sparkContext.master or "")
