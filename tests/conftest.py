@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
-from pfspark.spark import prepared
+from pfspark.spark import prepared, small
 from pfspark.spark.session import open_session
 from pfspark.storage import delta_rs
 from tests.support.connect import server, service
@@ -157,6 +157,7 @@ def spark() -> Iterator[SparkSession]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 3 * prepared.CAPACITY)
         session = open_session(lasting=True, memory="5g")
+        small.enable_plan_cache(session)  # so that no test counts the jobs of the self-check
         remember_results(patch, session)
         yield session
         session.stop()

@@ -4,7 +4,7 @@ Most of the time of a small step goes into building, analyzing and optimizing it
 Spark has no prepared statement with table parameters, so this module makes one: each input is an RDD with one partition, whose
 content is replaced before the result is collected again. Every run is an ordinary Spark job.
 
-This relies on private JVM API. It runs only in a local session that pfspark started, on the Spark version it is tested with.
+This relies on private JVM API. `plan_reuse` decides whether it runs.
 """
 
 from __future__ import annotations
@@ -30,9 +30,12 @@ SETTINGS = {
     # Every Arrow input becomes an RDD, whose rows the optimizer cannot copy into the plan.
     "spark.sql.execution.arrow.localRelationThreshold": "0",
     "spark.sql.exchange.reuse": "false",  # a reused exchange cannot be removed
+    "spark.sql.maxPlanStringLength": str(2**31 - 16),  # the default: `repeatable_query` looks for operators in that text
 }
 CAPACITY = 300
 """Plans to keep, at up to about 2 MB of JVM heap each. The least recently used one is dropped first."""
+FULL_CAPACITY_HEAP = 1700 << 20
+"""A smaller driver heap, such as Spark's default of 1 GB, holds proportionally fewer plans."""
 KEPT_INPUT_BYTES = 16 << 10
 """An input up to this size stays in its plan between runs, because the next run often has the same rows."""
 
@@ -57,7 +60,7 @@ class PlanCache:
         rows = plan.collect(step)
         with self._lock:
             self._plans[key] = plan
-            if len(self._plans) > CAPACITY:
+            if len(self._plans) > CAPACITY * min(1, self._jvm.heap / FULL_CAPACITY_HEAP):
                 self._plans.popitem(last=False)
         return rows
 
@@ -68,6 +71,7 @@ class _Jvm:
     def __init__(self, spark: SparkSession) -> None:
         jvm: Any = spark._jvm
         self.spark = spark
+        self.heap: int = jvm.java.lang.Runtime.getRuntime().maxMemory()
         self.empty_list = jvm.PythonUtils.toSeq([])
         self.from_arrow = jvm.PythonSQLUtils.toDataFrame
         self.queries = QueryFactory(spark)

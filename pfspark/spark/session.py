@@ -25,7 +25,6 @@ from pfspark.spark.runtime.quiet_logging import LOGGERS, suppress_error_logs
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS, prepare_session, require_arrow
 from pfspark.spark.runtime.temp_dirs import all_exist, create_temp_dir, sweep
 from pfspark.spark.runtime.tuning import SMALL_SETTINGS
-from pfspark.spark.small import enable_plan_cache
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -279,9 +278,7 @@ def _start(settings: dict[str, str], log: Path) -> SparkSession:
         context._accumulatorServer.handle_error = lambda *_: None  # type: ignore[method-assign]
         for key in CALL_SITE:
             context.setLocalProperty(key, settings["spark.app.name"])
-        spark = SparkSession.builder.getOrCreate()
-        enable_plan_cache(spark)
-        return spark
+        return SparkSession.builder.getOrCreate()
     except (PySparkException, Py4JError) as error:
         log_tail = last_lines(log.read_text() or str(error))
         raise SparkStartError(f"Spark did not start. Check the end of its log:\n{log_tail}") from error

@@ -6,7 +6,6 @@ session that shares the SparkContext and has its own SQL settings. The settings 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from threading import Lock
@@ -17,7 +16,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
     from pyspark.sql import SparkSession
 
-    from pfspark.spark.prepared import PlanCache
     from pfspark.spark.step import Step
 
 SKIPPED_RULES = (
@@ -65,27 +63,44 @@ SINGLE_PARTITION = {
     "spark.sql.execution.arrow.useLargeVarTypes": "false",
 }
 
-_CHILDREN: WeakKeyDictionary[SparkSession, SparkSession] = WeakKeyDictionary()
-_PLAN_CACHES: WeakKeyDictionary[SparkSession, PlanCache] = WeakKeyDictionary()
+
+class _Children:
+    """The child sessions and prepared plans of a SparkContext. Its sessions share them, because a child has its own settings."""
+
+    def __init__(self, spark: SparkSession) -> None:
+        from pfspark.spark import plan_reuse, prepared  # import PySpark, which `session` must be able to report as missing
+
+        self.context = spark.sparkContext
+        # Holds no reference to `spark`, which would keep its key in `_CHILDREN` alive.
+        self._for_small_steps = child_session(spark, SINGLE_PARTITION)
+        self._others: dict[frozenset[tuple[str, str]], SparkSession] = {}
+        self.reuse = plan_reuse.PlanReuse(lambda: self.session(SINGLE_PARTITION | prepared.SETTINGS), self._collect)
+
+    def session(self, settings: Mapping[str, str]) -> SparkSession:
+        with _LOCK:
+            if (key := frozenset(settings.items())) not in self._others:
+                self._others[key] = child_session(self._for_small_steps, settings)
+            return self._others[key]
+
+    def _collect(self, step: Step) -> pa.Table:
+        return _collect(self._for_small_steps, step)
+
+
+_CHILDREN: WeakKeyDictionary[SparkSession, _Children] = WeakKeyDictionary()
+_ACTIVE_AT_ENTRY: list[SparkSession | None] = []
+"""One entry for each open `keeping_active_session` block: the session that was active before the earliest of them."""
 _LOCK = Lock()
 
 
 def collect(spark: SparkSession, step: Step) -> pa.Table:
     """Run a small step as one Spark job and return its rows."""
-    if spark in _PLAN_CACHES:
-        return _PLAN_CACHES[spark].collect(step)
-    session = _session_for_small_steps(spark)
-    return step.build([each.frame(session) for each in step.inputs]).toArrow()
+    return _children(spark).reuse.collect(spark, step) if is_classic(spark) else _collect(spark, step)
 
 
 def enable_plan_cache(spark: SparkSession) -> None:
-    """Reuse the physical plans of small steps. This uses private JVM API: call it only for a session that pfspark started."""
-    from pfspark.spark import prepared  # imports PySpark, which `session` must be able to report as missing
-
-    if spark.version.startswith(prepared.SPARK_VERSION):
-        _PLAN_CACHES[spark] = prepared.PlanCache(child_session(spark, SINGLE_PARTITION | prepared.SETTINGS))
-    else:
-        logging.getLogger(__name__).info("Plans are not reused: Spark %s is not %sx.", spark.version, prepared.SPARK_VERSION)
+    """Run the checks that enable plan reuse in a classic session now. Otherwise its first small step runs them."""
+    with keeping_active_session():
+        _children(spark).reuse.start(spark)
 
 
 def is_classic(spark: SparkSession) -> bool:
@@ -95,10 +110,19 @@ def is_classic(spark: SparkSession) -> bool:
 
 def child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:
     """Create a session with the given SQL settings on the SparkContext of `spark`."""
+    from pyspark import RDD
+
+    to_frame = RDD.toDF
     child = spark.newSession()
+    RDD.toDF = to_frame  # type: ignore[method-assign]  # PySpark binds it to the newest session
     for name, value in settings.items():
         child.conf.set(name, value)
     return child
+
+
+def shared_child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:
+    """Return the child session with the given SQL settings, creating it on first use."""
+    return _children(spark).session(settings)
 
 
 @contextmanager
@@ -106,17 +130,24 @@ def keeping_active_session() -> Iterator[None]:
     """Restore the active session afterwards, because `createDataFrame` on a child session makes the child the active one."""
     from pyspark.sql import SparkSession
 
-    active = SparkSession._activeSession
+    with _LOCK:  # while another thread is in such a block, the active session may be a child
+        _ACTIVE_AT_ENTRY.append(_ACTIVE_AT_ENTRY[0] if _ACTIVE_AT_ENTRY else SparkSession._activeSession)
     try:
         yield
     finally:
-        SparkSession._activeSession = active or SparkSession._instantiatedSession
+        with _LOCK:
+            SparkSession._activeSession = _ACTIVE_AT_ENTRY.pop() or SparkSession._instantiatedSession
 
 
-def _session_for_small_steps(spark: SparkSession) -> SparkSession:
-    if not is_classic(spark):
-        return spark
+def _collect(session: SparkSession, step: Step) -> pa.Table:
+    return step.build([each.frame(session) for each in step.inputs]).toArrow()
+
+
+def _children(spark: SparkSession) -> _Children:
     with _LOCK:
         if spark not in _CHILDREN:
-            _CHILDREN[spark] = child_session(spark, SINGLE_PARTITION)
+            shared = next((each for each in _CHILDREN.values() if each.context is spark.sparkContext), None)
+            if shared is None:  # only one context runs at a time, but users may still hold sessions of stopped ones
+                _CHILDREN.clear()
+            _CHILDREN[spark] = shared or _Children(spark)
         return _CHILDREN[spark]

@@ -38,8 +38,10 @@ def run_script(script, *arguments, **environment):
 
 
 ON_CLUSTER = """
-import os, signal, sys, threading, time
+import gc, os, signal, sys, threading, time, weakref
 from pathlib import Path
+from pyspark.sql import SparkSession
+from pfspark.spark import small
 from tests.support import cluster, processes
 
 lake = Path(sys.argv[1])
@@ -52,7 +54,14 @@ def kill_executor_in_first_round():
 
 threading.Thread(target=kill_executor_in_first_round, daemon=True).start()
 cluster.run_backfill(lake, spark)
+plans = weakref.ref(small._CHILDREN[spark].reuse.cache)  # None, which is an error, if plans are not reused
 spark.stop()
+
+restarted = SparkSession.builder.master("local[1]").config("spark.eventLog.enabled", "false").getOrCreate()
+small.enable_plan_cache(restarted)
+gc.collect()
+assert small._CHILDREN[restarted].reuse.cache and plans() is None
+restarted.stop()
 """
 
 

@@ -1,15 +1,22 @@
 """Small steps give the same rows with and without prepared plans, and never return rows of an earlier run."""
 
+import gc
+from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
+from weakref import WeakKeyDictionary, ref
+
 import pyarrow as pa
 import pytest
+from pyspark import RDD
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 
+from pfspark.errors import SparkStartError
 from pfspark.rules.dataframe_ops import materialized
-from pfspark.spark import prepared
+from pfspark.spark import plan_reuse, prepared, small
 from pfspark.spark.conversion import arrow, rows_of, schema_of, struct
-from pfspark.spark.dag import RULES, rule, source
+from pfspark.spark.dag import RULES, node, rule, source
 from pfspark.spark.relation import Relation
 from tests.spark.test_spill import CHANGES, sorted_rows
 from tests.support.frames import collected
@@ -29,9 +36,9 @@ def isolated(spark, monkeypatch):
         del RULES[name]
 
 
-@pytest.fixture(params=["own", "supplied"])
+@pytest.fixture(params=["reused", "planned again"])
 def session(request, spark):
-    return spark if request.param == "own" else spark.newSession()
+    return spark if request.param == "reused" else small.child_session(spark, {plan_reuse.SETTING: "false"})
 
 
 def numbers(*values):
@@ -151,11 +158,109 @@ def test_filters_share_one_probe_and_empty_branches_are_skipped(session):
     ]
 
 
-def test_supplied_session_keeps_its_settings_and_prepares_no_plans(spark, monkeypatch):
-    monkeypatch.delattr(prepared, "_Plan")
-    monkeypatch.delattr(prepared, "_Jvm")
-    supplied, active = spark.newSession(), SparkSession.getActiveSession()
-    settings = supplied.conf.getAll
-    assert run(supplied, materialized(LEFT), numbers(1)) == [1]
-    assert supplied.conf.getAll == settings
+@pytest.fixture
+def supplied(spark, monkeypatch):
+    """A session whose context has not run a small step yet."""
+    monkeypatch.setattr(small, "_CHILDREN", WeakKeyDictionary())
+    return small.child_session(spark, {})
+
+
+def count_builds(session, runs=2):
+    """Run a new rule on different rows, check the results, and return how often its plan was built."""
+    builds = []
+
+    @rule(like="rows")
+    def doubled(rows):
+        builds.append(1)
+        return rows.selectExpr("2 * n as n")
+
+    for n in range(runs):
+        assert run(session, doubled(LEFT), numbers(n)) == [2 * n]
+    del RULES[node(doubled(LEFT)).rule.name]
+    return len(builds)
+
+
+def test_supplied_session_reuses_plans_unless_switched_off_and_is_not_changed(supplied, caplog):
+    caplog.set_level("INFO", plan_reuse.__name__)
+    before = supplied.conf.getAll, SparkSession.getActiveSession(), RDD.toDF
+    assert count_builds(supplied) == 1
+    supplied.conf.set(plan_reuse.SETTING, "False")
+    assert count_builds(supplied) == 2
+    assert caplog.messages == [f"Plans are not reused: {plan_reuse.SETTING} is false."]
+    supplied.conf.set(plan_reuse.SETTING, "of")
+    with pytest.raises(SparkStartError, match=r"'of'\. Set it to true or false"):
+        count_builds(supplied)
+    supplied.conf.unset(plan_reuse.SETTING)
+    assert count_builds(supplied) == 1
+    assert (supplied.conf.getAll, SparkSession.getActiveSession(), RDD.toDF) == before
+
+
+def bind_only_once(parameter, rows, bind=prepared._Parameter.bind):
+    if not parameter._bound:
+        bind(parameter, rows)
+
+
+def call_missing_method(parameter, _rows):
+    parameter._empty_list.noSuchMethod()
+
+
+@pytest.mark.parametrize(
+    ("sabotage", "cause"),
+    [
+        (lambda patch: patch.setattr(prepared, "SPARK_VERSION", "3.5."), "only on Spark 3.5.x, not on Spark 4."),
+        (lambda patch: patch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0"), "not on Databricks Runtime 19.0"),
+        (lambda patch: patch.setattr(prepared._Parameter, "bind", bind_only_once), "self-check returned [(1, 2)] instead of"),
+        (lambda patch: patch.setattr(prepared._Parameter, "bind", call_missing_method), "noSuchMethod"),
+    ],
+)
+def test_reuse_stays_off_and_logs_why(supplied, monkeypatch, caplog, sabotage, cause):
+    caplog.set_level("INFO", plan_reuse.__name__)
+    sabotage(monkeypatch)
+    assert count_builds(supplied) == 2
+    [message] = caplog.messages
+    assert cause in message
+
+
+def test_later_failure_of_private_api_falls_back(supplied, monkeypatch, caplog):
+    assert count_builds(supplied) == 1
+    monkeypatch.setattr(prepared._Parameter, "bind", call_missing_method)
+    assert count_builds(supplied, runs=3) == 4
+    [message] = caplog.messages
+    assert "noSuchMethod" in message
+
+
+def test_cancelled_step_is_not_run_again_and_reuse_stays_on(spark, caplog):
+    @rule(like="rows")
+    def same(rows):
+        return rows
+
+    def run_in_cancelled_group():
+        group = uuid4().hex
+        spark.sparkContext.setJobGroup(group, "cancelled")
+        spark.sparkContext._jsc.sc().cancelJobGroupAndFutureJobs(group)
+        run(spark, same(LEFT), numbers(1))
+
+    with ThreadPoolExecutor(1) as pool, pytest.raises(PySparkException, match="SPARK_JOB_CANCELLED"):
+        pool.submit(run_in_cancelled_group).result()
+    assert (count_builds(spark), caplog.messages) == (1, [])
+
+
+def test_threads_get_their_own_rows_and_leave_the_active_session(session):
+    @rule(like="rows")
+    def negated(rows):
+        return rows.selectExpr("-n as n")
+
+    active = SparkSession.getActiveSession()
+    with ThreadPoolExecutor(3) as pool:
+        assert [*pool.map(lambda n: run(session, negated(LEFT), numbers(n)), range(12))] == [[-n] for n in range(12)]
     assert SparkSession.getActiveSession() is active
+
+
+def test_plans_are_released_with_the_last_session(spark, monkeypatch):
+    monkeypatch.setattr(small, "_CHILDREN", WeakKeyDictionary())
+    sessions = [small.child_session(spark, {}) for _ in range(2)]
+    assert [count_builds(each) for each in sessions] == [1, 1]
+    [cache] = {ref(each.reuse.cache) for each in small._CHILDREN.values()}
+    sessions.clear()
+    gc.collect()
+    assert cache() is None

@@ -21,5 +21,5 @@ def compute_every_step(monkeypatch):
 def forget_plans(monkeypatch):
     """Use empty plan caches, and compute every step, until the patch is undone."""
     compute_every_step(monkeypatch)
-    for cache in small._PLAN_CACHES.values():
+    for cache in {each.reuse.cache for each in small._CHILDREN.values()} - {None}:
         monkeypatch.setattr(cache, "_plans", OrderedDict())

@@ -6,11 +6,10 @@ import contextlib
 import os
 import re
 from collections.abc import Iterator
-from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from pfspark.spark.runtime.file_systems import executors_are_local
-from pfspark.spark.small import INTERPRETED, child_session, is_classic
+from pfspark.spark.small import INTERPRETED, is_classic, shared_child_session
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, Row, SparkSession
@@ -98,12 +97,8 @@ def session_for_rows(spark: SparkSession, rows: int) -> SparkSession:
     From `BULK_ROWS` on, a session tuned for small data is replaced by a child session with code generation. Any other session
     is returned unchanged.
     """
-    return _bulk_session(spark) if rows >= BULK_ROWS and is_classic(spark) and _has_small_settings(spark) else spark
-
-
-@cache
-def _bulk_session(spark: SparkSession) -> SparkSession:
-    return child_session(spark, BULK_SETTINGS)
+    needs_child = rows >= BULK_ROWS and is_classic(spark) and _has_small_settings(spark)
+    return shared_child_session(spark, BULK_SETTINGS) if needs_child else spark
 
 
 def describe_tuning(spark: SparkSession) -> str:

@@ -1,0 +1,127 @@
+"""Decides whether the plans of small steps are reused (`prepared`), and falls back to ordinary queries if they cannot be."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from collections.abc import Callable, Sequence
+from functools import partial
+from threading import RLock
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+from py4j.protocol import Py4JError
+from pyspark.errors import PySparkException
+
+from pfspark.errors import SparkStartError
+from pfspark.spark import labels, prepared
+from pfspark.spark.conversion import arrow, local_frame, struct
+from pfspark.spark.step import Input, Step
+
+if TYPE_CHECKING:
+    from pyspark.sql import DataFrame, SparkSession
+
+logger = logging.getLogger(__name__)
+
+SETTING = "spark.pfspark.planReuse.enabled"
+KNOWN_ROWS = (([1, 1, 2], [1, 3], [(1, 2)]), ([4, 5, 5, 5], [4, 5], [(4, 1), (5, 3)]))
+"""The two inputs and the result of each run of the self-check."""
+FAILURES = (Py4JError, PySparkException, pa.ArrowException, TypeError, AttributeError)
+"""What private API raises if it has changed or is forbidden. Py4J reports a missing class as a package that cannot be called."""
+
+
+class PlanReuse:
+    """The plan reuse of one SparkContext.
+
+    Attributes:
+        cache: The prepared plans, or None before the self-check has passed and after a failure.
+    """
+
+    def __init__(self, session: Callable[[], SparkSession], ordinary: Callable[[Step], pa.Table]) -> None:
+        """`session` returns a child session for `prepared.PlanCache`, and `ordinary` runs a step without reuse."""
+        self._session, self._ordinary = session, ordinary
+        self.cache: prepared.PlanCache | None = None
+        self._is_decided = self._has_logged_setting = False
+        self._lock = RLock()
+
+    def collect(self, spark: SparkSession, step: Step) -> pa.Table:
+        """Run a step for a session of this context, with a reused plan if possible."""
+        cache = self.start(spark)
+        return self._with_fallback(lambda: cache.collect(step), step) if cache else self._ordinary(step)
+
+    def start(self, spark: SparkSession) -> prepared.PlanCache | None:
+        """Return the prepared plans if the session may use them. The first call checks the version and runs the self-check."""
+        is_wanted = _is_wanted(spark)
+        with self._lock:
+            if not is_wanted:
+                if not self._has_logged_setting:
+                    logger.info("Plans are not reused: %s is false.", SETTING)
+                self._has_logged_setting = True
+                return None
+            if not self._is_decided:
+                if untested := _untested_runtime(spark):
+                    logger.info(
+                        "Plans are not reused: that is tested only on Spark %sx, not on %s.", prepared.SPARK_VERSION, untested
+                    )
+                else:
+                    with labels.labelled(spark, "pfspark: self-check of plan reuse"):
+                        self._with_fallback(self._self_check, _known_step(*KNOWN_ROWS[0][:2]))
+                self._is_decided = True
+            return self.cache
+
+    def _self_check(self) -> pa.Table:
+        """Run one plan on different rows, and turn reuse on if every result is right."""
+        cache = prepared.PlanCache(self._session())
+        for left, right, expected in KNOWN_ROWS:
+            rows = cache.collect(_known_step(left, right))
+            if (found := sorted(tuple(row.values()) for row in rows.to_pylist())) != expected:
+                self._turn_off(f"the self-check returned {found} instead of {expected}")
+                return rows
+        self.cache = cache
+        return rows
+
+    def _with_fallback(self, run: Callable[[], pa.Table], step: Step) -> pa.Table:
+        """Return the result of `run`. If it fails and an ordinary query for `step` does not, reuse is at fault and ends."""
+        try:
+            return run()
+        except FAILURES as error:
+            cause = f"{type(error).__name__}: {error}"
+            is_query_error = isinstance(error, PySparkException) and error.getCondition() not in (None, "INTERNAL_ERROR")
+            if is_query_error or "[SPARK_JOB_CANCELLED]" in cause:  # PySpark drops the condition of a cancellation
+                raise
+        rows = self._ordinary(step)
+        self._turn_off(cause)
+        return rows
+
+    def _turn_off(self, cause: str) -> None:
+        self.cache = None
+        logger.warning(
+            "Plans are not reused, so small rounds are slower. To skip the attempt, set %s to false. Cause: %s", SETTING, cause
+        )
+
+
+def _is_wanted(spark: SparkSession) -> bool:
+    """Read the user's setting, which can change at any time."""
+    value = str(spark.conf.get(SETTING, "true"))
+    if value.strip().lower() not in ("true", "false"):
+        raise SparkStartError(f"The Spark session has {SETTING} set to {value!r}. Set it to true or false.")
+    return value.strip().lower() == "true"
+
+
+def _untested_runtime(spark: SparkSession) -> str | None:
+    """Name the runtime unless it is tested. A vendor's Spark has other internals, even if it reports the same version."""
+    if version := os.environ.get("DATABRICKS_RUNTIME_VERSION"):
+        return f"Databricks Runtime {version}"
+    return None if re.fullmatch(rf"{re.escape(prepared.SPARK_VERSION)}\d+", spark.version) else f"Spark {spark.version}"
+
+
+def _known_step(left: list[int], right: list[int]) -> Step:
+    """Return a step that counts the rows of `left` for each value that is also in `right`. Its second join plans shuffles."""
+
+    def build(frames: Sequence[DataFrame]) -> DataFrame:
+        return frames[0].join(frames[1], "n").join(frames[1], "n").groupBy("n").count()
+
+    schema = struct("n bigint")
+    tables = (arrow(schema, [{"n": n} for n in values]) for values in (left, right))
+    return Step(_known_step, [Input(rows, schema, partial(local_frame, table=rows, schema=schema)) for rows in tables], build)
