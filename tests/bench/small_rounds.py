@@ -1,0 +1,60 @@
+"""Time small rounds on a new lake, using only the public API so that any release can run this file.
+
+    python small_rounds.py LAKE SETTINGS_JSON CYCLES
+
+With settings, the script supplies a session. Otherwise pfspark starts its own, or uses `SPARK_REMOTE`. A cycle posts one item at
+each of three stores, sends them in one round and receives them in the next. The lake is left with the posts of one more cycle.
+"""
+
+import json
+import sys
+from collections import defaultdict
+from datetime import UTC, datetime, timedelta
+from time import perf_counter
+
+STORES = ["PFS1", "PFS2", "PFS3"]
+START = datetime(2026, 1, 5, tzinfo=UTC)
+FIRST_ROUNDS = 2
+"""The first item is sent in one round and received in the next."""
+
+
+def main(where, settings, cycles):
+    """Return the seconds of each measure, and the time at which the pending posts are due."""
+    seconds, started = defaultdict(list), perf_counter()
+    from pyspark.sql import SparkSession
+
+    from pfspark import Lake
+
+    spark = SparkSession.builder.config(map=settings).getOrCreate() if settings else None
+    times = (START + timedelta(minutes=5 * n) for n in range(1000))
+
+    def post_everywhere():
+        at = next(times)
+        for store in STORES:
+            lake.post(store, "/Sales", f"{store} at {at}".encode(), at=at)
+        return at
+
+    def timed_round(kind, at, table):
+        before = perf_counter()
+        result = lake.round(at)
+        seconds[kind].append(perf_counter() - before)
+        assert result.counts[table] >= len(STORES)
+
+    with Lake.create(where, spark) as lake:
+        lake.organization(profile="modern", start=START)
+        for store in STORES:
+            lake.store(store, "Redmond")
+        lake.folder_create("PFS1", "/Sales", STORES, at=START)
+        lake.post("PFS1", "/Sales", b"first", name="first", at=START)
+        for _ in range(FIRST_ROUNDS):
+            lake.round(next(times))
+        assert lake.read("PFS2", "/Sales", "first") == b"first"
+        seconds["first item"].append(perf_counter() - started)
+        for _ in range(cycles):
+            timed_round("send", post_everywhere(), "changes")
+            timed_round("receive", next(times), "receipts")
+        return {**seconds, "due": post_everywhere().isoformat()}
+
+
+if __name__ == "__main__":
+    print(json.dumps(main(sys.argv[1], json.loads(sys.argv[2]), int(sys.argv[3]))))
