@@ -1,4 +1,4 @@
-"""Process-wide state: the umask and deferred interrupts."""
+"""Process-wide state: the umask, deferred interrupts and switches in the environment."""
 
 from __future__ import annotations
 
@@ -7,6 +7,22 @@ import signal
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from pfspark.errors import UsageError
+
+PROGRESS_VARIABLE = "PFSPARK_PROGRESS"
+
+
+def is_switched_on(variable: str) -> bool:
+    """Return whether an environment variable is `on`, which is the default.
+
+    Raises:
+        UsageError: If it is neither `on` nor `off`.
+    """
+    value = os.environ.get(variable) or "on"
+    if value.lower() not in ("on", "off"):
+        raise UsageError(f"Invalid {variable} value {value!r}. Use on or off.")
+    return value.lower() == "on"
 
 
 def current_umask() -> int:

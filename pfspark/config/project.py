@@ -42,6 +42,7 @@ class Configuration(ConfigModel):
     org: Text | None = None
     store: Text | None = None
     engine: Annotated[Literal["on", "off"] | None, BeforeValidator(_lower)] = None
+    progress: Annotated[Literal["on", "off"] | None, BeforeValidator(_lower)] = None
 
 
 def _read_file() -> dict[str, Any]:

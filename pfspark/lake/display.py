@@ -1,14 +1,19 @@
-"""Text and HTML representations of a lake, for shells and notebooks."""
+"""Text and HTML representations of a lake and of the progress of its rounds, for shells and notebooks."""
 
 from __future__ import annotations
 
+import shutil
+import sys
 from collections.abc import Sequence
 from html import escape
+from typing import Any
 
 from pfspark.config.escaping import terminal_safe
+from pfspark.config.process import PROGRESS_VARIABLE, is_switched_on
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query.peer_status import is_sync_unknown
 from pfspark.query.status import describe, describe_peers
+from pfspark.spark.round_progress import DISPLAY, Display
 
 COLUMNS = ("organization", "at", "replicas", "equal", "missing", "lost", "edits waiting", "next")
 HOST_COLUMNS = ("host", "peers")
@@ -51,3 +56,47 @@ def _sync_state(record: JsonRecord) -> str:
     if not record["played"]:
         return "no rounds yet"
     return "unknown" if is_sync_unknown(record) else "yes" if record["equal"] else "no"
+
+
+def progress_display() -> Display | None:
+    """Return the display for the progress of rounds: the caller's own, the notebook cell or the terminal.
+
+    Raises:
+        UsageError: If `PFSPARK_PROGRESS` is neither `on` nor `off`.
+    """
+    if not is_switched_on(PROGRESS_VARIABLE):
+        return None
+    if own := DISPLAY.get():
+        return own
+    ipython = sys.modules.get("IPython")  # a kernel has imported it
+    if ipython and hasattr(ipython.get_ipython(), "kernel"):
+        return _CellOutput(ipython.display.display)
+    return _TerminalLine() if sys.stderr is not None and sys.stderr.isatty() else None
+
+
+class _CellOutput:
+    """One output of the running notebook cell, which is created on first use and then updated in place."""
+
+    def __init__(self, display: Any) -> None:
+        self._display = display
+        self._handle: Any = None
+
+    def __call__(self, line: str) -> None:
+        text = terminal_safe(line)
+        formats = {"text/plain": text, "text/html": text and f"<div>{escape(text)}</div>"}
+        if self._handle is None:
+            self._handle = self._display(formats, raw=True, display_id=True)
+        else:
+            self._handle.update(formats, raw=True)
+
+
+class _TerminalLine:
+    """A line on stderr. The cursor stays at its start, so that other output overwrites it."""
+
+    def __init__(self) -> None:
+        self._width = 0
+
+    def __call__(self, line: str) -> None:
+        text = terminal_safe(line)[: shutil.get_terminal_size().columns - 1]  # a wrapped line cannot be overwritten
+        print(text.ljust(self._width), end="\r", file=sys.stderr, flush=True)
+        self._width = len(text)

@@ -9,6 +9,7 @@ from typing import Any
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When, time_of
 from pfspark.lake.deletion_warnings import warn_about_lost_posts
+from pfspark.lake.display import progress_display
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.output_schemas import JsonRecord
@@ -17,6 +18,7 @@ from pfspark.query import json_records, status
 from pfspark.replication.loading import scan
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.round_times import last_round_times
+from pfspark.spark import round_progress
 
 
 class Rounds:
@@ -30,6 +32,7 @@ class Rounds:
         An idle round commits nothing. An organization whose clock is ahead of `now` runs at its next due time.
         A host first pulls from its peers, and logs a warning for each one that it cannot read. A warning is also logged
         for each folder whose deletion discarded local posts or modifications that the deleting store had not seen.
+        A long round shows its phase in a terminal or notebook, unless `PFSPARK_PROGRESS` is `off`.
 
         Args:
             now: Time of the round. Defaults to the system time.
@@ -47,7 +50,8 @@ class Rounds:
         """
         context = self._context
         context.runner.disconnected = frozenset(cut)
-        result = context.runner.round(context.checked_time(now), dry_run=dry_run)
+        with round_progress.reporting(progress_display()):
+            result = context.runner.round(context.checked_time(now), dry_run=dry_run)
         warn_about_lost_posts(context, result)
         return result
 
@@ -79,7 +83,8 @@ class Rounds:
     ) -> int:
         """Run replication rounds.
 
-        With neither `until` nor `until_quiet`, runs in real time until interrupted.
+        With neither `until` nor `until_quiet`, runs in real time until interrupted. Long rounds show their progress as in
+        `round`.
 
         Args:
             until: Run without waiting up to a time, for a timedelta after the last round, or through all work due by
@@ -103,12 +108,16 @@ class Rounds:
         until_now = until == NOW
         end = _after_last_round(context, until) if isinstance(until, timedelta) else None if until_now else time_of(until)
         count = 0
-        for result in context.runner.run(end, until_quiet, by_now=until_now, on_idle=resting):
+        results, display = context.runner.run(end, until_quiet, by_now=until_now, on_idle=resting), progress_display()
+        while True:
+            with round_progress.reporting(display, may_wait=not (end or until_quiet or until_now)):
+                result = next(results, None)
+            if result is None:
+                return count
             count += 1
             warn_about_lost_posts(context, result)
             if progress:
                 progress(result)
-        return count
 
     def status(self, org: str | None = None) -> dict[str, Any]:
         """Summarize the state of the lake.

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
+
+from pfspark.spark import round_progress
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -37,7 +39,15 @@ def streaming_query_id(spark: SparkSession) -> str | None:
 
 @contextmanager
 def labelled(spark: SparkSession, label: str) -> Iterator[None]:
-    """Label the jobs that this thread starts. Spark Connect has no job descriptions, so the label is a job tag there."""
+    """Label the jobs that this thread starts, and report them to the progress display of the round, if it has one."""
+    progress = round_progress.CURRENT.get()
+    with progress.step(label) if progress else nullcontext(), _describing_jobs(spark, label):
+        yield
+
+
+@contextmanager
+def _describing_jobs(spark: SparkSession, label: str) -> Iterator[None]:
+    """Spark Connect has no job descriptions, so the label is a job tag there."""
     if hasattr(spark, "sparkContext"):
         context = spark.sparkContext
         previous = context.getLocalProperty(DESCRIPTION)

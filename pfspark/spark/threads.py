@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import ParamSpec, TypeVar
 
 from py4j.protocol import Py4JError
 from pyspark import inheritable_thread_target
 from pyspark.sql import SparkSession
 
+from pfspark.spark import round_progress
 from pfspark.spark.conversion import Session
 
 P = ParamSpec("P")
@@ -18,22 +20,25 @@ T = TypeVar("T")
 
 
 def inheriting_thread_pool(spark: Session, max_workers: int) -> ThreadPoolExecutor:
-    """Return a thread pool that inherits the caller's job group, tags and scheduler pool.
+    """Return a thread pool that inherits the caller's job group, tags, scheduler pool and progress display.
 
     Canceling the job group, as a notebook does, therefore also cancels the pool's jobs. A session that has not started yet has
     no properties to inherit.
     """
     session = SparkSession.getActiveSession() if callable(spark) else spark
-    return ThreadPoolExecutor(max_workers) if session is None else _InheritingPool(session, max_workers)
+    inherit_progress = partial(round_progress.CURRENT.set, round_progress.CURRENT.get())
+    if session is None:
+        return ThreadPoolExecutor(max_workers, initializer=inherit_progress)
+    return _InheritingPool(session, max_workers, inherit_progress)
 
 
 class _InheritingPool(ThreadPoolExecutor):
     """Copies the properties when a task is submitted. A copy takes several calls to the JVM, and most pools start few threads."""
 
-    def __init__(self, spark: SparkSession, max_workers: int) -> None:
+    def __init__(self, spark: SparkSession, max_workers: int, inherit_progress: Callable[[], object]) -> None:
         # Threads that share one wrapper share one mutable set of properties, and would overwrite each other's job labels.
         initializers: list[Callable[[], None]] = []
-        super().__init__(max_workers, initializer=lambda: _initialize(initializers.pop()))
+        super().__init__(max_workers, initializer=lambda: _initialize(inherit_progress, initializers.pop()))
         self._spark, self._initializers, self._unprepared = spark, initializers, max_workers
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
@@ -43,11 +48,12 @@ class _InheritingPool(ThreadPoolExecutor):
         return super().submit(fn, *args, **kwargs)
 
 
-def _initialize(set_properties: Callable[[], None]) -> None:
+def _initialize(inherit_progress: Callable[[], object], set_properties: Callable[[], None]) -> None:
     """Prepare a new thread. If the JVM has exited, leave the error to the thread's task, which needs the JVM too.
 
     A pool whose initializer fails empties its queue, including the signal to shut down, and then waits for its threads forever.
     """
+    inherit_progress()
     try:
         set_properties()
     except (Py4JError, OSError) as error:

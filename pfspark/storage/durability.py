@@ -15,7 +15,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from pfspark.errors import LakeError, UsageError
+from pfspark.config.process import is_switched_on
+from pfspark.errors import LakeError
 from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, commit_name, synced_version
 
 logger = logging.getLogger(__name__)
@@ -30,10 +31,7 @@ def is_enabled() -> bool:
     Raises:
         UsageError: If the environment variable is neither `on` nor `off`.
     """
-    value = os.environ.get(VARIABLE) or "on"
-    if value.lower() not in ("on", "off"):
-        raise UsageError(f"Invalid {VARIABLE} value {value!r}. Use on or off.")
-    return value.lower() == "on"
+    return is_switched_on(VARIABLE)
 
 
 def sync_table(table: Path) -> None:

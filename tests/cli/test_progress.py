@@ -13,6 +13,7 @@ import time
 from datetime import timedelta
 from pfspark.cli.output import screen
 from pfspark.cli.output import progress
+from pfspark.lake.display import progress_display
 
 with progress.activity("starting"):
     time.sleep(0.3)
@@ -22,6 +23,10 @@ with progress.activity("starting"):
         time.sleep(0.3)
         screen.note("a note")
         screen.print_line("second")
+    if show_round := progress_display():
+        show_round("round 2: [bold]")
+        time.sleep(0.3)
+        show_round("")
     time.sleep(0.3)
 screen.print_line("third")
 """
@@ -29,11 +34,11 @@ ANSI_ESCAPE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 DATA = ['{"kind": "first"}', "second", "third"]
 
 
-def run(*, out: bool, err: bool) -> tuple[list[str], str]:
+def run(*, out: bool, err: bool, **variables: str) -> tuple[list[str], str]:
     """Run the program and return its stdout lines and stderr. `out` and `err` attach each stream to a terminal."""
     master, slave = pty.openpty()
     with subprocess.Popen(
-        [sys.executable, "-c", PROGRAM], env={**os.environ, "TERM": "xterm", "COLUMNS": "100"},
+        [sys.executable, "-c", PROGRAM], env={**os.environ, "TERM": "xterm", "COLUMNS": "100", **variables},
         stdout=slave if out else subprocess.PIPE, stderr=slave if err else subprocess.PIPE,
     ) as process:  # fmt: skip
         os.close(slave)
@@ -58,8 +63,8 @@ def _read(terminal: int) -> bytes:
 def test_terminal_shows_activity_and_progress() -> None:
     stdout, stderr = run(out=False, err=True)
     assert stdout == DATA
-    first, then, again = (stderr.index(word) for word in ("starting", "playing", "a note"))
-    assert first < then < again < stderr.rindex("starting")
+    first, then, again, phase = (stderr.index(word) for word in ("starting", "playing", "a note", "round 2: [bold] ━"))
+    assert first < then < again < phase < stderr.rindex("starting")
     assert re.search("playing ━{9,10}[╸╺]━{28,}", stderr)  # 25% complete
     assert stderr.startswith(f"starting\r{' ' * len('starting')}\r")  # plain text until Rich is imported
     assert re.match(r"\W*starting ━", stderr.split("\r")[2])
@@ -75,3 +80,7 @@ def test_no_progress_without_terminal() -> None:
     for out in (False, True):
         stdout, stderr = run(out=out, err=False)
         assert stdout == DATA and stderr == "a note\n"
+
+
+def test_progress_can_be_turned_off() -> None:
+    assert run(out=False, err=True, PFSPARK_PROGRESS="off") == (DATA, "a note\r\n")

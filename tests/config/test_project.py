@@ -52,7 +52,7 @@ def test_options_override_environment_which_overrides_file(folder: Path) -> None
 
 
 INVALID_FILES = {  # file content and the expected error message after the file name
-    'lakee = "x"': ": Unknown key 'lakee'. Valid values: lake, org, store, engine. Did you mean 'lake'",
+    'lakee = "x"': ": Unknown key 'lakee'. Valid values: lake, org, store, engine, progress. Did you mean 'lake'",
     'jars = "/tmp/evil"': ": Unknown key 'jars'. Valid values: lake, org, store, engine",
     "lake = 7": ": lake: Invalid value 7. Use a non-empty string",
     'store = " "': ": store: Invalid value ' '. Use a non-empty string",

@@ -9,20 +9,23 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from pfspark.cli.output.status_line import show_status
+from pfspark.cli.output.status_line import show_status, shows_progress
 from pfspark.config.escaping import terminal_safe
+from pfspark.spark import round_progress
 
 if TYPE_CHECKING:
     from rich.progress import Progress
 
 _display: Progress | None = None
+_round = ""
+"""The progress of a long round. While there is one, it replaces the description."""
 
 
 @contextmanager
 def activity(description: str) -> Iterator[None]:
-    """Show an activity for the duration of the block, if stderr is a terminal. A nested one replaces the outer one."""
+    """Show an activity for the duration of the block, if `shows_progress`. A nested one replaces the outer one."""
     global _display
-    if not sys.stderr.isatty():
+    if not shows_progress():
         yield
     elif _display is not None:
         before = _display.tasks[0].description
@@ -33,9 +36,11 @@ def activity(description: str) -> Iterator[None]:
             _set_description(before)
     else:
         with _create_display(description) as _display:
+            token = round_progress.DISPLAY.set(_show_round)
             try:
                 yield
             finally:
+                round_progress.DISPLAY.reset(token)
                 _display = None
 
 
@@ -77,6 +82,11 @@ def paused(*, stdout: bool) -> Iterator[None]:
         display.start()
 
 
+def _show_round(line: str) -> None:
+    global _round
+    _round = terminal_safe(line)
+
+
 def _amount(done: float | timedelta) -> float:
     return done.total_seconds() if isinstance(done, timedelta) else done
 
@@ -90,9 +100,14 @@ def _set_description(description: str) -> None:
 def _create_display(description: str) -> Progress:
     with show_status(terminal_safe(description)):
         from rich.console import Console
-        from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn, TimeRemainingColumn
+        from rich.progress import BarColumn, Progress, SpinnerColumn, Task, TextColumn, TimeElapsedColumn, TimeRemainingColumn
+        from rich.text import Text
 
-    columns = SpinnerColumn(), TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn(), TimeRemainingColumn()
+    class DescriptionColumn(TextColumn):
+        def render(self, task: Task) -> Text:
+            return Text(_round or task.description)
+
+    columns = SpinnerColumn(), DescriptionColumn(""), BarColumn(), TimeElapsedColumn(), TimeRemainingColumn()
     # Output must keep its own stream instead of being redirected into the display. See `paused`.
     console = Console(file=sys.stderr, markup=False, highlight=False, emoji=False)
     display = Progress(*columns, console=console, transient=True, redirect_stdout=False, redirect_stderr=False)
