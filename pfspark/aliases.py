@@ -375,6 +375,8 @@ ALIASES: dict[str, str] = {
     "sim.why_steps:WhyHistory.why": "sim.why_steps:WhyHistory.answer_steps asked=due_steps",
     "sites": "rules.sites",
     "spark.relation:Relation.largest": ".estimated_rows",
+    "storage.digests:BUCKET_DIGITS": "storage.sha256_digests:BUCKET_DIGITS",
+    "storage.digests:absent_rows": "storage.sha256_digests:absent_rows",
     "storage.ledger:LedgerRow.written": "storage.ledger:LedgerRow.to_dict",
     "storage.mail": "mail",
     **{f"storage.mail.{name}": f"mail.{name}" for name in _MAIL_MODULES},

@@ -62,6 +62,10 @@ class LakeError(PfsparkError):
     """The lake, or the requested data in it, is unavailable or requires a newer pfspark."""
 
 
+class NewerFormatError(LakeError):
+    """The lake has a storage format that only a newer pfspark can read."""
+
+
 class NoLakeError(LakeError):
     """The location contains no lake, or its initialization did not finish."""
 

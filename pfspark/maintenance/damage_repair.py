@@ -36,11 +36,11 @@ from pfspark.spark.relation import Relation
 from pfspark.storage import file_repair
 from pfspark.storage.damage import Damage
 from pfspark.storage.delta_log import Log, commit_name
-from pfspark.storage.digests import absent_rows
 from pfspark.storage.failures import short_cause
 from pfspark.storage.file_repair import FileRepair
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.locks import append_lock
+from pfspark.storage.sha256_digests import absent_rows
 from pfspark.storage.table_io import TableIO
 from pfspark.storage.tables import Tables
 

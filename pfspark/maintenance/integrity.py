@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from pyspark.sql import DataFrame
@@ -18,7 +19,7 @@ from pfspark.spark import limits
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import legacy_digests
+from pfspark.storage import legacy_digests, sha256_digests
 from pfspark.storage.digests import EMPTY_DIGEST, digests, row_hashes
 from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES
 from pfspark.storage.snapshot import Snapshot
@@ -81,9 +82,12 @@ def stored_rounds(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -
 def _verify_digests(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) -> list[Mismatch]:
     ledger = scan(snapshot, LEDGER).node
     rewrites, legacy = evaluator.run(_last_rewrites(ledger)), evaluator.run(_legacy_rounds(ledger))
-    rows = (scan(snapshot, name).node for name in names)
-    mismatched = _mismatched(*rows, names=tuple(names), ledger=ledger, rewrites=rewrites.node)
-    result = [Mismatch(**row) for row in evaluator.collect(mismatched).to_pylist()]
+    rows = [scan(snapshot, name).node for name in names]
+    compare = partial(_mismatched, *rows, names=tuple(names), ledger=ledger, rewrites=rewrites.node)
+    comparisons = [compare()]
+    if (last := evaluator.collect(_last_sha256_round(ledger))["round"][0].as_py()) is not None:
+        comparisons.append(compare(last_sha256_round=last))
+    result = [Mismatch(**row) for each in comparisons for row in evaluator.collect(each).to_pylist()]
     rewritten = {row["table"]: row["round"] for row in evaluator.collect(rewrites).to_pylist()}
     for page in evaluator.pages(legacy, ["round"]):
         digests_by_round = {row["round"]: dict(row["facts"] or ()) for row in page.to_pylist()}
@@ -127,15 +131,35 @@ def _legacy_rounds(ledger: DataFrame) -> DataFrame:
     return ledger.where(F.col("format").isin(*legacy_digests.FORMATS)).select("round", "facts")
 
 
+@rule("round bigint")
+def _last_sha256_round(ledger: DataFrame) -> DataFrame:
+    return ledger.where(F.col("format") == sha256_digests.FORMAT).agg(F.max("round").alias("round"))
+
+
 @rule(MISMATCHES, needs=("ledger",))
-def _mismatched(*tables: DataFrame, names: tuple[str, ...], ledger: DataFrame, rewrites: DataFrame) -> DataFrame:
-    """Compare the tables with the ledger's digests, skipping rounds of formats 1 to 3, which use other digests or none."""
-    last_rewrites = rewrites.withColumnRenamed("round", "rewritten")
-    is_old = F.col("format") <= max(legacy_digests.FORMATS)
-    hashes = union_all(*(row_hashes(rows, table=name) for name, rows in zip(names, tables, strict=True)))
-    covered = hashes.join(last_rewrites, "table", "left").withColumn("round", F.greatest("round", "rewritten"))
-    actual = digests(covered.join(ledger.where(is_old).select("round"), "round", "left_anti"), per_round=True)
-    recorded = _recorded_digests(ledger.where(~is_old)).where(F.col("table").isin(*names)).join(last_rewrites, "table", "left")
+def _mismatched(
+    *tables: DataFrame, names: tuple[str, ...], ledger: DataFrame, rewrites: DataFrame, last_sha256_round: int | None = None
+) -> DataFrame:
+    """Compare the tables with the digests of the rounds of the current format, or of format 4 if its last round is given.
+
+    A row whose round is not in the ledger is a mismatch in the current format.
+    """
+    last_rewrites, named = rewrites.withColumnRenamed("round", "rewritten"), zip(names, tables, strict=True)
+
+    def by_covering_round(hashes: Iterable[DataFrame]) -> DataFrame:
+        return union_all(*hashes).join(last_rewrites, "table", "left").withColumn("round", F.greatest("round", "rewritten"))
+
+    if last_sha256_round is None:
+        is_compared = F.col("format") > sha256_digests.FORMAT
+        covered = by_covering_round(row_hashes(rows, table=name) for name, rows in named)
+        actual = digests(covered.join(ledger.where(~is_compared).select("round"), "round", "left_anti"), per_round=True)
+    else:
+        is_compared, is_early = F.col("format") == sha256_digests.FORMAT, f"coalesce(round, 0) <= {last_sha256_round}"
+        covered = by_covering_round(sha256_digests.row_hashes(rows.where(is_early), table=name) for name, rows in named)
+        actual = sha256_digests.digests(covered.join(ledger.where(is_compared).select("round"), "round", "left_semi"))
+    recorded = (
+        _recorded_digests(ledger.where(is_compared)).where(F.col("table").isin(*names)).join(last_rewrites, "table", "left")
+    )
     both = recorded.where("round >= coalesce(rewritten, 0)").join(actual, ["table", "round"], "full")
     return _per_table(both.where(F.coalesce("digest", F.lit(EMPTY_DIGEST)) != F.coalesce("expected", F.lit(EMPTY_DIGEST))))
 

@@ -271,7 +271,7 @@ next_due | map<string,timestamp> | when work is next due for each organization; 
 restored | array<struct<org:string,store:string,to:bigint>> | stores restored in this round, each to its state as of round `to`
 digest | string | SHA-256 of this row and the previous digest
 format | bigint | lake format version
-facts | map<string,string> | SHA-256 of this round's rows in each table, or of all rows if maintenance rewrote the table
+facts | map<string,string> | digest of this round's rows in each table, or of all rows if maintenance rewrote the table
 """),
             "round, as its final commit",
         ),

@@ -1,4 +1,4 @@
-"""Migration of a lake from format 1, 2 or 3 to format 4."""
+"""Migration of a lake from format 1, 2 or 3 to the current one, which has state tables."""
 
 from __future__ import annotations
 

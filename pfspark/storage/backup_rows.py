@@ -16,9 +16,9 @@ from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import TABLES
 from pfspark.spark.conversion import rows_of
 from pfspark.storage import table_creation
-from pfspark.storage.digests import absent_rows
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow
 from pfspark.storage.round_commit import LedgerWriter
+from pfspark.storage.sha256_digests import absent_rows
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

@@ -1,19 +1,24 @@
-"""Digests of table rows in format 4. They are computed on the executors and depend on neither row order nor partitioning.
+"""Digests of table rows in format 5. They detect damage, not forgery, and depend on neither row order nor partitioning.
 
-Each row is encoded as JSON, with times in microseconds and without null fields, and hashed with SHA-256. The hashes are grouped
-into 4,096 buckets by their first three hex digits. A bucket's digest is the hash of its sorted row hashes, and the result is the
-hash of the sorted bucket digests. Because nulls are omitted, adding a nullable column keeps earlier digests valid.
+Each row is hashed with `xxhash64`, and a digest is the SHA-256 of the number of rows and the sum of their hashes. Each task
+returns partial sums, so no row is shuffled or sorted.
+
+`xxhash64` skips nulls, so each value that is not null is preceded by its name, and each element of an array is hashed by itself.
+A null column contributes nothing, which keeps earlier digests valid when a nullable column is added.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from functools import cache, partial
+from typing import TYPE_CHECKING
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
-from pyspark.sql.types import ArrayType, DataType, MapType, StructType, TimestampType
+from pyspark.sql.types import ArrayType, DataType, MapType, StructField, StructType
 
+from pfspark import aliases
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
@@ -21,34 +26,22 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 
 EMPTY_DIGEST = hashlib.sha256().hexdigest()
-BUCKET_DIGITS = 3
 
 
-@rule("table string, round bigint, hash string", inline=True)
+@rule("table string, round bigint, hash bigint", inline=True)
 def row_hashes(rows: DataFrame, *, table: str) -> DataFrame:
     """Hash each row of a table that rounds write."""
     # This plan is rebuilt for each combination of tables. SQL text takes one JVM call, whereas Column objects take hundreds.
     return rows.selectExpr(f"'{table}' as `table`", "round", f"{_row_hash(table)} as hash")
 
 
-def absent_rows(table: str, rows: DataFrame, others: DataFrame, *, distinct: bool = False) -> DataFrame:
-    """Return the `rows` of a table that are not among the `others`. They are compared by hash, as Spark cannot compare maps."""
-    hashed, other_hashes = rows.selectExpr("*", f"{_row_hash(table)} as _hash"), others.selectExpr(f"{_row_hash(table)} as _hash")
-    absent = hashed.join(other_hashes, "_hash", "left_anti")
-    return (absent.dropDuplicates(["_hash"]) if distinct else absent).drop("_hash")
-
-
-def _row_hash(table: str) -> str:
-    return f"sha2(to_json({_encoded_struct('', schema_of(table))}, map('ignoreNullFields', 'true')), 256)"
-
-
 @rule("table string, round bigint, digest string")
 def digests(hashes: DataFrame, *, per_round: bool) -> DataFrame:
     """Combine row hashes into one digest per table, or per table and round."""
-    combined = F.sha2(F.concat_ws("", F.sort_array(F.collect_list("hash"))), 256)
-    rows = hashes if per_round else hashes.withColumn("round", F.lit(None).cast("bigint"))
-    buckets = rows.groupBy("table", "round", F.substring("hash", 1, BUCKET_DIGITS)).agg(combined.alias("hash"))
-    return buckets.groupBy("table", "round").agg(combined.alias("digest"))
+    # The sum is exact: 38 digits hold that of 10^19 hashes.
+    combined = F.expr("sha2(concat(string(count(1)), ':', string(sum(cast(hash as decimal(38, 0))))), 256)")
+    number = F.col("round") if per_round else F.expr("cast(null as bigint) as round")
+    return hashes.select("table", number, "hash").groupBy("table", "round").agg(combined.alias("digest"))
 
 
 def table_digests(evaluator: Evaluator, tables: Mapping[str, Relation]) -> dict[str, str]:
@@ -60,20 +53,28 @@ def table_digests(evaluator: Evaluator, tables: Mapping[str, Relation]) -> dict[
     return dict.fromkeys(tables, EMPTY_DIGEST) | {row["table"]: row["digest"] for row in results}
 
 
-def _encoded(value: str, kind: DataType) -> str:
-    """Return SQL that makes a value's JSON independent of session settings and of the order of map entries."""
-    if isinstance(kind, TimestampType):
-        return f"unix_micros({value})"
+@cache
+def _row_hash(table: str) -> str:
+    arguments = (each for field in schema_of(table) for each in _arguments(f"`{field.name}`", field.name, field.dataType))
+    return f"xxhash64({', '.join(arguments)})"
+
+
+def _arguments(value: str, name: str, kind: DataType) -> Iterator[str]:
+    """Yield the SQL arguments of `xxhash64` for a value: its name unless it is null, and then its content."""
+    yield f"if({value} is null, null, '{name}')"
     if isinstance(kind, MapType):
-        return f"sort_array(map_entries({value}))"
-    if "timestamp" not in kind.simpleString():
-        return value
+        value = f"sort_array(map_entries({value}))"
+        kind = ArrayType(StructType([StructField("key", kind.keyType), StructField("value", kind.valueType)]))
     if isinstance(kind, ArrayType):
-        return f"transform({value}, element -> {_encoded('element', kind.elementType)})"
-    assert isinstance(kind, StructType)
-    return f"if({value} is null, null, {_encoded_struct(f'{value}.', kind)})"
+        yield f"transform({value}, element -> xxhash64({', '.join(_arguments('element', name, kind.elementType))}))"
+    elif isinstance(kind, StructType):
+        for field in kind:
+            yield from _arguments(f"{value}.`{field.name}`", f"{name}.{field.name}", field.dataType)
+    elif kind.simpleString() == "bigint":
+        yield f"bigint({value})"  # a rule may return an int, which is stored as a bigint but has another hash
+    else:
+        yield value
 
 
-def _encoded_struct(prefix: str, fields: StructType) -> str:
-    pairs = (f"'{each.name}', {_encoded(f'{prefix}`{each.name}`', each.dataType)}" for each in fields)
-    return f"named_struct({', '.join(pairs)})"
+if not TYPE_CHECKING:
+    __getattr__ = partial(aliases.renamed, __name__)

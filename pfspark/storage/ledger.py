@@ -23,11 +23,12 @@ from pfspark.spark.conversion import arrow_schema_of
 from pfspark.storage import delta_rs
 from pfspark.storage.fallback import attempt
 
-FORMAT = 4
+FORMAT = 5
 """Current storage format. A lake with a higher one was written by a newer pfspark.
 
 Format 1 has no digests of history rows, format 2 no receipt counts (`schemas.ADDED_COLUMNS`), and format 3 no state tables
-(`schemas.STATE_TABLES`).
+(`schemas.STATE_TABLES`). Format 4 differs only in its row digests (`sha256_digests`), so it needs no migration: the first
+committed round of format 5 upgrades the lake.
 """
 LEDGER = "rounds"
 MAX_CACHED_ROUNDS = limits.MAX_ROWS

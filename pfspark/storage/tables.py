@@ -16,7 +16,7 @@ from typing import Any, cast
 
 from pyspark.sql import DataFrame
 
-from pfspark.errors import LakeError, NoLakeError, NoPlaceError
+from pfspark.errors import LakeError, NewerFormatError, NoLakeError, NoPlaceError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session
@@ -124,7 +124,7 @@ class Tables(TableIO):
         if resolved["last"] is None:
             raise NoLakeError(f"Initialization of the lake at {self.where} did not finish. Run `pfspark init` again.")
         if resolved["format"] > FORMAT:
-            raise LakeError(
+            raise NewerFormatError(
                 f"The lake at {self.where} was created by a newer pfspark (format {resolved['format']}; this version supports "
                 f"{FORMAT}). Upgrade pfspark."
             )

@@ -6,6 +6,7 @@ import hashlib
 import os
 import random
 import shutil
+from dataclasses import replace
 from datetime import timedelta
 
 import pyarrow.compute as pc
@@ -20,6 +21,7 @@ from pfspark.spark.conversion import rows_of, schema_of
 from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.spark.spill import materialize_in_files
+from pfspark.storage.ledger import FORMAT
 from pfspark.storage.tables import Tables
 from tests.support.hosts import START, THREE, TWO, Sites, declaration, named
 from tests.support.lakes import assert_state_is_consistent, failed_checks, small_disk
@@ -309,3 +311,29 @@ def test_failure_of_a_spark_job_is_attributed_to_the_lake_that_caused_it(sites, 
         read_peer(local, peer, lambda: local.append("content", peer_bodies))
     with pytest.raises(DamageError, match=r"`content` in \S+/paris cannot be read"), reporting_failures():
         read_peer(local, peer, local_bodies.toArrow)
+
+
+@pytest.mark.integration
+def test_host_that_cannot_read_a_peers_format_says_so_and_catches_up(sites, caplog, monkeypatch):
+    """Paris runs a version that predates the format of Redmond's lake."""
+
+    def step_at_older_version():
+        with monkeypatch.context() as patch:
+            patch.setattr("pfspark.storage.tables.FORMAT", FORMAT)
+            sites.step("paris")
+
+    monkeypatch.setattr("pfspark.storage.tables.FORMAT", FORMAT + 1)
+    with sites["redmond"]._context.runner.exclusive() as (_, writer):
+        writer.record(replace(writer.last, round=writer.last.round + 1, kind="maintained", format=FORMAT + 1))
+    sites.stop("redmond")
+    sites.post("PFS1", "/Sales", "c")
+    sites.post("PFS2", "/Sales", "d")
+    sites.step("redmond")
+    step_at_older_version()
+    [warning] = caplog.messages
+    assert warning.startswith("Host redmond is unreachable") and "Upgrade pfspark at this host" in warning
+    sites.step("redmond")
+    assert sites.bodies("PFS1", "/Sales") == named("a", "b", "c", "d")
+    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "d")
+    sites.step("paris")
+    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "c", "d")

@@ -15,8 +15,9 @@ from pyspark.sql import SparkSession
 from pfspark.spark.conversion import local_frame, rows_of, schema_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import legacy_digests
-from pfspark.storage.digests import table_digests
+from pfspark.spark.small import child_session, keeping_active_session
+from pfspark.storage import legacy_digests, sha256_digests
+from pfspark.storage.digests import digests, row_hashes, table_digests
 from pfspark.storage.ledger import HISTORY_TABLES
 
 Digest = Callable[..., str]
@@ -40,16 +41,90 @@ def current(spark: SparkSession) -> Digest:
     return lambda *rows, name="changes": table_digests(Evaluator(spark), {name: Relation.of(rows, schema_of(name))})[name]
 
 
-@pytest.fixture(params=[3, 4], ids="format {}".format)
+@pytest.fixture(params=[3, 5], ids="format {}".format)
 def digest_of(request: pytest.FixtureRequest, current: Digest) -> Digest:
     return legacy if request.param == 3 else current
+
+
+def format_4(spark: SparkSession, rows: list[dict[str, Any]], name: str = "changes") -> str:
+    hashes = sha256_digests.row_hashes(Relation.of(rows, schema_of(name)).frame(spark).repartition(3), table=name)
+    [row] = sha256_digests.digests(hashes).collect()
+    return row["digest"]
+
+
+def xxhash64(*values: str | int) -> int:
+    """Compute Spark's `xxhash64` of bigints and of strings below 32 bytes, from the XXH64 specification."""
+    p1, p2, p3, p4, p5 = 0x9E3779B185EBCA87, 0xC2B2AE3D27D4EB4F, 0x165667B19E3779F9, 0x85EBCA77C2B2AE63, 0x27D4EB2F165667C5
+
+    def rotated(value: int, bits: int) -> int:
+        return (value << bits | value % 2**64 >> 64 - bits) % 2**64
+
+    state = 42
+    for value in values:
+        data = value.encode() if isinstance(value, str) else value.to_bytes(8, "little", signed=True)
+        state += p5 + len(data)
+        while data:
+            size = next(each for each in (8, 4, 1) if each <= len(data))
+            lane, data = int.from_bytes(data[:size], "little"), data[size:]
+            if size == 8:
+                state = rotated(state ^ rotated(lane * p2, 31) * p1, 27) * p1 + p4
+            else:
+                state = rotated(state ^ lane * p1, 23) * p2 + p3 if size == 4 else rotated(state ^ lane * p5, 11) * p1
+        for shift, factor in ((33, p2), (29, p3), (32, 1)):
+            state = (state ^ state % 2**64 >> shift) * factor % 2**64
+    return state - (state >> 63 << 64)
 
 
 def sha256(*texts: str) -> str:
     return hashlib.sha256("".join(sorted(texts)).encode()).hexdigest()
 
 
-def test_format_4_matches_an_independent_computation(current: Digest, spark: SparkSession) -> None:
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"spark.sql.ansi.enabled": "true", "spark.sql.codegen.factoryMode": "CODEGEN_ONLY"},
+        {"spark.sql.ansi.enabled": "false", "spark.sql.session.timeZone": "Asia/Kolkata"},
+    ],
+    ids=["compiled", "other time zone"],
+)
+def test_format_5_matches_an_independent_computation(current: Digest, spark: SparkSession, settings: dict[str, str]) -> None:
+    """Stored ledgers depend on this encoding, so a Spark version that changes it must fail here."""
+    micros = 1767571200000001
+    stamp = ("properties.stamp", "properties.stamp.at", micros, "properties.stamp.origin", "PFS1", "properties.stamp.cn", 1)
+    properties = (
+        xxhash64("properties", "properties.name", "name", "properties.value", "Sälés", *stamp),
+        xxhash64("properties", "properties.name", "note"),
+    )
+    before = ("org", "main", "folder", "1-1", "origin", "PFS1", "cn")
+    after = ("object", "PFS1:1", "action", "create_folder", "properties", *properties, "predecessors", "size", 0, "round", 3)
+    numbers = [*range(100), *[7] * 200]
+    total = sum(xxhash64(*before, cn, *after, "at", micros) for cn in numbers)
+    assert abs(total) > 2**63
+    rows = [CHANGE | {"cn": cn} for cn in numbers]
+    with keeping_active_session():
+        frame = Relation.of(rows, schema_of("changes")).frame(child_session(spark, settings)).repartition(3)
+    [row] = digests(row_hashes(frame.withColumn("cn", frame.cn.cast("int")), table="changes"), per_round=True).collect()
+    assert current(*rows) == row["digest"] == sha256(f"300:{total}")
+
+
+def test_format_5_tells_apart_rows_that_a_plain_sum_of_hashes_would_not(current: Digest) -> None:
+    one, other = CHANGE | {"name": "a"}, CHANGE | {"cn": 2, "name": "b"}
+    variants = [
+        (one, other), (one, one), (other, other), (one, other, one, one), (one | {"name": "b"}, other | {"name": "a"}),
+        (one | {"name": None, "hash": "a"}, other), (one | {"predecessors": [None]}, other),
+        (one | {"predecessors": [{}]}, other), (one | {"predecessors": [{"origin": "a"}, {"cn": 1}]}, other),
+        (one | {"predecessors": [{"origin": "a", "cn": 1}, {}]}, other),
+    ]  # fmt: skip
+    assert len({current(*rows) for rows in variants}) == len(variants)
+
+
+def test_format_5_ignores_the_order_of_map_entries_only(current: Digest) -> None:
+    maps = [[("b", "c"), ("a", None)], [("a", None), ("b", "c")], [("a", ""), ("b", "c")], [("a", "c"), ("b", None)], [], None]
+    first, *others = (current({"properties": each}, name="deferred_edits") for each in maps)
+    assert first == others[0] and len({*others}) == len(others)
+
+
+def test_format_4_matches_an_independent_computation(spark: SparkSession) -> None:
     """Stored ledgers depend on this encoding, so a Spark version that changes it must fail here."""
     text = (
         '{"org":"main","folder":"1-1","origin":"PFS1","cn":%d,"object":"PFS1:1","action":"create_folder","properties":'
@@ -59,15 +134,13 @@ def test_format_4_matches_an_independent_computation(current: Digest, spark: Spa
     hashes = sorted(sha256(text % cn) for cn in range(300))
     buckets = [sha256(*bucket) for _, bucket in groupby(hashes, lambda each: each[:3])]
     assert len(buckets) < len(hashes)
-    rows = [CHANGE | {"cn": cn} for cn in range(300)]
-    partitioned = Relation.lazy(Relation.of(rows, schema_of("changes")).frame(spark).repartition(3))
-    assert current(*rows) == table_digests(Evaluator(spark), {"changes": partitioned})["changes"] == sha256(*buckets)
+    assert format_4(spark, [CHANGE | {"cn": cn} for cn in range(300)]) == sha256(*buckets)
 
 
-def test_format_4_sorts_maps_and_escapes_text(current: Digest) -> None:
+def test_format_4_sorts_maps_and_escapes_text(spark: SparkSession) -> None:
     row = {"properties": [("b", '"\n\x1f😀'), ("a", None)], "deleted": False}
     text = r'{"properties":[{"key":"a"},{"key":"b","value":"\"\n\u001F😀"}],"deleted":false}'
-    assert current(row, name="deferred_edits") == sha256(sha256(sha256(text)))
+    assert format_4(spark, [row], "deferred_edits") == sha256(sha256(sha256(text)))
 
 
 def test_digest_ignores_row_order(digest_of: Digest) -> None:
@@ -104,8 +177,8 @@ def test_digest_covers_columns_added_by_later_formats(digest_of: Digest) -> None
 
 def test_legacy_digests_are_computed_per_round() -> None:
     rows = rows_of("changes", [CHANGE, {**CHANGE, "round": 4}, {**CHANGE, "round": 4, "cn": 2}])
-    digests = legacy_digests.digests_by_round("changes", [rows.slice(0, 2), rows.slice(2)])
-    assert digests == {3: legacy(CHANGE), 4: legacy({**CHANGE, "round": 4}, {**CHANGE, "round": 4, "cn": 2})}
+    by_round = legacy_digests.digests_by_round("changes", [rows.slice(0, 2), rows.slice(2)])
+    assert by_round == {3: legacy(CHANGE), 4: legacy({**CHANGE, "round": 4}, {**CHANGE, "round": 4, "cn": 2})}
 
 
 @pytest.mark.parametrize("name", HISTORY_TABLES)

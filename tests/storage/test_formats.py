@@ -14,6 +14,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError
 from pfspark.lake import Lake
+from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.maintenance.integrity import mismatches
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.maintenance.state_comparison import disagreements
@@ -88,7 +89,7 @@ def test_column_of_later_format_is_added_on_next_append(
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("format", range(1, FORMAT))
+@pytest.mark.parametrize("format", range(1, 4))
 def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: int) -> None:
     path = golden_lake(format, tmp_path)
     with Lake.open(path, spark) as lake:
@@ -155,12 +156,50 @@ def test_adding_tables_to_a_schema(spark: SparkSession, tmp_path: Path) -> None:
         spark.sql("DROP SCHEMA upgraded CASCADE")
 
 
-def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Path) -> None:
-    with Lake.open(golden_lake(3, tmp_path), spark) as lake:
+@pytest.mark.parametrize("format", [3, 4])
+def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Path, format: int) -> None:
+    with Lake.open(golden_lake(format, tmp_path), spark) as lake:
         migrate(lake)
         snapshot = replace(lake._context.tables.snapshot(), reads_latest=True)
         assert mismatches(snapshot, Evaluator(spark)) == []
-        forged = [("changes", 3, 1), ("changes", snapshot.row.round, 1), ("hierarchy", snapshot.row.round - 1, 1)]
+        last = snapshot.row.round
+        forged = [("changes", 3, 1), ("changes", last, 1), ("hierarchy", last - 1 if format == 3 else 3, 1)]
         for name, number, _ in forged:
             lake._context.tables.append(name, rows_of(name, [{"org": "main"}], ["round"]), number)
         assert mismatches(snapshot, Evaluator(spark)) == forged
+
+
+@pytest.mark.integration
+def test_upgrade_from_format_4_survives_kills(spark: SparkSession, tmp_path: Path) -> None:
+    path, now = golden_lake(4, tmp_path), f"{DAY}00:35:00Z"
+    with Lake.open(path, spark) as lake:
+        last, (*_, certificate) = lake._context.tables.last_round(), lake.audit()
+        lake.post("PFS1", "/Sales", b"third", name="third", at=now)
+    for point, format in ((("after changes", 1), 4), (("before rounds", 2), 4), (("after rounds", 2), FORMAT)):
+        with Lake.open(path, spark, hook=crash_at(point)) as lake:
+            with pytest.raises(SimulatedCrash):
+                lake.round(now)
+            assert lake._context.tables.snapshot().row.format == format
+    with Lake.open(path, spark) as lake:
+        assert lake.items("PFS1", "/Sales").where("name = 'third'").count() == 1
+        assert failed_checks(lake) == set()
+        assert [*lake.audit(last)][-1]["tables"] == certificate["tables"]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("format", range(2, FORMAT))
+def test_older_rounds_pass_the_audit_after_each_kind_of_maintenance(spark: SparkSession, tmp_path: Path, format: int) -> None:
+    with Lake.open(golden_lake(format, tmp_path), spark) as lake:
+        tables = lake._context.tables
+        last = tables.last_round()
+        lake.backup(tmp_path / "files")
+        lake.run(until=f"{DAY}00:45:00Z")
+        lake.restore("PFS1", last, now=f"{DAY}00:50:00Z")
+        tables.append("changes", rows_of("changes", [{"org": "main"}], ["round"]), 3)
+        assert "facts" in failed_checks(lake)
+        apply_repairs(lake._context, plan_repairs(lake._context))
+        lake.maintain(f"{DAY}00:55:00Z")
+        assert failed_checks(lake) == set()
+        assert mismatches(tables.snapshot(last), Evaluator(spark)) == []
+        assert {row.format for row in tables.snapshot().rounds()} == {format, FORMAT}
+        assert lake.backup(tmp_path / "files")["verified"]

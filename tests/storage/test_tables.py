@@ -408,7 +408,7 @@ def test_create_rejects_occupied_location(lake: Tables, spark: SparkSession, tmp
 
 def test_lake_of_newer_pfspark_is_rejected(lake: Tables, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delta, "FORMAT", 0)
-    with pytest.raises(LakeError, match=r"newer pfspark .format 4; this version supports 0"):
+    with pytest.raises(LakeError, match=r"newer pfspark .format 5; this version supports 0"):
         Tables.open(spark, lake.where)
 
 

@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
 from pfspark.aliases import WithAliases
-from pfspark.errors import LakeError, NoLakeError, UsageError
+from pfspark.errors import LakeError, NewerFormatError, NoLakeError, UsageError
 from pfspark.model.units import parse_duration, show_duration
 from pfspark.replication.directory import DIRECTORY, directory, policy_of
 from pfspark.replication.hosts.topology import Hosts
@@ -24,7 +24,7 @@ from pfspark.spark.watchdog import in_background
 from pfspark.storage import cursors, locations
 from pfspark.storage.cursors import Cursor, PeerRecord
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.storage.ledger import LEDGER
+from pfspark.storage.ledger import FORMAT, LEDGER
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
@@ -333,6 +333,8 @@ def unreachable(peer: Peer, cause: BaseException | str) -> Peer:
     """Return a peer that could not be read, with the cause in its `error`."""
     if isinstance(cause, NoLakeError):
         cause = "there is no lake"
+    elif isinstance(cause, NewerFormatError):
+        cause = f"its lake has a newer format than {FORMAT}, the latest that this pfspark can read. Upgrade pfspark at this host"
     reason = cause if isinstance(cause, str) else short_cause(cause)
     outlook = "It is retired, so nothing waits for it" if peer.is_retired else "Replication with it resumes when it can be read"
     message = f"Host {peer.host} is unreachable at {peer.lake}: {reason}. {outlook}."
