@@ -26,14 +26,17 @@ def _stack(frames: Sequence[DataFrame]) -> DataFrame:
     return reduce(lambda left, right: left.unionByName(right, allowMissingColumns=True), frames)
 
 
-def _sweep(keys: Sequence[str], layers: Sequence[DataFrame]) -> tuple[DataFrame, list[str]]:
-    """Return one row per range endpoint with the running sum of each measure, and the names of the measures.
+def _measures(ranges: DataFrame, keys: Sequence[str]) -> list[str]:
+    """Return the columns other than the keys and endpoints. Through Spark Connect, this is a request to the server."""
+    return [name for name in ranges.columns if name not in (*keys, *_RANGE)]
 
-    A measure is any column other than the keys and endpoints. Its sum applies to the numbers just after the endpoint. A range is
-    treated as the interval (`cn_min - 1`, `cn_max`], so that no endpoint exceeds 2^63 - 1.
+
+def _sweep(ranges: DataFrame, keys: Sequence[str], measures: Sequence[str]) -> DataFrame:
+    """Return one row per range endpoint with the running sum of each measure.
+
+    A sum applies to the numbers just after the endpoint. A range is treated as the interval (`cn_min - 1`, `cn_max`], so that no
+    endpoint exceeds 2^63 - 1.
     """
-    ranges = _stack(layers)
-    measures = [name for name in ranges.columns if name not in (*keys, *_RANGE)]
     amounts = [F.coalesce(F.col(name), F.lit(0)).cast("bigint").alias(name) for name in measures]
     starts = F.struct((F.col("cn_min") - 1).alias(_POINT), *amounts)
     ends = F.struct(
@@ -42,7 +45,7 @@ def _sweep(keys: Sequence[str], layers: Sequence[DataFrame]) -> tuple[DataFrame,
     # A RANGE frame, unlike a ROWS frame, gives all rows at the same point the same sum.
     running = Window.partitionBy(*keys).orderBy(_POINT).rangeBetween(Window.unboundedPreceding, Window.currentRow)
     points = ranges.select(*keys, F.inline(F.array(starts, ends)))
-    return points.select(*keys, _POINT, *[F.sum(name).over(running).alias(name) for name in measures]), measures
+    return points.select(*keys, _POINT, *[F.sum(name).over(running).alias(name) for name in measures])
 
 
 def _segments(points: DataFrame, keys: Sequence[str], keep: Column, *measures: str) -> DataFrame:
@@ -71,9 +74,10 @@ def coverage(keys: Sequence[str], *layers: DataFrame) -> DataFrame:
     >>> coverage(["origin"], held, peer).select("cn_min", "cn_max", "held", "peer").orderBy("cn_min").collect()
     [Row(cn_min=1, cn_max=11, held=1, peer=1), Row(cn_min=12, cn_max=17, held=0, peer=1)]
     """
-    points, measures = _sweep(keys, layers)
+    ranges = _stack(layers)
+    measures = _measures(ranges, keys)
     covered = reduce(lambda any_so_far, name: any_so_far | (F.col(name) != 0), measures, F.lit(False))
-    return _segments(points, keys, covered, *measures)
+    return _segments(_sweep(ranges, keys, measures), keys, covered, *measures)
 
 
 line = coverage
@@ -126,7 +130,12 @@ def settle(keys: Sequence[str], keep: Column, *layers: DataFrame) -> DataFrame:
     >>> settle(["origin"], F.col("peer") > 0, peer).collect()
     [Row(origin='PFS1', cn_min=1, cn_max=9)]
     """
-    points, _ = _sweep(keys, layers)
+    ranges = _stack(layers)
+    return _settle(ranges, keys, keep, *_measures(ranges, keys))
+
+
+def _settle(ranges: DataFrame, keys: Sequence[str], keep: Column, *measures: str) -> DataFrame:
+    points = _sweep(ranges, keys, measures)
     window = Window.partitionBy(*keys).orderBy(_POINT)
     previous = F.lag(keep, 1, False).over(window)
     boundaries = points.select(*keys, _POINT, keep.alias("_is_kept"), previous.alias("_was_kept")).where("_is_kept != _was_kept")
@@ -135,7 +144,8 @@ def settle(keys: Sequence[str], keep: Column, *layers: DataFrame) -> DataFrame:
 
 def _combine(left: DataFrame, right: DataFrame, keys: Sequence[str], keep: Column) -> DataFrame:
     """Apply `settle` to two sets, whose ranges are counted in the measures `_left` and `_right`."""
-    return settle(keys, keep, _layer(left, keys, _left=1, _right=0).unionAll(_layer(right, keys, _left=0, _right=1)))
+    layers = _layer(left, keys, _left=1, _right=0).unionAll(_layer(right, keys, _left=0, _right=1))
+    return _settle(layers, keys, keep, "_left", "_right")
 
 
 def _layer(ranges: DataFrame, keys: Sequence[str], **measures: int) -> DataFrame:
@@ -155,7 +165,7 @@ def canonical(ranges: DataFrame, keys: Sequence[str] = KEYS) -> DataFrame:
     Raises:
         AnalysisException: If a required column is missing.
     """
-    return settle(keys, F.col("_left") > 0, _layer(ranges, keys, _left=1))
+    return _settle(_layer(ranges, keys, _left=1), keys, F.col("_left") > 0, "_left")
 
 
 def union(left: DataFrame, right: DataFrame, keys: Sequence[str] = KEYS) -> DataFrame:
