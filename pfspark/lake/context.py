@@ -5,7 +5,9 @@ The directory is the configuration stored in the `organizations`, `stores` and `
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
@@ -28,10 +30,13 @@ from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
 if TYPE_CHECKING:
+    from pfspark.replication.head import Head
     from pfspark.storage.ledger import AsOf
 
 
 When = datetime | str | int | None
+
+_PINNED: ContextVar[tuple[LakeContext, Head] | None] = ContextVar("_PINNED", default=None)
 
 
 class LakeContext:
@@ -49,6 +54,25 @@ class LakeContext:
         """The most recently queried past state, cached with the digest of its round."""
         self._latest: Lookup | None = None
         self._entries: dict[str, tuple[int, dict[tuple[str, ...], JsonRecord]]] = {}
+
+    @contextmanager
+    def pinned(self) -> Iterator[None]:
+        """Check the lake for changes once, and answer this thread's lookups in the block from that state.
+
+        Each check of a catalog lake takes several queries. The block must not read what it has written.
+        """
+        token = _PINNED.set((self, self._head()))
+        try:
+            yield
+        finally:
+            _PINNED.reset(token)
+
+    def _pinned_head(self) -> Head | None:
+        pinned = _PINNED.get()
+        return pinned[1] if pinned and pinned[0] is self else None
+
+    def _head(self) -> Head:
+        return self._pinned_head() or self.runner.head()
 
     def close(self) -> None:
         """Drop the cached state and release the writer lock. The instance remains usable."""
@@ -81,7 +105,7 @@ class LakeContext:
     def state(self, as_of: When = None, org: str | None = None) -> ReplicationState:
         """Return the replication state, now or as of a round or an organization's time. Tables are read on first use."""
         if as_of is None:
-            return self.runner.head().state.copy()
+            return self._head().state.copy()
         snapshot = self.tables.snapshot(round_or_time(as_of), org)
         if self._past is None or self._past[0] != snapshot.row.digest:
             self._past = snapshot.row.digest, load_state(snapshot, self.runner.materializer)
@@ -89,7 +113,7 @@ class LakeContext:
 
     def current(self) -> Lookup:
         """Return a `Lookup` for the current state. The same instance is returned until the lake changes."""
-        head = self.runner.head()
+        head = self._head()
         if self._latest is None or self._latest.evaluator is not head.state.evaluator or self._latest.snapshot != head.snapshot:
             self._latest = Lookup(head.state.copy(), head)
         return self._latest
@@ -137,6 +161,8 @@ class LakeContext:
 
     def directory(self, name: str, snapshot: Snapshot | None = None) -> dict[tuple[str, ...], JsonRecord]:
         """Return the current rows of a directory table by key."""
+        if snapshot is None and (head := self._pinned_head()):
+            snapshot = head.snapshot
         version = (
             snapshot.user_table_versions[name] if snapshot and name in snapshot.user_table_versions else self.tables.version(name)
         )

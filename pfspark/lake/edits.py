@@ -67,34 +67,35 @@ def submit_edit(
     edit_id: str | None = None,
 ) -> str:
     """Resolve the names in an edit, validate it, append it with its body, and return its ID."""
-    org = context.resolve_org(org, store)
-    context.check_local(org, store)
-    if edit_id:
-        edit_ids.check_unreserved(edit_id)
-    target = None if folder is None else context.resolve_folder(org, store, folder)
-    item_id = item and resolve_item(context, org, store, str(target), item, label=folder or "")
-    written = datetime.now(UTC)
-    is_update = action not in (Action.POST, Action.CREATE_FOLDER)
-    digest = None if body is None else hashlib.sha256(body).hexdigest()
-    row = {
-        "org": org,
-        "edit_id": edit_id or f"{action}:{uuid.uuid4().hex}",
-        "store": store,
-        "at": context.checked_time(at)
-        or context.default_time(org, store, target, item_id, properties.get(PARENT), is_update=is_update),
-        "place": time.time_ns(),
-        "action": str(action),
-        "folder": target,
-        "item": item_id,
-        "name": name,
-        "properties": list(properties.items()),
-        "size": len(body or b""),
-        "hash": digest,
-        "written": written,
-    }
-    check_edit(context, row, folder or "")
-    if edit_id:
-        row["edit_id"] = submission_id(context, org, edit_id)
+    with context.pinned():
+        org = context.resolve_org(org, store)
+        context.check_local(org, store)
+        if edit_id:
+            edit_ids.check_unreserved(edit_id)
+        target = None if folder is None else context.resolve_folder(org, store, folder)
+        item_id = item and resolve_item(context, org, store, str(target), item, label=folder or "")
+        written = datetime.now(UTC)
+        is_update = action not in (Action.POST, Action.CREATE_FOLDER)
+        digest = None if body is None else hashlib.sha256(body).hexdigest()
+        row = {
+            "org": org,
+            "edit_id": edit_id or f"{action}:{uuid.uuid4().hex}",
+            "store": store,
+            "at": context.checked_time(at)
+            or context.default_time(org, store, target, item_id, properties.get(PARENT), is_update=is_update),
+            "place": time.time_ns(),
+            "action": str(action),
+            "folder": target,
+            "item": item_id,
+            "name": name,
+            "properties": list(properties.items()),
+            "size": len(body or b""),
+            "hash": digest,
+            "written": written,
+        }
+        check_edit(context, row, folder or "")
+        if edit_id:
+            row["edit_id"] = submission_id(context, org, edit_id)
     edit = rows_of("edits", [row])
     if body is not None:  # write the body first, so that no edit refers to a missing body
         context.tables.append("content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": written}]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping
+from contextlib import nullcontext
 
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
@@ -88,14 +89,14 @@ class Items:
             LakeError: If the requested round is not available, or the body is missing or does not match its hash.
         """
         context = self._context
-        org = context.resolve_org(org, store)
-        context.check_local(org, store)
-        lookup = context.lookup(as_of, org)
+        with context.pinned() if as_of is None else nullcontext():
+            org = context.resolve_org(org, store)
+            context.check_local(org, store)
+            lookup, hosts = context.lookup(as_of, org), context.hosts(org)
         snapshot = context.tables.snapshot(round_or_time(as_of), org)
         [folder_id] = folder_refs.resolve_folders(lookup, org, store, folder)
         if item.startswith("@"):
             item = pending.resolve(lookup, org, item)
-        hosts = context.hosts(org)
         try:
             winner = _visible_item(lookup, org, store, folder_id, item, path=folder)
         except RefusedError:

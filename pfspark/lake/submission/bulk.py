@@ -88,9 +88,9 @@ def submit_rows(
     context: LakeContext, df: DataFrame, store: str, folder: str | None, batch: Batch, *, org: str | None, at: When
 ) -> SubmitResult:
     """Evaluate a DataFrame once, validate its rows, and commit those that are new."""
-    org, when = writable_org(context, org, store), context.checked_time(at)
+    with context.pinned():
+        org, when, evaluator = writable_org(context, org, store), context.checked_time(at), context.current().evaluator
     _check_frame(context, df)
-    evaluator = context.current().evaluator
     latest = MAX_TIME if context.allow_ahead else datetime.now(UTC) + MAX_AHEAD
     staged = evaluator.run(Relation.lazy(columns.staged(df, folder=folder, latest=latest)).node)
     partitions = evaluator.collect(_partitions(staged.node)).sort_by("partition").to_pylist()
@@ -112,7 +112,8 @@ def submit_rows(
     numbering = Relation.of(
         ({**each, **shared, "before": before} for each, before in zip(partitions, offsets, strict=False)), _PARTITIONS
     )
-    targets = validation.targets(context, org, store, names, when)
+    with context.pinned():
+        targets = validation.targets(context, org, store, names, when)
     edits = evaluator.view(_as_edits(staged.node, partitions=numbering.node, targets=targets.node))
     if any(each["invalid"] for each in partitions) or lookup.table(targets)["folder"].null_count:
         validation.require_valid(lookup, edits.node)
