@@ -16,7 +16,7 @@ from pyspark.sql.types import StructType
 
 from pfspark.replication.state import ReplicationState
 from pfspark.spark import limits
-from pfspark.spark.conversion import empty_table, schema_of
+from pfspark.spark.conversion import empty_table, schema_of, to_arrow
 from pfspark.spark.evaluator import PAGE_ROWS, PUSHED_KEYS
 from pfspark.spark.relation import Relation, conformed
 
@@ -97,7 +97,7 @@ class Lookup:
         matching = self.where(source, *columns, **matches)
         if matching.rows is not None:
             return matching.rows.slice(0, limit)
-        return conformed(matching.frame(self.evaluator.spark).limit(limit).toArrow(), matching.columns)
+        return conformed(to_arrow(matching.frame(self.evaluator.spark).limit(limit)), matching.columns)
 
     def exists(self, source: str | Relation, /, **matches: Match) -> bool:
         """Return whether any row matches."""

@@ -13,6 +13,7 @@ from pyspark import StorageLevel
 from pyspark.sql import functions as F
 
 from pfspark.spark import limits
+from pfspark.spark.conversion import to_arrow, to_records
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -84,8 +85,8 @@ def fetch_if_small(frame: DataFrame, max_bytes: int = limits.MAX_BYTES) -> pa.Ta
     """Return the rows if they fit into the cache. They are measured on the executors, so a large table sends nothing."""
     max_rows = limits.cache_rows()
     sizes = frame.select(F.octet_length(F.to_json(F.struct("*"))).alias("bytes")).limit(max_rows + 1)
-    [(rows, size)] = sizes.agg(F.count("*"), F.sum("bytes")).collect()
-    return frame.limit(rows).toArrow() if rows <= max_rows and (size or 0) <= max_bytes else None
+    [size] = to_records(sizes.agg(F.count("*").alias("rows"), F.sum("bytes").alias("bytes")))
+    return to_arrow(frame.limit(size["rows"])) if size["rows"] <= max_rows and (size["bytes"] or 0) <= max_bytes else None
 
 
 CHECKPOINTS = Materializer(lambda spark, _rows: spark, checkpoint)

@@ -1,4 +1,4 @@
-"""Conversion of rows to Arrow tables and local relations, using the schemas in `pfspark.model`."""
+"""Conversion between rows, Arrow tables and DataFrames, using the schemas in `pfspark.model`."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from pfspark.errors import UsageError
 from pfspark.model.ddl import parse
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.model.schemas import STATE_TABLES, TABLES_AND_VIEWS
+from pfspark.spark import connect
 
 Session = SparkSession | Callable[[], SparkSession]
 """A session, or a function that starts one on first use."""
@@ -111,8 +112,27 @@ def _empty_table(key: SchemaKey) -> pa.Table:
 def local_frame(spark: SparkSession, table: pa.Table, schema: StructType) -> DataFrame:
     """Create a local relation from an Arrow table."""
     # Spark rejects columns without chunks, which Arrow produces when a filter removes every row.
-    frame = spark.createDataFrame(_contiguous(table) if table.num_rows else empty_table(schema), schema)
-    return frame.coalesce(1) if table.num_rows <= SINGLE_PARTITION_ROWS else frame
+    rows = _contiguous(table) if table.num_rows else empty_table(schema)
+    if connect.saves_requests(spark) and rows.nbytes <= connect.INLINE_BYTES:
+        frame = connect.inline(spark, rows.cast(empty_table(schema).schema), schema)
+    else:
+        frame = spark.createDataFrame(rows, schema)
+    return connect.declared(frame.coalesce(1) if table.num_rows <= SINGLE_PARTITION_ROWS else frame, schema)
+
+
+def to_arrow(frame: DataFrame) -> pa.Table:
+    """Collect a DataFrame like `toArrow`, with one request through Spark Connect."""
+    if not connect.saves_requests(frame.sparkSession):
+        return frame.toArrow()
+    rows, schema = connect.fetch(frame)
+    return rows.cast(arrow_schema(schema))
+
+
+def to_records(frame: DataFrame) -> list[dict[str, Any]]:
+    """Collect a few rows of numbers and strings as dictionaries, with one request through Spark Connect."""
+    if connect.saves_requests(frame.sparkSession):
+        return list(to_arrow(frame).to_pylist())
+    return [row.asDict() for row in frame.collect()]
 
 
 def _contiguous(table: pa.Table) -> pa.Table:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.model.constants import RoundKind
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.conversion import rows_of, to_records
 from pfspark.storage import damage, durability
 from pfspark.storage.delta_log import commit_name
 from pfspark.storage.failures import damage_error
@@ -161,7 +161,7 @@ class LedgerWriter:
             if "Concurrent" in str(error.__cause__):
                 raise self._conflict_error(round) from error
             raise
-        rows = tables.read_raw(LEDGER).where(f"round = {round}").select("writer").collect()
+        rows = to_records(tables.read_ledger().where(f"round = {round}").select("writer"))
         if [each["writer"] for each in rows] != [self.name]:
             raise self._conflict_error(round)
 

@@ -11,22 +11,22 @@ import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property
+from functools import cached_property, reduce
 from pathlib import Path
 from threading import Lock
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from pyspark.errors import PySparkException
+from pyspark.errors import AnalysisException, PySparkException
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.schemas import ADDED_COLUMNS, TABLES
-from pfspark.spark import limits, row_groups
-from pfspark.spark.conversion import Session, arrow_schema_of, schema_of
+from pfspark.spark import connect, limits, row_groups
+from pfspark.spark.conversion import Session, arrow_schema_of, schema_of, to_records
 from pfspark.spark.runtime.file_systems import executors_are_local, files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.requirements import prepare_session, require_arrow
@@ -75,7 +75,7 @@ Hook = Callable[[str], object]
 
 
 def _overwrites(commit: Mapping[str, Any]) -> bool:
-    return (commit["operationParameters"] or {}).get("mode") == "Overwrite"
+    return dict(commit["operationParameters"] or ()).get("mode") == "Overwrite"
 
 
 def _is_append_only(commit: Mapping[str, Any]) -> bool:
@@ -115,6 +115,7 @@ class TableIO(WithAliases):
         self._cached_ledger: tuple[tuple[int, delta_rs_cache.Fingerprint | None], CachedLedger] | None = None
         """The cached ledger, with its version and the fingerprint of that commit."""
         self._updated_tables: set[str] = set()
+        self._can_combine_histories = True
         self._log_checks = damage.LogChecks()
         self._session_lock = Lock()
         self.hook = hook
@@ -195,7 +196,7 @@ class TableIO(WithAliases):
             DamageError: If the table has no log.
         """
         if self.local_dir is None:
-            return int(self.spark.sql(f"DESCRIBE HISTORY {self.name(table)} LIMIT 1").collect()[0]["version"])
+            return int(to_records(self._history(table, 1).select("version"))[0]["version"])
         newest = delta_log.latest_version(self.local_dir / table)
         if newest is None:
             raise damage_error(table, self.where, "_delta_log")
@@ -204,8 +205,23 @@ class TableIO(WithAliases):
     def versions(self, names: Iterable[str]) -> dict[str, int]:
         """Return the latest version of each table."""
         table_names = list(names)
+        if self.local_dir is None and table_names and self._can_combine_histories and connect.saves_requests(self.spark):
+            latest = (self._history(name, 1).select(F.lit(name).alias("name"), "version") for name in table_names)
+            try:
+                return {row["name"]: row["version"] for row in to_records(reduce(lambda a, b: a.union(b), latest))}
+            except AnalysisException as error:
+                versions = self._separate_versions(table_names)  # raises if a table is the cause
+                logger.info("Reading table versions separately, because the server cannot combine the statements: %r", error)
+                self._can_combine_histories = False
+                return versions
+        return self._separate_versions(table_names)
+
+    def _separate_versions(self, names: Sequence[str]) -> dict[str, int]:
         with self.threads() as threads:
-            return dict(zip(table_names, threads.map(self.version, table_names), strict=True))
+            return dict(zip(names, threads.map(self.version, names), strict=True))
+
+    def _history(self, name: str, commits: int) -> DataFrame:
+        return connect.statement(self.spark, f"DESCRIBE HISTORY {self.name(name)} LIMIT {commits}")
 
     def properties(self, name: str) -> dict[str, str]:
         """Return the properties of a table.
@@ -293,14 +309,18 @@ class TableIO(WithAliases):
         """Return whether a table was overwritten, as compaction does, after version `since`."""
         return any(map(_overwrites, self._commits(name, since)))
 
-    def _commits(self, name: str, since: int) -> Sequence[Mapping[str, Any]]:
-        """Return the commits of a table after version `since`. The history is not read if there are none."""
-        commit_count = self.version(name) - since
-        if commit_count <= 0:
-            return []
-        if (table_dir := self.local_path(name)) and (commits := delta_rs.commits(table_dir, commit_count)) is not None:
-            return commits
-        return [row.asDict() for row in self.spark.sql(f"DESCRIBE HISTORY {self.name(name)} LIMIT {commit_count}").collect()]
+    def _commits(self, name: str, since: int, latest: int | None = None) -> Sequence[Mapping[str, Any]]:
+        """Return the commits of a table after version `since`. `latest` is a version that the caller has just read."""
+        count = (self.version(name) if latest is None else latest) - since
+        while count > 0:
+            commits = delta_rs.commits(table_dir, count) if (table_dir := self.local_path(name)) else None
+            if commits is None:
+                commits = to_records(self._history(name, count).select("version", "operation", "operationParameters"))
+            needed = max(commit["version"] for commit in commits) - since
+            if needed <= count:  # otherwise concurrent commits have displaced the oldest ones
+                return [commit for commit in commits if commit["version"] > since]
+            count = 2 * needed
+        return []
 
     def ledger(self) -> CachedLedger | None:
         """Return the cached ledger, brought up to date, or None if only Spark can read it or it is too large to cache."""
@@ -339,7 +359,7 @@ class TableIO(WithAliases):
             RewrittenError: If the range has a commit other than an append or maintenance. After a RESTORE, the change feed would
                 report old rows as new.
         """
-        for commit in self._commits("edits", first):
+        for commit in self._commits("edits", first, last):
             if commit["version"] <= last and not _is_append_only(commit):
                 raise RewrittenError(
                     f"Version {commit['version']} of table `edits` in {self.where} was written by {commit['operation']}, not "
@@ -352,7 +372,8 @@ class TableIO(WithAliases):
         reader = self.spark.read.option("readChangeFeed", "true").option("startingVersion", str(first + 1))
         reader = reader.option("endingVersion", str(last))
         feed = reader.table(self.name("edits")) if self._schema else reader.format("delta").load(f"{self._spark_path}/edits")
-        return _with_added_columns("edits", feed.where("_change_type = 'insert'")).select(*TABLES["edits"].names)
+        inserted = _with_added_columns("edits", feed.where("_change_type = 'insert'"))
+        return connect.declared(inserted.select(*TABLES["edits"].names), schema_of("edits"))
 
     def append(
         self, name: str, rows: pa.Table | DataFrame, round: int | None = None, precondition: Callable[[], None] = lambda: None
@@ -561,6 +582,12 @@ class TableIO(WithAliases):
         """Raise `DamageError` if a local table has lost a commit. Spark and delta-rs would read it without these rows."""
         if self.local_dir is not None and (file := self._log_checks.first_damaged_file(self.local_dir / name, pinned)):
             raise damage_error(name, self.where, file)
+
+    def read_ledger(self) -> DataFrame:
+        """Return all rows of the ledger. Unless it is local, a failure to read it may surface only when they are collected."""
+        if self.local_dir is None and connect.saves_requests(self.spark):
+            return connect.statement(self.spark, f"SELECT * FROM {self.name(LEDGER)}")
+        return self.read_raw(LEDGER)
 
     def read_raw(self, name: str, version: int | None = None) -> DataFrame:
         """Return all rows of a table, including uncommitted ones."""

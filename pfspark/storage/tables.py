@@ -19,7 +19,7 @@ from pyspark.sql import DataFrame
 from pfspark.errors import LakeError, NewerFormatError, NoLakeError, NoPlaceError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.schemas import STATE_TABLES, TABLES
-from pfspark.spark.conversion import Session
+from pfspark.spark.conversion import Session, to_arrow
 from pfspark.storage import backup_files, damage, delta_log, locations, table_creation, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
@@ -172,8 +172,8 @@ class Tables(TableIO):
     def _resolve_with_spark(self, as_of: AsOf, org: str | None) -> dict[str, Any]:
         """Resolve `as_of` with Spark. See `ledger.resolve_as_of`."""
         try:
-            rows = self.read_raw(LEDGER)  # first, because building columns needs an active session
-            [resolved] = resolve_as_of_with_spark(rows, as_of, org).toArrow().to_pylist()
+            rows = self.read_ledger()  # first, because building columns needs an active session
+            [resolved] = to_arrow(resolve_as_of_with_spark(rows, as_of, org)).to_pylist()
         except LakeError:
             raise
         except SPARK_ERRORS as error:
