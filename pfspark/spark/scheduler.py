@@ -3,7 +3,8 @@
 A step is skipped if the inputs that its rule declares in `drives` or `needs` are empty, and so are the steps that only it would
 read. An inline rule is fused into the plans of its readers; if it is a filter, a probe (`spark.probes`) checks whether it is
 empty. Every other step is materialized. A result within the limits of `spark.limits` is cached and reused as a local relation,
-which keeps plans short. Any other result stays on the executors.
+which keeps plans short. Any other result stays on the executors. Through Spark Connect, the small steps that are ready share one
+query (`spark.batches`).
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from pyspark.sql.types import StructType
 from pfspark.errors import LakeError
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.state_schemas import VIEWS
-from pfspark.spark import labels, limits, small
+from pfspark.spark import batches, labels, limits, small
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
-from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, Session, struct
+from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, Session, struct, to_arrow
 from pfspark.spark.dag import Node, node
 from pfspark.spark.probes import Probe, plan_probes
 from pfspark.spark.pushdown import narrowed
@@ -71,7 +72,7 @@ def collect(spark: Session, relation: Relation) -> pa.Table:
     """
     if relation.rows is not None:
         return relation.rows
-    rows = relation.frame(spark() if callable(spark) else spark).limit(limits.MAX_ROWS + 1).toArrow()
+    rows = to_arrow(relation.frame(spark() if callable(spark) else spark).limit(limits.MAX_ROWS + 1))
     if rows.num_rows > limits.MAX_ROWS:
         raise LakeError(
             f"The result has more than {limits.MAX_ROWS:,} rows, which is the limit for the driver. Narrow the request to one "
@@ -117,6 +118,9 @@ class Execution:
         self._ready: deque[Node] = deque()
         self._running: dict[Future[Any], Callable[[Any], None]] = {}
         """The running futures, each with the callback that receives its result."""
+        self._unbatched: dict[Node, Step] = {}
+        """The small steps that wait for the next batch."""
+        self._batch_is_running = False
 
     def execute(self, outputs: Mapping[str, DataFrame]) -> dict[str, Relation]:
         """Materialize the output nodes and the steps that they depend on."""
@@ -124,9 +128,11 @@ class Execution:
         self._requested = {*map(node, outputs.values())}
         for step in map(node, outputs.values()):
             self._request(step)
-        while self._ready or self._running:
+        while self._ready or self._running or self._unbatched:
             while self._ready:
                 self._advance(self._ready.popleft())
+            if self._unbatched and not self._batch_is_running:
+                self._submit_batch()
             done, _ = wait(self._running, return_when=FIRST_COMPLETED)
             for future in done:
                 self._running.pop(future)(future.result())
@@ -165,8 +171,26 @@ class Execution:
             self._await(step, pending)
         elif step.rule.inline and step not in self._requested:
             self.complete(step, self._fused(step))
+        elif not small.is_classic(self._session()) and (small_step := self._small_step(step)):
+            self._unbatched[step] = small_step
         else:
             self._submit(partial(self._materialize, step, self._fused(step)), partial(self.complete, step))
+
+    def _submit_batch(self) -> None:
+        count = batches.fitting([*self._unbatched.values()])
+        batch = {step: self._unbatched.pop(step) for step in [*self._unbatched][:count]}
+        self._batch_is_running = True
+        self._submit(partial(self._materialize_batch, batch), self._complete_batch)
+
+    def _materialize_batch(self, batch: Mapping[Node, Step]) -> dict[Node, Relation]:
+        with self._labelled(*batch):
+            results = zip(batch, batches.collect(self._session(), [*batch.values()]), strict=True)
+            return {step: self._cached_or_kept(step, self._fused(step), rows) for step, rows in results}
+
+    def _complete_batch(self, results: Mapping[Node, Relation]) -> None:
+        self._batch_is_running = False
+        for step, result in results.items():
+            self.complete(step, result)
 
     def _pending(self, step: Node) -> tuple[Node, ...]:
         """Return the nodes to wait for next. Those that may allow the step to be skipped come first."""
@@ -206,25 +230,29 @@ class Execution:
 
     def _materialize(self, step: Node, plan: Relation) -> Relation:
         """Compute a node. If its inputs are cached, its result is probably small too, and one job can return it."""
-        schema = self.schema(step)
         with self._labelled(step):
-            if plan.fused and all(leaf.is_cached for leaf in self._leaves(plan.fused)):
-                small_step = self._small_step(plan.fused)
-                rows = (
-                    small.collect(self._session(), small_step) if small_step else self._frame(plan).limit(_row_limit()).toArrow()
-                )
-                if limits.can_cache(rows):
-                    return Relation.of(rows, schema)
-            materialized = self._materializer.keep(self._frame(plan).select(*schema.names))
-            if not materialized.rows:
-                return Relation.empty(schema)
-            if materialized.rows <= limits.cache_rows() and (rows := materialized.fetch(limits.FETCH_BYTES)) is not None:
-                return Relation.of(rows, schema)
-            return Relation(lambda _spark: materialized.frame, schema=schema, count=materialized.rows, scratch=[materialized])
+            rows = None
+            if plan.fused and (small_step := self._small_step(plan.fused)):
+                rows = small.collect(self._session(), small_step)
+            elif plan.fused and all(leaf.is_cached for leaf in self._leaves(plan.fused)):
+                rows = to_arrow(self._frame(plan).limit(_row_limit()))
+            return self._cached_or_kept(step, plan, rows)
 
-    def _labelled(self, step: Node) -> AbstractContextManager[None]:
-        parts = (self._label, step.phase, step.rule.name if step.rule else step.name)
-        return labels.labelled(self._session(), ": ".join(filter(None, parts)))
+    def _cached_or_kept(self, step: Node, plan: Relation, rows: pa.Table | None) -> Relation:
+        """Return the collected `rows` if the cache can hold them. Otherwise run the plan and keep its result on the executors."""
+        schema = self.schema(step)
+        if rows is not None and limits.can_cache(rows):
+            return Relation.of(rows, schema)
+        materialized = self._materializer.keep(self._frame(plan).select(*schema.names))
+        if not materialized.rows:
+            return Relation.empty(schema)
+        if materialized.rows <= limits.cache_rows() and (rows := materialized.fetch(limits.FETCH_BYTES)) is not None:
+            return Relation.of(rows, schema)
+        return Relation(lambda _spark: materialized.frame, schema=schema, count=materialized.rows, scratch=[materialized])
+
+    def _labelled(self, step: Node, *others: Node) -> AbstractContextManager[None]:
+        names = " + ".join(each.rule.name if each.rule else each.name for each in (step, *others))
+        return labels.labelled(self._session(), ": ".join(filter(None, (self._label, step.phase, names))))
 
     def _fused(self, step: Node) -> Relation:
         """Return the step as a lazy relation, to be fused into the plans that read it."""
@@ -291,8 +319,8 @@ class Execution:
         return result_schema(step, lambda leaf: self._input(leaf).schema or self._frame(self._input(leaf)).schema)
 
 
-def _is_small(cached: Relation) -> bool:
-    return cached.estimated_rows <= SINGLE_PARTITION_ROWS and cached.nbytes <= SMALL_BYTES
+def _is_small(leaf: Relation) -> bool:
+    return leaf.is_cached and leaf.estimated_rows <= SINGLE_PARTITION_ROWS and leaf.nbytes <= SMALL_BYTES
 
 
 def _row_limit() -> int:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+from uuid import uuid4
 
 import pytest
 
@@ -106,31 +108,93 @@ def test_scenario_through_connect_matches_classic_session(server: str, spark: Sp
 CATALOG_LAKE = """
 import json, sys
 from pfspark import Lake
-from pfspark.spark.session import open_session
+from tests.support.connect_requests import RequestCounter
 from tests.support.lakes import DAY, two_stores
-spark = open_session()
-with Lake.create(sys.argv[1], spark) as lake:
+url, schema, backup = sys.argv[1:]
+requests, seen = RequestCounter(url), {}
+with Lake.create(schema, requests.spark) as lake:
     two_stores(lake)
     lake.round(f"{DAY}00:00:00Z")
-with Lake.open(sys.argv[1], spark) as lake:
+with Lake.open(schema, requests.spark) as lake, Lake.open(schema, requests.spark) as other:
     lake.run(f"{DAY}00:30:00Z")
     items = lake.items("PFS2", "/Sales")
-    print(json.dumps([type(items).__module__, [row["name"] for row in items.collect()], lake.status()["converged"]]))
-    lake.post("PFS1", "/Sales", b"pending", name="pending", at=f"{DAY}00:30:00Z")
-    lake.backup(sys.argv[2], verify=False)
+    seen["items"] = [type(items).__module__, [row["name"] for row in items.collect()], lake.status()["converged"]]
+
+    def post(lake, store, name):
+        return requests.during(lambda: lake.post(store, "/Sales", name, name=name, at=f"{DAY}00:40:00Z"))[1]
+
+    post(other, "PFS1", "cold")
+    seen["post"] = [post(other, "PFS2", "by another process"), post(lake, "PFS1", "by the writer")]
+    result, seen["round"] = requests.during(lambda: lake.round(f"{DAY}00:45:00Z"))
+    seen["counts"] = result.counts
+    post(lake, "PFS1", "pending")
+    lake.backup(backup, verify=False)
+print(json.dumps(seen))
 """
 
 
-@pytest.mark.integration
-def test_catalog_lake_replicates_and_is_backed_up_through_connect(service: str, spark: SparkSession, tmp_path: Path) -> None:
-    """delta-rs cannot open catalog tables, so every read and write goes through the server."""
-    done = python(CATALOG_LAKE, "spark_catalog.pfspark_connect", str(tmp_path / "backup"), cwd=ROOT, SPARK_REMOTE=service)
+@pytest.fixture(scope="module")
+def catalog_run(service: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
+    """What a client saw of a catalog lake. delta-rs cannot open its tables, so every read and write goes through the server."""
+    backup = tmp_path_factory.mktemp("connect") / "backup"
+    done = python(
+        CATALOG_LAKE, service, f"spark_catalog.connect_{uuid4().hex}", str(backup), cwd=ROOT, SPARK_CONNECT_MODE_ENABLED="1"
+    )
     assert done.returncode == 0, done.stderr
-    assert json.loads(done.stdout.splitlines()[-1]) == ["pyspark.sql.connect.dataframe", ["first"], True]
-    with Lake.open(tmp_path / "backup", spark) as restored:
+    return json.loads(done.stdout.splitlines()[-1]) | {"backup": backup}
+
+
+@pytest.mark.integration
+def test_catalog_lake_replicates_and_is_backed_up_through_connect(catalog_run: dict[str, Any], spark: SparkSession) -> None:
+    assert catalog_run["items"] == ["pyspark.sql.connect.dataframe", ["first"], True]
+    with Lake.open(catalog_run["backup"], spark) as restored:
         assert content_violations(restored._context.tables, restored._context.runner.materializer) == []
-        restored.run(f"{DAY}00:45:00Z")
-        assert sorted(row["name"] for row in restored.items("PFS2", "/Sales").collect()) == ["first", "pending"]
+        restored.run(f"{DAY}01:15:00Z")
+        names = sorted(row["name"] for row in restored.items("PFS2", "/Sales").collect())
+    assert names == ["by another process", "by the writer", "cold", "first", "pending"]
+
+
+@pytest.mark.integration
+def test_warm_post_runs_at_most_8_queries(catalog_run: dict[str, Any]) -> None:
+    for requests in catalog_run["post"]:
+        assert 2 <= requests["ExecutePlan"] <= 8, requests
+
+
+@pytest.mark.integration
+def test_small_sending_round_runs_at_most_45_queries_and_20_other_requests(catalog_run: dict[str, Any]) -> None:
+    requests, counts = Counter(catalog_run["round"]), catalog_run["counts"]
+    print(requests, catalog_run["post"])
+    assert counts["changes"] == 3
+    assert counts["messages"] >= 2
+    assert 0 < requests["ExecutePlan"] <= 45, requests
+    assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
+
+
+WITHOUT_PRIVATE_API = """
+import json, logging, sys
+from pyspark.sql import SparkSession
+from pfspark import Lake
+from pfspark.spark import connect
+from tests.support.lakes import DAY, two_stores
+logging.basicConfig()
+logging.getLogger("pfspark").setLevel("INFO")
+
+def changed_in_a_later_release(frame):
+    raise AttributeError("_to_table")
+
+connect.fetch = changed_in_a_later_release
+with Lake.create(sys.argv[2], SparkSession.builder.remote(sys.argv[1]).getOrCreate()) as lake:
+    two_stores(lake)
+    lake.run(f"{DAY}00:30:00Z")
+    print(lake.read("PFS2", "/Sales", "first").decode())
+"""
+
+
+@pytest.mark.exhaustive
+def test_client_that_fails_the_self_check_uses_the_public_api(service: str) -> None:
+    done = python(WITHOUT_PRIVATE_API, service, f"spark_catalog.connect_{uuid4().hex}", cwd=ROOT)
+    assert (done.returncode, done.stdout.strip()) == (0, "first"), done.stderr
+    assert done.stderr.count("Using only the public API") == 1
 
 
 def api_script(directory: Path) -> str:

@@ -1,0 +1,45 @@
+"""Several small steps in one query, for Spark Connect, where the number of requests determines the time of a round."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import reduce
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql import functions as F
+
+from pfspark.spark.conversion import to_arrow
+from pfspark.spark.step import Step
+
+MAX_STEPS = 16
+"""Steps in one query. Each adds a column and a level of nesting to the plan."""
+MAX_BYTES = 8 << 20
+"""Total input of the steps in one query, unless a single step has more. The size of a request is limited."""
+
+
+def fitting(steps: Sequence[Step]) -> int:
+    """Return how many of the first steps fit into one query, which is at least one."""
+    total = 0
+    for position, step in enumerate(steps[:MAX_STEPS]):
+        total += sum(each.rows.nbytes for each in step.inputs)
+        if position and total > MAX_BYTES:
+            return position
+    return min(len(steps), MAX_STEPS)
+
+
+def collect(spark: SparkSession, steps: Sequence[Step]) -> list[pa.Table]:
+    """Run independent steps as one query, and return the rows of each."""
+    results = [step.build([each.frame(spark) for each in step.inputs]) for step in steps]
+    if len(results) == 1:
+        return [to_arrow(results[0])]
+    # Each step fills its own column, which is null in the rows of the others. Arrow rejects a null struct with required fields,
+    # so the struct is wrapped in an array.
+    columns = [result.select(F.array(F.struct("*")).alias(f"step{position}")) for position, result in enumerate(results)]
+    rows = to_arrow(reduce(_union, columns))
+    return [pa.Table.from_struct_array(pc.list_flatten(column.combine_chunks())) for column in rows.columns]
+
+
+def _union(left: DataFrame, right: DataFrame) -> DataFrame:
+    return left.unionByName(right, allowMissingColumns=True)
