@@ -27,7 +27,6 @@ from pfspark.spark.runtime import file_systems
 from pfspark.spark.scheduler import MAX_CONCURRENT_STEPS, Execution, collect, evaluate
 from pfspark.spark.spill import FILE_MATERIALIZER
 from tests.sim.organizations import organization
-from tests.support import step_results
 from tests.support.frames import collected
 
 TIMEOUT_S = 30.0
@@ -343,13 +342,17 @@ def test_first_error_is_raised_unchanged(spark: SparkSession) -> None:
     def faulty(rows: DataFrame) -> DataFrame:
         raise ValueError("no such thing")
 
-    frame = faulty(source("given"))
-    for _ in range(30):
-        frame = above(frame, least=0)
-    with pytest.raises(ValueError, match="no such thing") as raised:
-        evaluate(spark, {"wanted": frame}, {"given": numbers(1)})
-    names = [each.name for each in raised.traceback if str(each.path) != step_results.__file__]
-    assert "faulty" in names and len(names) < 15
+    def traceback(dependents):
+        frame = faulty(source("given"))
+        for _ in range(dependents):
+            frame = above(frame, least=0)
+        with pytest.raises(ValueError, match="no such thing") as raised:
+            evaluate(spark, {"wanted": frame}, {"given": numbers(1)})
+        return [each.name for each in raised.traceback]
+
+    names = traceback(0)
+    assert names[-1] == "faulty"
+    assert traceback(30) == names
 
 
 def test_steps_inherit_the_callers_job_group(spark: SparkSession) -> None:
