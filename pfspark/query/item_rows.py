@@ -15,7 +15,7 @@ from pfspark.query.bodies import with_bodies
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import in_session
 from pfspark.replication.state import ReplicationState
-from pfspark.spark.small import is_classic
+from pfspark.spark.runtime.external_session import is_classic
 from pfspark.storage import cursors
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 

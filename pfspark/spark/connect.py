@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 import pyarrow as pa
 from pyspark.sql.types import LongType, StructField, StructType
 
-from pfspark.spark.small import is_classic
+from pfspark.spark.runtime.external_session import is_classic
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession

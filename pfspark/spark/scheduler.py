@@ -31,6 +31,7 @@ from pfspark.spark.dag import Node, node
 from pfspark.spark.probes import Probe, plan_probes
 from pfspark.spark.pushdown import narrowed
 from pfspark.spark.relation import Relation, conformed
+from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.step import Input, Step
 from pfspark.spark.threads import inheriting_thread_pool
 from pfspark.spark.traversal import steps
@@ -171,7 +172,7 @@ class Execution:
             self._await(step, pending)
         elif step.rule.inline and step not in self._requested:
             self.complete(step, self._fused(step))
-        elif not small.is_classic(self._session()) and (small_step := self._small_step(step)):
+        elif not is_classic(self._session()) and (small_step := self._small_step(step)):
             self._unbatched[step] = small_step
         else:
             self._submit(partial(self._materialize, step, self._fused(step)), partial(self.complete, step))

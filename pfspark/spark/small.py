@@ -12,6 +12,8 @@ from threading import Lock
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
+from pfspark.spark.runtime.external_session import is_classic
+
 if TYPE_CHECKING:
     import pyarrow as pa
     from pyspark.sql import SparkSession
@@ -101,11 +103,6 @@ def enable_plan_cache(spark: SparkSession) -> None:
     """Run the checks that enable plan reuse in a classic session now. Otherwise its first small step runs them."""
     with keeping_active_session():
         _children(spark).reuse.start(spark)
-
-
-def is_classic(spark: SparkSession) -> bool:
-    """Return whether a session has its own JVM. A Spark Connect client has none, although it may offer `newSession`."""
-    return getattr(spark, "_jsc", None) is not None
 
 
 def child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:

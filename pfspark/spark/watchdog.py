@@ -18,7 +18,7 @@ from pyspark import inheritable_thread_target
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
-from pfspark.spark.small import is_classic
+from pfspark.spark.runtime.external_session import is_classic
 
 logger = logging.getLogger(__name__)
 

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
 
 EXTERNAL_SESSION_VARIABLES = ("DATABRICKS_RUNTIME_VERSION", "PYSPARK_GATEWAY_PORT", "SPARK_REMOTE")
 """Environment variables that indicate an external session. As in Spark, any value counts, even an empty one."""
@@ -11,3 +15,8 @@ EXTERNAL_SESSION_VARIABLES = ("DATABRICKS_RUNTIME_VERSION", "PYSPARK_GATEWAY_POR
 def external_session_variable() -> str | None:
     """Return the name of the variable that indicates an external session, or None if none is set."""
     return next((name for name in EXTERNAL_SESSION_VARIABLES if name in os.environ), None)
+
+
+def is_classic(spark: SparkSession) -> bool:
+    """Return whether a session has its own JVM. A Spark Connect client has none, although it may offer `newSession`."""
+    return getattr(spark, "_jsc", None) is not None

@@ -8,8 +8,9 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.runtime.file_systems import executors_are_local
-from pfspark.spark.small import INTERPRETED, is_classic, shared_child_session
+from pfspark.spark.small import INTERPRETED, shared_child_session
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, Row, SparkSession
