@@ -25,6 +25,9 @@ from pyspark.sql import DataFrame
 P = ParamSpec("P")
 T = TypeVar("T")
 
+BLOCK_ROWS = 1 << 15
+"""Rows in one block of a long sequence, such as the edits of a folder. Blocks are processed in parallel."""
+
 _PHASE: ContextVar[str] = ContextVar("_PHASE", default="")
 
 
@@ -67,6 +70,8 @@ class Rule:
             projections and joins with small tables.
         probed: The rule is an inline filter of one input, and the scheduler checks whether it is empty (`spark.probes`).
         pushdown: A filter that lets Delta skip files of an input that is not cached.
+        splits: The rule divides its driving inputs into blocks, so that its readers can work in parallel. It is skipped if they
+            fit into one block (`BLOCK_ROWS`). An empty output must not change the results of its readers.
     """
 
     name: str
@@ -81,6 +86,7 @@ class Rule:
     probed: bool
     adds: str
     pushdown: Pushdown | None
+    splits: bool
 
 
 @dataclass(frozen=True, eq=False)
@@ -139,6 +145,7 @@ def rule(
     inline: bool = False,
     probed: bool = False,
     pushdown: Pushdown | None = None,
+    splits: bool = False,
 ) -> Callable[[Callable[P, DataFrame]], Callable[P, DataFrame]]:
     """Declare a function as a rule. See `Rule` for the parameters."""
 
@@ -148,8 +155,9 @@ def rule(
         name = f"{body.__module__.rpartition('.')[2]}.{body.__name__}"
         driving = drives or (() if needs else tuple(positional))
         declared = Rule(
-            name, body, signature, returns, like or amends, driving, needs, amends, inline or probed, probed, adds, pushdown
-        )
+            name, body, signature, returns, like or amends, driving, needs, amends, inline or probed, probed, adds, pushdown,
+            splits,
+        )  # fmt: skip
         RULES[name] = declared
 
         @wraps(body)

@@ -24,7 +24,7 @@ from pyspark.sql.types import StructType
 from pfspark.errors import LakeError
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.state_schemas import VIEWS
-from pfspark.spark import batches, labels, limits, small
+from pfspark.spark import batches, dag, labels, limits, small
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, Session, struct, to_arrow
 from pfspark.spark.dag import Node, node
@@ -210,6 +210,8 @@ class Execution:
         assert step.rule is not None
         if (probe := self._probes.get(step)) and probe.node in self.results:
             return probe.position not in collect(self._session, self.results[probe.node])["position"].to_pylist()
+        if step.rule.splits and all(each in self.results for each in step.inputs_for(step.rule.drives)):
+            return self._estimated_rows(step.inputs_for(step.rule.drives)) <= dag.BLOCK_ROWS
         drives, needs = (
             [each in self.results and self.results[each].is_empty for each in step.inputs_for(names)]
             for names in (step.rule.drives, step.rule.needs)
