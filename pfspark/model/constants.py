@@ -276,6 +276,8 @@ MIN_TIME, MAX_TIME = datetime(1900, 1, 1, tzinfo=UTC), datetime(8999, 12, 31, tz
 """The range of valid times. It leaves room for any time zone offset and a further round within Python's `datetime` range."""
 BIGINT_LIMIT = 2**62
 """The exclusive upper bound of sizes and other numbers, so that the sum of two fits in a `bigint` column."""
+BEFORE_ALL, AFTER_ALL = -(2**30), 2**30
+"""Positions before and after those of a round's user edits, which count from 1."""
 UNLIMITED = 2**31 - 1
 """The limit on updates per message that stands for no limit."""
 MAX_DURATION_S = 10**11

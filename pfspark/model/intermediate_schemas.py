@@ -38,7 +38,7 @@ life | bigint | incarnation of the replica; starts at 1 and increases after an e
 standing | string | {one_of(ReplicaStatus)}
 now | timestamp | current time on the organization's clock
 at | timestamp | time of the round on the organization's clock; for an edit or message, its creation time
-position | int | position among the store's edits in this round
+position | int | position among the store's folder edits in this round
 rank | int | rank among the sources, from 1
 place | bigint | order among edits with the same timestamp
 deleted_position | int | position of the edit that deletes the folder or an ancestor
@@ -145,9 +145,11 @@ _KEYS = "org store folder"
 _RANGES = f"{_KEYS} origin cn_min cn_max"
 _STATE = f"{_KEYS} entry about origin cn_min cn_max relayed"
 _MESSAGE = "org recipient store folder message_id lost type sender carries asks responders flags at now"
-_EDIT = "org store folder item edit_id at place action name properties size hash now position caused_at"
-_RESOLVED_EDIT = f"{_EDIT} parent target"
-_NUMBERED_FOLDER = f"{_EDIT} parent object reason is_listed label cn"
+_EDIT = "org store folder item edit_id at place action name properties size hash now"
+_FOLDER_EDIT = f"{_EDIT} position caused_at"
+_EDIT_ORDER = "struct<at:timestamp,place:bigint,edit_id:string>"
+_RESOLVED_EDIT = f"{_FOLDER_EDIT} parent target"
+_NUMBERED_FOLDER = f"{_FOLDER_EDIT} parent object reason is_listed label cn"
 _VERSION = "org folder origin cn object action name properties predecessors size hash made_at edit_id at"
 _VERSION_PROPERTIES = f"properties | array<{PROPERTY}> | all properties, each with the stamp of the change that set it (R27, R28)"
 _PEER_COUNTS = "source_count empty_count same_site_count delete_pending_count"
@@ -184,6 +186,7 @@ INTERMEDIATE_SCHEMAS = by_name(
         _schema("object_ids", "the item or folder ID that an edit resolved to", "org edit_id object"),
         _schema("edit_ids", "an edit ID that several edits share", "org edit_id"),
         _schema("edits", "an edit to ingest, with the reason if it is refused immediately", f"{_EDIT} reason"),
+        _schema("positioned_edits", "a folder edit of a user, with its position", f"{_FOLDER_EDIT} reason"),
         _schema(
             "automatic_edits",
             "an edit that a removed replica generates for its own replica list entry",
@@ -214,9 +217,21 @@ INTERMEDIATE_SCHEMAS = by_name(
         _schema(
             "folder_effects",
             "the state of an item edit's folder after the preceding hierarchy edits",
-            "org edit_id folder_id deleted_position is_listed",
+            "org edit_id folder_id deleted is_listed",
+            "deleted | boolean | whether a preceding edit deleted the folder or an ancestor",
         ),
         _schema("validated_items", "an item edit with its validation result", f"{_EDIT} reason predecessors current_name"),
+        _schema(
+            "edit_blocks",
+            "consecutive item edits of a replica that one task numbers",
+            f"{_KEYS} block block_start block_end accepted_before",
+            f"""
+            block | int | identifies the block within its replica
+            block_start | {_EDIT_ORDER} | the first edit of the block; null for the first block
+            block_end | {_EDIT_ORDER} | the first edit of the next block; null for the last block
+            accepted_before | bigint | number of accepted edits in the preceding blocks
+            """,
+        ),
         _schema(
             "numbered_items",
             "an item edit, accepted with its change number or refused",
@@ -294,6 +309,18 @@ asked | bigint | time of the last request, in microseconds since 1970; 0 if none
         _schema("send_times", "a folder with unsent changes, and its send time", f"{_KEYS} since due send_now"),
         _schema("limits", "the message settings of a folder", f"{_KEYS} schedule size_limit priority"),
         _schema("updates", "a change to send, with its size", f"{_KEYS} requester origin cn bytes"),
+        _schema(
+            "queue_blocks",
+            "consecutive updates of a queue that one task adds up",
+            f"{_KEYS} requester origin block updates_before high_before low_before previous_cn",
+            """
+            block | bigint | change number divided by the size of a block
+            updates_before | int | number of updates in the preceding blocks
+            high_before | bigint | high part of their total size
+            low_before | bigint | low part of their total size
+            previous_cn | bigint | last change number of the origin in the preceding blocks
+            """,
+        ),
         _schema("packed", "the content of a message", f"{_KEYS} requester batch carries bytes"),
         _schema("recipients", "a recipient of a store's local changes", f"{_KEYS} peer"),
         _schema("holders", "another store with a replica of a folder", f"{_KEYS} peer listing"),

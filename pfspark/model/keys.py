@@ -36,3 +36,6 @@ QUEUE_KEY = (*REPLICA_KEY, "requester")
 """Updates that are packed together: one queue for all peers (null `requester`) and one for each requester."""
 CNSET_KEY = (*REPLICA_KEY, "entry", "about", "origin", "relayed")
 """One CNSet in the replication state table."""
+
+EDIT_ORDER = ("at", "place", "edit_id")
+"""The order in which a store applies its edits. It is unique among the edits that are not refused as duplicates."""

@@ -54,7 +54,7 @@ The columns of each result are defined in `pfspark.model.intermediate_schemas`. 
 | `origin`, `label` | The replica incarnation that assigned a change number, such as `PFS1~2` |
 | `cn_min`, `cn_max` | An inclusive range of change numbers. Ranges are canonical if none overlap or are adjacent. |
 | `applied`, `empty` | The ranges that a replica holds, and those among them that have no content |
-| `position` | The position of an edit among its store's edits in the round |
+| `position` | The position of a folder edit among its store's folder edits in the round |
 | `caused_at` | For an edit that a store generates itself, the time of the change that caused it; null for a user edit |
 | `silent` | When a peer that was sent a request counts as unavailable |
 | `why` | The kind of a scheduled task |

@@ -1,7 +1,7 @@
 """Edit ingestion: selecting due edits, refusing invalid ones, and writing their receipts (R20, R42).
 
-The edits of a store are applied in time order. `folder_edits` validates the folder edits first, because an item edit may target a
-folder that is created in the same round. `item_edits` then validates the item edits.
+The edits of a store are applied in `EDIT_ORDER`. `folder_edits` validates the folder edits first, because an item edit may target
+a folder that is created in the same round. `item_edits` then validates the item edits.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from pfspark.model.constants import (
     Outcome,
     Reason,
 )
-from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
+from pfspark.model.keys import EDIT_ORDER, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.model.table import CHANGE_COUNTS
 from pfspark.rules import edit_refs
 from pfspark.spark.dag import rule
@@ -78,10 +78,9 @@ def receive(
     clock: DataFrame,
     remote: DataFrame | None = None,
 ) -> DataFrame:
-    """Return the due edits with their `position`, and a `reason` for those that are refused immediately.
+    """Return the due edits, with a `reason` for those that are refused immediately.
 
-    `position` orders the edits of a store by time, then `place`, then ID. Edits at a store that is down wait. An edit is refused
-    if
+    Edits at a store that is down wait. An edit is refused if
 
     - its store does not exist, or belongs to another host (`remote`);
     - its ID was ingested before, or belongs to an earlier edit in this round;
@@ -100,7 +99,6 @@ def receive(
             *STORE_KEY, F.col("host").isNull().alias("is_local")
         )
     ingested_ids = ingested.select("org", "edit_id", F.lit(True).alias("was_ingested")).distinct()
-    order = Window.partitionBy(*STORE_KEY).orderBy("at", "place", "edit_id")
     stale = _stale_resubmissions(runnable, replicas).withColumn("is_stale", F.lit(True))
     is_duplicate = F.coalesce("was_ingested", F.lit(False)) | F.col("is_repeat") | F.col("is_stale").isNotNull()
     reason = (
@@ -114,10 +112,7 @@ def receive(
         .join(known_stores, list(STORE_KEY), "left")
         .join(ingested_ids, ["org", "edit_id"], "left")
         .join(F.broadcast(stale), [*STORE_KEY, "edit_id", "at"], "left")
-        .withColumn("reason", reason)
-        .withColumn("position", F.row_number().over(order))
-        .withColumn("properties", F.when(_is_folder_edit(), _properties()).otherwise(F.col("properties")))
-        .withColumn("caused_at", F.lit(None).cast("timestamp"))
+        .withColumns({"reason": reason, "properties": F.when(_is_folder_edit(), _properties()).otherwise(F.col("properties"))})
         .drop("is_local", "was_ingested", "is_repeat", "is_stale")
     )
 
@@ -249,6 +244,16 @@ def _is_valid_property(name: Column, value: Column) -> Column:
 def select_folder_edits(received: DataFrame) -> DataFrame:
     """Return the folder edits that were not refused immediately."""
     return received.where(F.col("reason").isNull() & F.col("action").isin(*HIERARCHY_ACTIONS))
+
+
+@rule("positioned_edits", inline=True)
+def with_positions(folder_edits: DataFrame) -> DataFrame:
+    """Add the `position` of each folder edit among those of its store, from 1, and a null `caused_at`.
+
+    Item edits get no position, because one task would have to sort all edits of a store. They are compared by `EDIT_ORDER`.
+    """
+    position = F.row_number().over(Window.partitionBy(*STORE_KEY).orderBy(*EDIT_ORDER))
+    return folder_edits.withColumns({"position": position, "caused_at": F.lit(None).cast("timestamp")})
 
 
 @rule("edits", probed=True)

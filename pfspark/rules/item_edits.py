@@ -10,11 +10,17 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import HIERARCHY, Action, Reason, ReplicaStatus
-from pfspark.model.keys import FOLDER_KEY, OBJECT_KEY, REPLICA_KEY
+from pfspark.model.constants import AFTER_ALL, HIERARCHY, Action, Reason, ReplicaStatus
+from pfspark.model.keys import EDIT_ORDER, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.table import PREDECESSOR
 from pfspark.rules import edit_refs
+from pfspark.spark import dag
 from pfspark.spark.dag import rule
+
+SAMPLES_PER_BLOCK = 128
+"""The sampled edits from which the start of one block is chosen. More of them make the blocks more even."""
+MAX_BLOCKS = 128
+"""The most blocks of one replica. Each edit is compared with the bounds of all of them."""
 
 
 @rule(like="changes", needs=("changes", "edits"))
@@ -40,28 +46,37 @@ def revisions(edits: DataFrame) -> DataFrame:
 def folder_effects(edits: DataFrame, *, folder_edits: DataFrame, membership: DataFrame, deleted: DataFrame) -> DataFrame:
     """Return the effect of this round's folder edits on each item edit. Unaffected edits have no row.
 
-    `folder_id` is the resolved folder ID, `deleted_position` the position of the edit that deletes the folder or an ancestor, and
+    `folder_id` is the resolved folder ID, `deleted` whether a preceding folder edit deleted the folder or an ancestor, and
     `is_listed` whether the preceding folder edits left the store on the replica list.
     """
     accepted = folder_edits.where("reason is null")
     created = accepted.where(F.col("action") == Action.CREATE_FOLDER).select("org", "edit_id", "object")
-    targets = edits.select(*REPLICA_KEY, "position", "edit_id", F.col("folder").alias("folder_ref"))
-    with_deletions = targets.join(deleted.select(*REPLICA_KEY, "deleted_position"), list(REPLICA_KEY), "left")
+    orders = folder_edits.select(*STORE_KEY, "position", _order().alias("folder_edit_order"))
+    deletions, listings = (
+        each.join(orders, [*STORE_KEY, "position"])
+        for each in (deleted.select(*REPLICA_KEY, F.col("deleted_position").alias("position")), membership)
+    )
+    # An automatic edit comes before or after all edits of users, whatever its time.
+    precedes = (F.col("position") < 0) | ((F.col("position") < AFTER_ALL) & (F.col("folder_edit_order") < _order()))
+    targets = edits.select(*REPLICA_KEY, *EDIT_ORDER, F.col("folder").alias("folder_ref"))
+    with_deletions = targets.join(deletions, list(REPLICA_KEY), "left").select(
+        *REPLICA_KEY, *EDIT_ORDER, "folder_ref", precedes.alias("deleted")
+    )
     resolved = edit_refs.resolve_ids("folder", created, with_deletions)
     latest_membership = (
-        resolved.join(membership.withColumnRenamed("position", "membership_position"), list(REPLICA_KEY))
-        .where("membership_position < position")
+        resolved.join(listings, list(REPLICA_KEY))
+        .where(precedes)
         .groupBy("org", "edit_id")
-        .agg(F.max_by("is_listed", "membership_position").alias("is_listed"))
+        .agg(F.max_by("is_listed", "position").alias("is_listed"))
     )
     effects = resolved.join(latest_membership, ["org", "edit_id"], "left").withColumnRenamed("folder", "folder_id")
-    changed = effects.where("folder_id != folder_ref or deleted_position is not null or is_listed is not null")
-    return changed.select("org", "edit_id", "folder_id", "deleted_position", "is_listed")
+    changed = effects.where("folder_id != folder_ref or deleted or is_listed is not null")
+    return changed.select("org", "edit_id", "folder_id", "deleted", "is_listed")
 
 
 @rule("validated_items", inline=True)
 def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame, folders: DataFrame) -> DataFrame:
-    """Add a `reason` to item edits whose store has no active replica of the folder at the edit's position.
+    """Add a `reason` to item edits whose store has no active replica of the folder when the edit is applied.
 
     `replicas` has the replicas before this round's folder edits, and `effects` the effect of the folder edits that precede each
     item edit, including deletions of ancestors. The columns `predecessors` and `current_name` are added as nulls, for `validate`
@@ -81,7 +96,7 @@ def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame
     # The preceding folder edits (`is_listed`) take precedence over the replica's status before them. A null accepts the edit.
     reason = (
         F.when(F.col("folder") == HIERARCHY, Reason.UNKNOWN_FOLDER)  # the hierarchy contains only folders
-        .when(F.col("deleted_position") < F.col("position"), Reason.FOLDER_DELETED)
+        .when(F.col("deleted"), Reason.FOLDER_DELETED)
         .when(F.col("is_listed"), F.lit(None))
         .when(F.col("is_listed").isNotNull(), Reason.NO_REPLICA_HERE)
         .when(F.coalesce(is_active, F.lit(False)), F.lit(None))
@@ -90,7 +105,7 @@ def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame
         .otherwise(Reason.NO_REPLICA_HERE)
     )
     no_lineage = {"predecessors": F.lit(None).cast(f"array<{PREDECESSOR}>"), "current_name": F.lit(None).cast("string")}
-    return joined.withColumns({"reason": reason, **no_lineage}).drop("standing", "dead", "is_listed", "deleted_position")
+    return joined.withColumns({"reason": reason, **no_lineage}).drop("standing", "dead", "is_listed", "deleted")
 
 
 @rule("validated_items", inline=True)
@@ -103,7 +118,7 @@ def validate(revisions: DataFrame, *, posts: DataFrame, lineage: DataFrame) -> D
     """
     referenced = F.broadcast(_of_new_items(revisions).select(*REPLICA_KEY, "item").distinct())
     new_items = posts.where("reason is null").select(
-        *REPLICA_KEY, F.concat(F.lit("@"), "edit_id").alias("item"), F.col("position").alias("post_position")
+        *REPLICA_KEY, F.concat(F.lit("@"), "edit_id").alias("item"), _order().alias("post_order")
     )
     referenced_posts = new_items.join(referenced, [*REPLICA_KEY, "item"], "left_semi")
     visible = lineage.withColumnRenamed("object", "item")
@@ -112,23 +127,60 @@ def validate(revisions: DataFrame, *, posts: DataFrame, lineage: DataFrame) -> D
         .join(visible, [*REPLICA_KEY, "item"], "left")
         .join(referenced_posts, [*REPLICA_KEY, "item"], "left")
     )
-    exists = F.col("deleted").isNotNull() | F.coalesce(F.col("post_position") < F.col("position"), F.lit(False))
-    earlier = Window.partitionBy(*REPLICA_KEY, "item").orderBy("position").rowsBetween(Window.unboundedPreceding, -1)
+    exists = F.col("deleted").isNotNull() | F.coalesce(F.col("post_order") < _order(), F.lit(False))
+    earlier = Window.partitionBy(*REPLICA_KEY, "item").orderBy(*EDIT_ORDER).rowsBetween(Window.unboundedPreceding, -1)
     deletes = (F.col("action") == Action.DELETE) & F.col("reason").isNull() & exists
     is_deleted = F.coalesce("deleted", F.lit(False)) | F.coalesce(F.max(deletes).over(earlier), F.lit(False))
     reason = F.coalesce("reason", F.when(~exists, Reason.UNKNOWN_ITEM).when(is_deleted, Reason.ITEM_DELETED))
-    return joined.withColumn("reason", reason).drop("deleted", "post_position")
+    return joined.withColumn("reason", reason).drop("deleted", "post_order")
+
+
+@rule("edit_blocks", splits=True)
+def numbering_blocks(validated: DataFrame) -> DataFrame:
+    """Divide the edits of each replica that has many into consecutive blocks, and count the accepted edits before each block.
+
+    The bounds come from a sample, so the blocks are about equal however the times and places are distributed.
+    """
+    sample_interval = max(1, dag.BLOCK_ROWS // SAMPLES_PER_BLOCK)
+    sample = validated.where(F.xxhash64("edit_id") % sample_interval == 0).select(*REPLICA_KEY, _order().alias("order"))
+    replica = Window.partitionBy(*REPLICA_KEY)
+    in_order = replica.orderBy("order")
+    ranked = sample.withColumns({"block": F.row_number().over(in_order) - 1, "samples": F.count("*").over(replica)})
+    stride = F.greatest(F.lit(dag.BLOCK_ROWS // sample_interval), F.ceil(F.col("samples") / MAX_BLOCKS))
+    bounds = ranked.where((F.col("samples") > stride) & (F.col("block") % stride == 0)).select(
+        *REPLICA_KEY, "block", F.when(F.col("block") > 0, F.col("order")).alias("block_start"),
+        F.lead("order").over(in_order).alias("block_end"),
+    )  # fmt: skip
+    in_blocks = _with_block(validated.where("reason is null"), bounds)
+    counts = in_blocks.groupBy(*REPLICA_KEY, "block").agg(F.count("*").alias("accepted"))
+    earlier = replica.orderBy("block").rowsBetween(Window.unboundedPreceding, -1)
+    return bounds.join(counts, [*REPLICA_KEY, "block"], "left").select(
+        *REPLICA_KEY, "block", "block_start", "block_end", F.sum("accepted").over(earlier).alias("accepted_before")
+    )
+
+
+def _with_block(edits: DataFrame, blocks: DataFrame) -> DataFrame:
+    """Add the columns of each edit's block, without its bounds. They are null if the replica has no blocks."""
+    keys = {name: f"_{name}" for name in REPLICA_KEY}
+    same_replica = " and ".join(f"{name} = {other}" for name, other in keys.items())
+    within = F.expr(
+        f"{same_replica} and (block_start is null or block_start <= _order) and (block_end is null or _order < block_end)"
+    )
+    joined = edits.withColumn("_order", _order()).join(F.broadcast(blocks.withColumnsRenamed(keys)), within, "left")
+    return joined.drop(*keys.values(), "_order", "block_start", "block_end")
 
 
 @rule("numbered_items")
-def number(validated: DataFrame, *, replicas: DataFrame, last_numbers: DataFrame) -> DataFrame:
+def number(validated: DataFrame, *, blocks: DataFrame, replicas: DataFrame, last_numbers: DataFrame) -> DataFrame:
     """Assign each accepted edit the next change number of its folder (`label`, `cn`). Refused edits consume none.
+
+    The `blocks` (see `numbering_blocks`) are numbered in parallel. A replica without any is one block.
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> cases = (("a", None), ("b", "unknown_item"), ("c", None))
-    >>> edits = ({**key, "edit_id": edit, "position": index, "reason": reason} for index, (edit, reason) in enumerate(cases))
+    >>> edits = frame("validated_items", *({**key, "edit_id": edit, "reason": reason} for edit, reason in cases))
     >>> replicas, last = frame("replicas", {**key, "life": 2}), frame("last_numbers", {**key, "last_cn": 6})
-    >>> result = number(frame("validated_items", *edits), replicas=replicas, last_numbers=last)
+    >>> result = number(edits, blocks=numbering_blocks(edits), replicas=replicas, last_numbers=last)
     >>> result.select("edit_id", "label", "cn").orderBy("edit_id").show()
     +-------+------+----+
     |edit_id| label|  cn|
@@ -141,12 +193,18 @@ def number(validated: DataFrame, *, replicas: DataFrame, last_numbers: DataFrame
     Source: R30-R33, R41, R47.
     """
     labels = replicas.select(*REPLICA_KEY, cnset.label_of("store", "life").alias("_label"))
-    joined = validated.join(labels, list(REPLICA_KEY), "left").join(last_numbers.drop("label"), list(REPLICA_KEY), "left")
+    joined = (
+        _with_block(validated, blocks)
+        .join(labels, list(REPLICA_KEY), "left")
+        .join(last_numbers.drop("label"), list(REPLICA_KEY), "left")
+    )
     is_accepted = F.col("reason").isNull()
-    running = Window.partitionBy(*REPLICA_KEY).orderBy("position").rowsBetween(Window.unboundedPreceding, Window.currentRow)
-    cn = F.coalesce("last_cn", F.lit(0)) + F.count(F.when(is_accepted, F.lit(1))).over(running)
+    # `block` comes first, because Spark sorts fastest by the first column.
+    in_order = Window.partitionBy("block", *REPLICA_KEY).orderBy(*EDIT_ORDER)
+    accepted_so_far = F.count_if(is_accepted).over(in_order.rowsBetween(Window.unboundedPreceding, Window.currentRow))
+    cn = F.coalesce("last_cn", F.lit(0)) + F.coalesce("accepted_before", F.lit(0)) + accepted_so_far
     return joined.withColumns({"label": F.when(is_accepted, F.col("_label")), "cn": F.when(is_accepted, cn)}).drop(
-        "_label", "last_cn"
+        "_label", "last_cn", "block", "accepted_before"
     )
 
 
@@ -197,7 +255,7 @@ def _reference_join(revisions: DataFrame) -> tuple[DataFrame, Column]:
 def _with_predecessors(changes: DataFrame) -> DataFrame:
     """Add `predecessors`: the versions that the store held before the round, and the item's previous change this round."""
     by_item = Window.partitionBy(*REPLICA_KEY, "object")
-    previous_cn = F.lag("cn").over(by_item.orderBy("position"))
+    previous_cn = F.lag("cn").over(by_item.orderBy(*EDIT_ORDER))
     name = F.coalesce("name", "current_name", F.max("name").over(by_item), "object")
     chained = changes.withColumns({"previous_cn": previous_cn, "name": name})
     previous_change = F.when(F.col("previous_cn").isNull(), _no_predecessors()).otherwise(
@@ -209,6 +267,10 @@ def _with_predecessors(changes: DataFrame) -> DataFrame:
         lambda predecessor: F.col("previous_cn").isNull() | (predecessor["origin"] != F.col("label")),
     )
     return chained.withColumn("predecessors", F.array_sort(F.concat(inherited, previous_change))).drop("previous_cn")
+
+
+def _order() -> Column:
+    return F.struct(*EDIT_ORDER)
 
 
 def _no_predecessors() -> Column:

@@ -3,7 +3,7 @@
 An update is one change to send. A queue has the updates of one replica for one requester, or for all peers.
 
 1. Each queue becomes one row with the running byte totals of its updates, stored in `chunks`. Totals are split into
-   a high and a low part, so that no sum overflows.
+   a high and a low part, so that no sum overflows. The blocks of a long queue (`queue_blocks`) are added up in parallel.
 2. A cut is a boundary between two messages. The next cut is found by an exponential search over the totals (`FIT_COUNT`).
 3. The cuts are accumulated in nested groups (`_accumulate_cuts`), because appending to an array copies it.
 4. The cuts and the gaps between change numbers determine the ranges of each message (`BOUNDARIES`).
@@ -11,12 +11,13 @@ An update is one change to send. A queue has the updates of one replica for one 
 
 from __future__ import annotations
 
-from pyspark.sql import DataFrame, Window
+from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, UNLIMITED
 from pfspark.model.keys import QUEUE_KEY, REPLICA_KEY, STORE_KEY
+from pfspark.spark import dag
 from pfspark.spark.dag import rule
 
 LOW_BITS = 31
@@ -124,20 +125,50 @@ The start of a message carries its size in `bytes`.
 """
 
 
+@rule("queue_blocks", splits=True)
+def queue_blocks(updates: DataFrame) -> DataFrame:
+    """Divide each long queue into blocks by origin and change number, and add up the updates before each block."""
+    high, low = _size_parts()
+    blocks = updates.groupBy(*QUEUE_KEY, "origin", _block().alias("block")).agg(
+        F.count("*").alias("updates"), F.sum(high).alias("high"), F.sum(low).alias("low"), F.max("cn").alias("cn_max")
+    )
+    queue = Window.partitionBy(*QUEUE_KEY)
+    in_order = queue.orderBy(cnset.order_of("origin"), "block")
+    earlier = in_order.rowsBetween(Window.unboundedPreceding, -1)
+    with_offsets = blocks.select(
+        *QUEUE_KEY, "origin", "block", F.coalesce(F.sum("updates").over(earlier), F.lit(0)).cast("int").alias("updates_before"),
+        *(F.sum(part).over(earlier).alias(f"{part}_before") for part in ("high", "low")),
+        F.when(F.lag("origin").over(in_order) == F.col("origin"), F.lag("cn_max").over(in_order)).alias("previous_cn"),
+        F.sum("updates").over(queue).alias("update_count"),
+    )  # fmt: skip
+    return with_offsets.where(F.col("update_count") > dag.BLOCK_ROWS).drop("update_count")
+
+
+def _block() -> Column:
+    return F.expr(f"cn div {dag.BLOCK_ROWS}")
+
+
+def _size_parts() -> tuple[Column, Column]:
+    """Return the high and the low part of an update's size. An unknown size counts as zero."""
+    size = F.coalesce("bytes", F.lit(0))
+    return F.shiftright(size, LOW_BITS), size.bitwiseAND(2**LOW_BITS - 1)
+
+
 @rule("packed")
-def pack(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, clock: DataFrame) -> DataFrame:
+def pack(updates: DataFrame, *, blocks: DataFrame, stores: DataFrame, limits: DataFrame, clock: DataFrame) -> DataFrame:
     """Pack updates into messages, one row each: org, store, folder, requester, `batch`, `carries`, `bytes`.
 
     Updates stay ordered by origin and change number. A message takes the next update while it stays within the size limit (the
     folder's, else the store's, else the policy's) and, for the hierarchy, within the maximum number of folders. An update that
     exceeds the limit is sent alone. The folder is part of the key, so a message never mixes two folders, or hierarchy and
-    content.
+    content. `blocks` are the `queue_blocks` of the updates. A queue without any is one block.
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> updates = frame("updates", *({**key, "origin": "PFS1", "cn": cn, "bytes": 40} for cn in (1, 2, 3)))
     >>> limits = {"limits": frame("limits", {**key, "size_limit": 100}), "clock": frame("clock", {"org": "o"})}
     >>> stores = frame("stores", {"org": "o", "store": "PFS1"})
-    >>> pack(updates, stores=stores, **limits).select("batch", "carries", "bytes").orderBy("batch").show()
+    >>> packed = pack(updates, blocks=queue_blocks(updates), stores=stores, **limits)
+    >>> packed.select("batch", "carries", "bytes").orderBy("batch").show()
     +-----+--------------+-----+
     |batch|       carries|bytes|
     +-----+--------------+-----+
@@ -147,7 +178,7 @@ def pack(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, clock: Dat
 
     Source: R49-R54, V34, V35, Q16, Q17; F46, F53.
     """
-    queues = _queues(_with_limits(updates, stores=stores, limits=limits, clock=clock))
+    queues = _queues(_with_limits(updates, stores=stores, limits=limits, clock=clock), blocks)
     with_bounds = queues.withColumns({"max_messages": F.expr(MAX_MESSAGES), "powers": F.expr(POWERS)})
     with_cuts = with_bounds.withColumn("cuts", F.expr(CUTS))
     boundaries = with_cuts.select(*QUEUE_KEY, F.inline(F.expr(BOUNDARIES)))
@@ -168,20 +199,25 @@ def pack(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, clock: Dat
     return parts.select(*QUEUE_KEY, "batch", carries.alias("carries"), "bytes")
 
 
-def _queues(updates: DataFrame) -> DataFrame:
+def _queues(updates: DataFrame, blocks: DataFrame) -> DataFrame:
     """Return one row per queue with `max_bytes`, `max_updates`, `update_count`, and its `chunks` in order.
 
     A chunk has the running totals and the starts of runs of consecutive change numbers.
     """
-    # `origin_order` is a column, so that all windows share one sort.
-    in_order = Window.partitionBy(*QUEUE_KEY).orderBy("origin_order", "cn")
+    keys = {name: f"_{name}" for name in (*QUEUE_KEY, "origin")}
+    same_block = F.expr(" and ".join(f"{name} <=> {other}" for name, other in keys.items())) & (_block() == F.col("block"))
+    in_blocks = updates.join(F.broadcast(blocks.withColumnsRenamed(keys)), same_block, "left")
+    # `origin_order` is a column, so that all windows share one sort. A block has a single origin and needs none.
+    in_order = Window.partitionBy("updates_before", *QUEUE_KEY).orderBy("origin_order", "cn")
     running = in_order.rowsBetween(Window.unboundedPreceding, Window.currentRow)
-    high, low = F.shiftright("bytes", LOW_BITS), F.col("bytes").bitwiseAND(2**LOW_BITS - 1)
+    high, low = _size_parts()
     is_consecutive = (F.lag("origin").over(in_order) == F.col("origin")) & (F.lag("cn").over(in_order) + 1 == F.col("cn"))
-    positioned = updates.withColumn("origin_order", cnset.order_of("origin")).select(
-        *QUEUE_KEY, "max_bytes", "max_updates", "origin", "cn", F.row_number().over(in_order).alias("position"),
-        F.sum(high).over(running).alias("high"), F.sum(low).over(running).alias("low"),
-        F.coalesce(is_consecutive, F.lit(False)).alias("is_consecutive"),
+    in_block = {"updates": F.row_number().over(in_order), "high": F.sum(high).over(running), "low": F.sum(low).over(running)}
+    totals = {name: F.coalesce(f"{name}_before", F.lit(0)) + total for name, total in in_block.items()}
+    positioned = in_blocks.withColumn("origin_order", F.when(F.col("block").isNull(), cnset.order_of("origin"))).select(
+        *QUEUE_KEY, "max_bytes", "max_updates", "origin", "cn", totals["updates"].alias("position"),
+        totals["high"].alias("high"), totals["low"].alias("low"),
+        F.coalesce(is_consecutive, F.col("previous_cn") + 1 == F.col("cn"), F.lit(False)).alias("is_consecutive"),
     )  # fmt: skip
     chunk = F.shiftright(F.col("position") - 1, CHUNK_BITS)
     # Within a run of consecutive numbers, the change number is the position plus a constant `cn_offset`.
@@ -216,6 +252,4 @@ def _with_limits(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, cl
     joined = updates.join(store_limits, list(STORE_KEY)).join(folder_limits, list(REPLICA_KEY), "left")
     limit = F.coalesce("folder_limit", "store_limit")
     max_folders = F.when(F.col("folder") == HIERARCHY, F.col("folders_per_hierarchy_message"))
-    return joined.withColumns(
-        {"bytes": F.coalesce("bytes", F.lit(0)), "max_bytes": limit, "max_updates": F.coalesce(max_folders, F.lit(UNLIMITED))}
-    )
+    return joined.withColumns({"max_bytes": limit, "max_updates": F.coalesce(max_folders, F.lit(UNLIMITED))})

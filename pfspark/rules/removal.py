@@ -6,12 +6,9 @@ from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import LIVE, REPLICA_PREFIX, Action, Entry, Flag, Listing, ReplicaStatus
+from pfspark.model.constants import AFTER_ALL, BEFORE_ALL, LIVE, REPLICA_PREFIX, Action, Entry, Flag, Listing, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY, MESSAGE_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.spark.dag import rule
-
-BEFORE_ALL, AFTER_ALL = -(2**30), 2**30
-"""Positions before and after those of a round's user edits, which count from 1."""
 
 
 @rule("acknowledgements")
@@ -128,7 +125,7 @@ def announce_gone(
 
 
 def _announcements(listing: Listing, replicas: DataFrame, clock: DataFrame, *, base_position: int) -> DataFrame:
-    """Return edits, in the format of `intake.receive`, that set each replica's own list entry to `listing`.
+    """Return edits, in the format of `intake.with_positions`, that set each replica's own list entry to `listing`.
 
     Their positions follow `base_position`. Each is later stamped just after `caused_at`, the time of the change that caused it.
     """

@@ -219,8 +219,8 @@ def test_round_that_violates_invariant_is_not_committed(lake: Lake, monkeypatch:
     before = {record["store"]: record["applied"] for record in lake.lines("state") if record["folder"] == "/Sales"}
     lake.post("PFS1", "/Sales", b"once", name="once", at=at)
 
-    def wrong(validated: DataFrame, *, replicas: DataFrame, last_numbers: DataFrame) -> DataFrame:
-        return right(validated, replicas=replicas, last_numbers=last_numbers.withColumn("last_cn", F.col("last_cn") - 1))
+    def wrong(validated: DataFrame, *, last_numbers: DataFrame, **others: DataFrame) -> DataFrame:
+        return right(validated, last_numbers=last_numbers.withColumn("last_cn", F.col("last_cn") - 1), **others)
 
     right = RULES["item_edits.number"].body
     with monkeypatch.context() as patched:

@@ -1,4 +1,4 @@
-"""A round gives the same rows in the bulk session as in the small one."""
+"""A round gives the same rows in the bulk session as in the small one, and spreads a folder's edits over several tasks."""
 
 from __future__ import annotations
 
@@ -8,8 +8,14 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pfspark.model.constants import MessageType
+from pfspark.spark import dag, limits, spill
+from pfspark.spark.checkpoint import Materializer
+from pfspark.spark.relation import Relation
 from pfspark.spark.runtime import tuning
+from pfspark.spark.small import child_session
 from tests.bench.test_bench import Outputs, RoundDriver, scenario
+from tests.support.mutation import forget_plans
+from tests.support.task_metrics import executed_stages
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -46,6 +52,8 @@ def test_bulk_and_small_sessions_give_the_same_rows(spark: SparkSession, monkeyp
     """Covers posts, modifications in the same round, deletions, rejections and the message size limit."""
     small = run_rounds(spark)
     monkeypatch.setattr(tuning, "BULK_ROWS", 1)
+    monkeypatch.setattr(dag, "BLOCK_ROWS", 2)
+    forget_plans(monkeypatch)
     bulk = run_rounds(spark)
     assert list(map(row_multisets, bulk)) == list(map(row_multisets, small))
     first = small[0]
@@ -61,3 +69,26 @@ def test_bulk_and_small_sessions_give_the_same_rows(spark: SparkSession, monkeyp
     payloads = [row["carries"] for row in first["messages"].to_pylist() if row["type"] == MessageType.CONTENT]
     assert len(payloads) > 1  # an item above the limit is sent alone
     assert sum(span["cn_max"] - span["cn_min"] + 1 for carries in payloads for span in carries) == 6
+
+
+@pytest.mark.integration
+def test_no_task_gets_most_edits_of_one_folder(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The posts differ only in their IDs. Adaptive execution is off, because it would merge such small partitions."""
+    posts = 4_000
+    session = child_session(spark, {**tuning.SMALL_SETTINGS, "spark.sql.shuffle.partitions": "8"})
+    story = scenario(1)
+    driver = RoundDriver(spark, story)
+    [folder] = {row["folder"] for row in driver.state.tables["replicas"].to_pylist()} - {"1-1"}
+    common = {"org": story.name, "store": "PFS1", "folder": folder, "at": story.start, "action": "post", "size": 1_000}
+    post = Relation.of([common], driver.state.relation("edits").columns).frame(session).drop("edit_id")
+    edits = session.range(0, posts, 1, 4).selectExpr("string(id) as edit_id").crossJoin(post.hint("broadcast"))
+    driver.state.replace("edits", Relation.lazy(edits).select(driver.state.relation("edits").columns))
+    monkeypatch.setenv(limits.CACHE_VARIABLE, "1000")
+    monkeypatch.setattr(dag, "BLOCK_ROWS", 256)
+    driver.state.evaluator.materializer = Materializer(lambda *_: session, spill.keep)
+    with executed_stages(spark) as stages:
+        _, outputs = driver.round()
+    assert sorted(outputs["changes"]["cn"].to_pylist()) == [*range(11, posts + 11)]  # the store has assigned ten numbers
+    sorting = {stage.step.rpartition(" ")[2] for stage in stages if sum(stage.shuffled_rows) >= posts}
+    assert sorting >= {"item_edits.number", "packing.pack"}
+    assert not [stage for stage in stages if max(stage.shuffled_rows, default=0) > posts / 2]

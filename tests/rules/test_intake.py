@@ -161,7 +161,7 @@ def test_refused_edits_get_a_receipt_and_go_no_further(spark: SparkSession) -> N
     """This includes an edit without an action, which would otherwise trigger rounds forever."""
     found = ingest(spark, edits(spark, BAD))
     assert not intake.select_folder_edits(found).count() + intake.select_item_edits(found).count()
-    receipts = intake.receipts(found, found.limit(0), found.limit(0))
+    receipts = intake.receipts(found, intake.with_positions(found).limit(0), found.limit(0))
     outcomes = {row["edit_id"]: (row["outcome"], row["reason"]) for row in receipts.collect()}
     assert outcomes == dict.fromkeys(BAD, ("refused", "bad_value"))
 
@@ -308,7 +308,9 @@ def test_receive_orders_due_edits_and_defers_the_rest(spark: SparkSession) -> No
         conditions=frame_of(spark, [("o", "P1", False), ("o", "P2", True)], "org string, store string, down boolean"),
         clock=frame_of(spark, [("o", NOW)], "org string, now timestamp"),
     )
-    assert sorted((row["store"], row["position"], row["edit_id"], row["reason"]) for row in found.collect()) == [
+    assert sorted(
+        (row["store"], row["position"], row["edit_id"], row["reason"]) for row in intake.with_positions(found).collect()
+    ) == [
         ("P1", 1, "null time", "bad_value"),
         ("P1", 2, "null position", None),
         ("P1", 3, "ingested before", "already_taken_in"),

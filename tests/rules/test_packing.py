@@ -11,6 +11,7 @@ import pytest
 
 from pfspark.model.constants import BIGINT_LIMIT, HIERARCHY
 from pfspark.rules import packing
+from pfspark.spark import dag
 from tests.support.frames import frame_of
 
 if TYPE_CHECKING:
@@ -27,8 +28,12 @@ Packed = dict[tuple[str, str | None, int], tuple[list[tuple[str, int, int]], int
 
 
 @pytest.mark.rule("R49", "R50", "R53", "R54")
-def test_packing_matches_sequential_reference(spark: SparkSession) -> None:
-    """Random queues cover empty and oversized updates, the hierarchy's folder limit, and separate requesters."""
+def test_packing_matches_sequential_reference(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Random queues cover empty and oversized updates, the hierarchy's folder limit, and separate requesters.
+
+    The blocks are so small that most messages and runs cross their bounds. The shortest queues have no blocks.
+    """
+    monkeypatch.setattr(dag, "BLOCK_ROWS", 4)
     rng = random.Random(34)
     queues = {nth: random_queues(rng) for nth in range(150)}
     limits = {nth: (rng.choice([0, 1, 10, 100, BIGINT_LIMIT - 1]), rng.choice([None, 1, 2, 3, 20])) for nth in queues}
@@ -66,13 +71,15 @@ def long_queue(case: str) -> list[Update]:
 
 @pytest.fixture(scope="module")
 def packed_long_queues(spark: SparkSession) -> Packed:
-    """Pack each long queue in an organization named after its case."""
+    """Pack each long queue in an organization named after its case. The bounds of blocks and of chunks differ."""
     queues, keys, limits = {}, {}, {}
     for nth, (case, (limit, max_updates, *_)) in enumerate(LONG.items()):
         queues[nth] = {None: long_queue(case)}
         keys[nth] = case, "P1", SALES if max_updates is None else HIERARCHY
         limits[nth] = limit, max_updates
-    return packed(spark, queues, keys, limits)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(dag, "BLOCK_ROWS", 1_000)
+        return packed(spark, queues, keys, limits)
 
 
 @pytest.mark.rule("R49", "R53", "R54")
@@ -142,8 +149,10 @@ def packed(
         for requester, updates in queue.items()
         for each in updates
     ]
+    updates = frame_of(spark, rows, f"{KEY}, requester string, origin string, cn bigint, bytes bigint")
     result = packing.pack(
-        frame_of(spark, rows, f"{KEY}, requester string, origin string, cn bigint, bytes bigint"),
+        updates,
+        blocks=packing.queue_blocks(updates),
         stores=frame_of(
             spark,
             [row for nth, (org, store, _) in keys.items() for row in ((org, store, store_limits.get(nth)), (org, "P7", 15))],

@@ -143,8 +143,9 @@ MUTATIONS = (
         packing,
         "pack",
         lambda original: (
-            lambda rows, *, stores, limits, clock: original(
+            lambda rows, *, stores, limits, clock, blocks: original(
                 rows,
+                blocks=blocks,
                 stores=set_column("size_limit", "1 << 40")(stores),
                 limits=set_column("size_limit", "null")(limits),
                 clock=clock,

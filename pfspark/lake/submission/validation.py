@@ -89,9 +89,7 @@ def with_item_problems(lookup: Lookup, org: str, store: str, edits: DataFrame) -
 
 @rule(like="edits", inline=True)
 def _item_problems(edits: DataFrame, *, waiting: DataFrame, lineage: DataFrame) -> DataFrame:
-    queue = edits.unionByName(waiting, allowMissingColumns=True).withColumns(
-        {"position": F.struct("at", "place", "edit_id"), "reason": F.lit(None).cast("string")}
-    )
+    queue = edits.unionByName(waiting, allowMissingColumns=True).withColumn("reason", F.lit(None).cast("string"))
     validated = item_edits.validate(
         item_edits.revisions(queue), posts=item_edits.posts(queue), lineage=lineage.select(*ITEM_KEY, "deleted")
     )

@@ -47,7 +47,7 @@ def ingest_folder_edits(inputs: RoundInputs, merged: MergedHierarchy, lifecycle:
         replicas=inputs.replicas, conditions=inputs.conditions, clock=clock, remote=inputs.remote,
     )  # fmt: skip
     resolved = intake.resolve(received, ids=object_ids)
-    edits = union_all(intake.select_folder_edits(resolved), *_automatic_edits(merged, lifecycle, clock))
+    edits = union_all(intake.with_positions(intake.select_folder_edits(resolved)), *_automatic_edits(merged, lifecycle, clock))
     verdicts, deleted = _validate_folders(edits, object_ids, merged, lifecycle)
     changes = folder_edits.as_changes(verdicts)
     trees, changed = merge_hierarchy(merged.trees, changes, clock)
@@ -214,7 +214,9 @@ def _validate_items(
         validated_posts, item_edits.validate(validate_folder(submitted_revisions), posts=validated_posts, lineage=lineage)
     )
     last_numbers = intake.last_numbers(replica_updates.replicas, applied=merged.applied)
-    numbered = item_edits.number(validated, replicas=replica_updates.replicas, last_numbers=last_numbers)
+    numbered = item_edits.number(
+        validated, blocks=item_edits.numbering_blocks(validated), replicas=replica_updates.replicas, last_numbers=last_numbers
+    )
     accepted = item_edits.accepted(numbered)
     posts, revisions = item_edits.posts(accepted), item_edits.revisions(accepted)
     completed = union_all(

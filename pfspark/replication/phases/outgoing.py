@@ -41,7 +41,8 @@ def pack_changes(
     contents = state.contents(in_folders(dirty_state.applied, outgoing), empty=dirty_state.empty)
     superseded = sending.superseded(revisions, ranges=outgoing, changes=changes, contents=contents)
     updates = sending.updates(outgoing, changes=changes, superseded=superseded, empty=dirty_state.empty)
-    return PackedChanges(ranges=outgoing, messages=packing.pack(updates, stores=inputs.stores, limits=cycle.limits, clock=clock))
+    messages = packing.pack(updates, blocks=packing.queue_blocks(updates), stores=inputs.stores, limits=cycle.limits, clock=clock)
+    return PackedChanges(ranges=outgoing, messages=messages)
 
 
 @phase
