@@ -13,6 +13,11 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 DESCRIPTION = "spark.job.description"
+CALL_SITE = ("callSite.short", "callSite.long")
+"""Local properties that name the call site of a job in the Spark UI.
+
+If they are unset, Spark walks the stack for each of a plan's dozens of RDDs, which is 5% of the JVM's work in a small round.
+"""
 
 _PREFIX: ContextVar[str] = ContextVar("_PREFIX", default="pfspark")
 
@@ -49,16 +54,29 @@ def labelled(spark: SparkSession, label: str) -> Iterator[None]:
 def _describing_jobs(spark: SparkSession, label: str) -> Iterator[None]:
     """Spark Connect has no job descriptions, so the label is a job tag there."""
     if hasattr(spark, "sparkContext"):
-        context = spark.sparkContext
-        previous = context.getLocalProperty(DESCRIPTION)
-        context.setLocalProperty(DESCRIPTION, label)
-        try:
+        with _local_property(spark, DESCRIPTION, label):
             yield
-        finally:
-            context.setLocalProperty(DESCRIPTION, previous)  # type: ignore[arg-type]  # None removes the property
     else:
         spark.addTag(label)
         try:
             yield
         finally:
             spark.removeTag(label)
+
+
+@contextmanager
+def fixed_call_site(spark: SparkSession) -> Iterator[None]:
+    """Give the RDDs that this thread creates in a classic session a call site, so that Spark does not walk the stack for each."""
+    with _local_property(spark, CALL_SITE[0], "pfspark"), _local_property(spark, CALL_SITE[1], "pfspark"):
+        yield
+
+
+@contextmanager
+def _local_property(spark: SparkSession, name: str, value: str) -> Iterator[None]:
+    context = spark.sparkContext
+    previous = context.getLocalProperty(name)
+    context.setLocalProperty(name, value)
+    try:
+        yield
+    finally:
+        context.setLocalProperty(name, previous)  # type: ignore[arg-type]  # None removes the property

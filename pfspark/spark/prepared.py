@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from pfspark.spark.conversion import SchemaKey, empty_table
+from pfspark.spark.labels import fixed_call_site
 from pfspark.spark.repeatable_query import QueryFactory
 
 if TYPE_CHECKING:
@@ -56,7 +57,9 @@ class PlanCache:
         # A plan leaves the cache while it runs: no other thread can rebind its inputs, and one that fails is never reused.
         with self._lock:
             cached = self._plans.pop(key, None)
-        plan = cached or _Plan(self._jvm, step)
+        if (plan := cached) is None:
+            with fixed_call_site(self._jvm.spark):
+                plan = _Plan(self._jvm, step)
         rows = plan.collect(step)
         with self._lock:
             self._plans[key] = plan

@@ -59,7 +59,7 @@ class QueryFactory:
         children = [sequence.apply(nth) for nth in range(sequence.size())]
         rewritten = [self._without_shuffles(child) for child in children]
         inputs = [new or old for new, old in zip(rewritten, children, strict=True)]
-        if name == "Exchange" and plan.numPartitions() == 1:
+        if name == "Exchange" and plan.outputPartitioning().numPartitions() == 1:  # `plan.numPartitions` builds the shuffle
             return self._coalesce(*inputs)
         if not any(rewritten):
             return None

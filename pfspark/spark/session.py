@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
+from pfspark.spark.labels import CALL_SITE
 from pfspark.spark.runtime.external_session import external_session_variable
 from pfspark.spark.runtime.installation import class_archive, delta_jars, find_java, last_lines, require_pyspark, spark_home
 from pfspark.spark.runtime.lazy_pandas import enable_pandas
@@ -48,13 +49,10 @@ With the defaults, compilation took a third of the CPU time of two cores in a ro
 small rounds. These options at least halve that while hot code is still optimized, and the large round takes 10% less time.
 A factor of 100 or more is slower.
 """
+LOG_CONTEXT_SELECTOR = "org.apache.logging.log4j.core.selector.BasicContextSelector"
+"""The default selector walks the stack whenever a logger is looked up, which Spark does for every plan that it analyzes."""
 EXIT_WAIT_S = 0.5
 """Seconds to wait for the exit status of a JVM whose connection has already failed."""
-CALL_SITE = ("callSite.short", "callSite.long")
-"""Local properties that name a job's call site in the Spark UI, which is disabled here.
-
-If they are unset, Spark walks the stack for each of a plan's dozens of RDDs, which is 5% of the JVM's work in a small round.
-"""
 
 
 def open_session(
@@ -198,7 +196,7 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
     # A job hangs if a task result does not fit into the heap, so exit on OutOfMemoryError.
     java_options = (
         f"-Dlog4j2.configurationFile={log_config} -Duser.timezone=UTC -XX:ReservedCodeCacheSize=512m -XX:+ExitOnOutOfMemoryError "
-        f"{JIT_OPTIONS}"
+        f"{JIT_OPTIONS} -Dlog4j2.contextSelector={LOG_CONTEXT_SELECTOR}"
     )
     settings = {
         "spark.app.name": app,

@@ -14,6 +14,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.spark import round_progress
 from pfspark.spark.conversion import Session
+from pfspark.spark.runtime.own_threads import adopt_thread
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -26,19 +27,19 @@ def inheriting_thread_pool(spark: Session, max_workers: int) -> ThreadPoolExecut
     no properties to inherit.
     """
     session = SparkSession.getActiveSession() if callable(spark) else spark
-    inherit_progress = partial(round_progress.CURRENT.set, round_progress.CURRENT.get())
+    start_thread = partial(_start_thread, round_progress.CURRENT.get())
     if session is None:
-        return ThreadPoolExecutor(max_workers, initializer=inherit_progress)
-    return _InheritingPool(session, max_workers, inherit_progress)
+        return ThreadPoolExecutor(max_workers, initializer=start_thread)
+    return _InheritingPool(session, max_workers, start_thread)
 
 
 class _InheritingPool(ThreadPoolExecutor):
     """Copies the properties when a task is submitted. A copy takes several calls to the JVM, and most pools start few threads."""
 
-    def __init__(self, spark: SparkSession, max_workers: int, inherit_progress: Callable[[], object]) -> None:
+    def __init__(self, spark: SparkSession, max_workers: int, start_thread: Callable[[], object]) -> None:
         # Threads that share one wrapper share one mutable set of properties, and would overwrite each other's job labels.
         initializers: list[Callable[[], None]] = []
-        super().__init__(max_workers, initializer=lambda: _initialize(inherit_progress, initializers.pop()))
+        super().__init__(max_workers, initializer=lambda: _initialize(start_thread, initializers.pop()))
         self._spark, self._initializers, self._unprepared = spark, initializers, max_workers
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
@@ -48,12 +49,17 @@ class _InheritingPool(ThreadPoolExecutor):
         return super().submit(fn, *args, **kwargs)
 
 
-def _initialize(inherit_progress: Callable[[], object], set_properties: Callable[[], None]) -> None:
+def _start_thread(progress: round_progress.RoundProgress | None) -> None:
+    adopt_thread()
+    round_progress.CURRENT.set(progress)
+
+
+def _initialize(start_thread: Callable[[], object], set_properties: Callable[[], None]) -> None:
     """Prepare a new thread. If the JVM has exited, leave the error to the thread's task, which needs the JVM too.
 
     A pool whose initializer fails empties its queue, including the signal to shut down, and then waits for its threads forever.
     """
-    inherit_progress()
+    start_thread()
     try:
         set_properties()
     except (Py4JError, OSError) as error:

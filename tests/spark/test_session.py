@@ -14,8 +14,9 @@ import time
 from pathlib import Path
 
 import pyarrow as pa
+import pyspark.errors.utils
 import pytest
-from py4j.java_gateway import JavaPackage, java_import
+from py4j.java_gateway import JavaPackage, JVMView, java_import
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
@@ -25,6 +26,8 @@ from pfspark.lake import Lake
 from pfspark.spark import session, small
 from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, local_frame, struct
 from pfspark.spark.runtime import installation, temp_dirs, tuning
+from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
+from pfspark.spark.threads import inheriting_thread_pool
 from tests.support.processes import DELTA, environment, kill, python, start_python, with_delta
 
 
@@ -503,3 +506,16 @@ def test_jvm_lookups_are_cached_except_for_fields_and_unknown_classes(spark: Spa
     assert isinstance(jvm.Adler32, JavaPackage)
     java_import(jvm, "java.util.zip.Adler32")
     assert jvm.Adler32().getValue() == 1
+
+
+def test_supplied_gateway_caches_lookups_and_skips_call_sites_only_in_own_threads(spark: SparkSession, monkeypatch) -> None:
+    jvm = JVMView(spark.sparkContext._gateway._gateway_client, jvm_name="default", id="rj")
+    cache_lookups_in_own_threads(jvm)
+    monkeypatch.setattr(pyspark.errors.utils, "_enable_debugging_cache", True)
+
+    def observe():
+        return jvm.functions.col("a") is jvm.functions.col("a"), pyspark.errors.utils.is_debugging_enabled()
+
+    with inheriting_thread_pool(spark, 1) as pool:
+        assert pool.submit(observe).result() == (True, False)
+    assert observe() == (False, True)

@@ -6,14 +6,35 @@ all JARs for a class of that name.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any
 
 from py4j.java_gateway import JavaClass, JavaMember, JavaPackage, JVMView
+
+from pfspark.spark.runtime.own_threads import IS_OWN
+
+FUNCTIONS = "org.apache.spark.sql.functions"
+COLUMN_NAMES = 2000
+"""How many column references are kept. They are immutable, and rules refer to the same few hundred names thousands of times."""
 
 
 def cache_lookups(jvm: JVMView) -> None:
     """Make a gateway's view of the JVM look up each name once."""
     jvm.__class__ = _View
+
+
+def cache_lookups_in_own_threads(jvm: JVMView) -> None:
+    """Do the same for the gateway of a supplied session, but only in pfspark's threads. Users may add classes at any time."""
+    if type(jvm) is JVMView:
+        cached = object.__new__(_View)
+        vars(cached).update(vars(jvm))
+        vars(jvm)["_cached"] = cached
+        jvm.__class__ = _SharedView
+
+
+class _SharedView(JVMView):  # type: ignore[misc]
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._cached, name) if IS_OWN.get() else super().__getattr__(name)
 
 
 class _Caching:
@@ -24,6 +45,8 @@ class _Caching:
             found.__class__ = _Class if type(found) is JavaClass else _Package
         elif type(found) is not JavaMember:
             return found  # the value of a static field can change
+        elif name == "col" and self._fqn == FUNCTIONS:
+            found = lru_cache(COLUMN_NAMES)(found.__call__)  # reading the member's own `__doc__` calls the JVM
         vars(self)[name] = found
         return found
 
