@@ -5,9 +5,10 @@ from __future__ import annotations
 import logging
 import os
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
-from threading import RLock
+from threading import Lock
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
@@ -43,12 +44,7 @@ class PlanReuse:
         self._session, self._ordinary = session, ordinary
         self.cache: prepared.PlanCache | None = None
         self._is_decided = self._has_logged_setting = False
-        self._lock = RLock()
-
-    def collect(self, spark: SparkSession, step: Step) -> pa.Table:
-        """Run a step for a session of this context, with a reused plan if possible."""
-        cache = self.start(spark)
-        return self._with_fallback(lambda: cache.collect(step), step) if cache else self._ordinary(step)
+        self._lock = Lock()
 
     def start(self, spark: SparkSession) -> prepared.PlanCache | None:
         """Return the prepared plans if the session may use them. The first call checks the version and runs the self-check."""
@@ -66,33 +62,33 @@ class PlanReuse:
                     )
                 else:
                     with labels.labelled(spark, "pfspark: self-check of plan reuse"):
-                        self._with_fallback(self._self_check, _known_step(*KNOWN_ROWS[0][:2]))
+                        self._self_check()
                 self._is_decided = True
             return self.cache
 
-    def _self_check(self) -> pa.Table:
-        """Run one plan on different rows, and turn reuse on if every result is right."""
-        cache = prepared.PlanCache(self._session())
-        for left, right, expected in KNOWN_ROWS:
-            rows = cache.collect(_known_step(left, right))
-            if (found := sorted(tuple(row.values()) for row in rows.to_pylist())) != expected:
-                self._turn_off(f"the self-check returned {found} instead of {expected}")
-                return rows
-        self.cache = cache
-        return rows
-
-    def _with_fallback(self, run: Callable[[], pa.Table], step: Step) -> pa.Table:
-        """Return the result of `run`. If it fails and an ordinary query for `step` does not, reuse is at fault and ends."""
+    @contextmanager
+    def guarding(self, step: Step) -> Iterator[None]:
+        """Suppress a failure of the block and turn reuse off, if an ordinary query shows that `step` itself is valid."""
         try:
-            return run()
+            yield
         except FAILURES as error:
             cause = f"{type(error).__name__}: {error}"
             is_query_error = isinstance(error, PySparkException) and error.getCondition() not in (None, "INTERNAL_ERROR")
             if is_query_error or "[SPARK_JOB_CANCELLED]" in cause:  # PySpark drops the condition of a cancellation
                 raise
-        rows = self._ordinary(step)
-        self._turn_off(cause)
-        return rows
+            self._ordinary(step)
+            self._turn_off(cause)
+
+    def _self_check(self) -> None:
+        """Run one plan on different rows, and turn reuse on if every result is right."""
+        with self.guarding(_known_step(*KNOWN_ROWS[0][:2])):
+            cache = prepared.PlanCache(self._session())
+            for left, right, expected in KNOWN_ROWS:
+                rows = cache.collect(_known_step(left, right))
+                if (found := sorted(tuple(row.values()) for row in rows.to_pylist())) != expected:
+                    self._turn_off(f"the self-check returned {found} instead of {expected}")
+                    return
+            self.cache = cache
 
     def _turn_off(self, cause: str) -> None:
         self.cache = None

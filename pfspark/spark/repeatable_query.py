@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 CACHING_OPERATORS = re.compile("Broadcast|Subquery|InMemory")
 """Physical operators that keep the result of their first run."""
+WRAPPERS = ("java.lang.RuntimeException", "org.apache.spark.SparkException: Exception thrown in awaitResult")
 
 
 class QueryFactory:
@@ -33,6 +34,9 @@ class QueryFactory:
         self._run_as_execution, self._action = execution.SQLExecution.withNewExecutionId, jvm.scala.Option.apply("collect")
         # Implements the Scala function `() => target.method()` without a callback into Python.
         self._function = partial(jvm.java.beans.EventHandler.create, jvm.scala.Function0._java_lang_class)
+        self._async_actions = jvm.org.apache.spark.rdd.AsyncRDDActions
+        progress_bar = self._session.sparkContext().progressBar()
+        self._clear_progress_bar = progress_bar.get().finishAll if progress_bar.isDefined() else lambda: None
         register_output_converter(BYTES_TYPE, lambda encoded, _: b64decode(encoded))  # Py4J's own copies byte by byte
 
     def prepare(self, frame: DataFrame) -> Callable[[], pa.Table]:
@@ -45,8 +49,8 @@ class QueryFactory:
                 rewritten = self._without_shuffles(plan) if "Exchange" in operators else None
                 batches = frame._jdf.toArrowBatchRdd(rewritten or plan)
             if "Shuffled" not in batches.toDebugString():  # otherwise the next run would read this run's shuffle output
-                run = partial(self._run_as_execution, query, self._action, self._function(batches, "collect"))
-                return partial(_collect, run, arrow_schema(frame.schema))
+                actions = self._async_actions(batches, batches.elementClassTag())
+                return partial(self._collect, query, actions, arrow_schema(frame.schema))
         return lambda: frame.select("*").toArrow()  # a new physical plan from the analyzed one
 
     def _without_shuffles(self, plan: Any) -> Any | None:
@@ -77,12 +81,23 @@ class QueryFactory:
         finally:
             self._sessions.setActiveSession(previous.get() if previous.isDefined() else None)
 
+    def _collect(self, query: Any, actions: Any, schema: pa.Schema) -> pa.Table:
+        """Run the job of a query and wait for its rows.
 
-def _collect(run: Callable[[], Any], schema: pa.Schema) -> pa.Table:
-    try:
-        batches = run()
-    except Py4JJavaError as error:  # `EventHandler` wraps a checked exception, such as that of a canceled job
-        failure = error.java_exception
-        is_wrapped = failure.getClass().getName() == "java.lang.RuntimeException" and failure.getCause() is not None
-        raise convert_exception(failure.getCause() if is_wrapped else failure) from None
-    return pa.Table.from_batches([pa.ipc.read_record_batch(batches[nth], schema) for nth in range(len(batches))], schema)
+        `RDD.collect` would analyze the bytecode of two large classes and serialize the RDD twice more, which is a third of the
+        JVM's work in a small round. `collectAsync` does that once, for a small class.
+        """
+        collect = self._function(actions, "collectAsync.get")  # needed for each run: it keeps the future of its first call
+        try:
+            batches = self._run_as_execution(query, self._action, collect)
+        except Py4JJavaError as error:
+            raise convert_exception(_unwrapped(error.java_exception)) from None
+        self._clear_progress_bar()  # an asynchronous job leaves Spark's own on the console
+        parsed = (pa.ipc.read_record_batch(batches.apply(nth), schema) for nth in range(batches.size()))
+        return pa.Table.from_batches(parsed, schema)
+
+
+def _unwrapped(failure: Any) -> Any:
+    """Return the exception of the job: waiting for it adds one wrapper, and `EventHandler` another."""
+    is_wrapper = failure.toString().startswith(WRAPPERS)
+    return _unwrapped(failure.getCause()) if is_wrapper and failure.getCause() is not None else failure

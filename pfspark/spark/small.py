@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
@@ -76,18 +77,17 @@ class _Children:
         cache_lookups_in_own_threads(spark._jvm)
         self.context = spark.sparkContext
         # Holds no reference to `spark`, which would keep its key in `_CHILDREN` alive.
-        self._for_small_steps = child_session(spark, SINGLE_PARTITION)
+        self.ordinary = child_session(spark, SINGLE_PARTITION)
         self._others: dict[frozenset[tuple[str, str]], SparkSession] = {}
-        self.reuse = plan_reuse.PlanReuse(lambda: self.session(SINGLE_PARTITION | prepared.SETTINGS), self._collect)
+        self.reuse = plan_reuse.PlanReuse(
+            lambda: self.session(SINGLE_PARTITION | prepared.SETTINGS), partial(_collect, self.ordinary)
+        )
 
     def session(self, settings: Mapping[str, str]) -> SparkSession:
         with _LOCK:
             if (key := frozenset(settings.items())) not in self._others:
-                self._others[key] = child_session(self._for_small_steps, settings)
+                self._others[key] = child_session(self.ordinary, settings)
             return self._others[key]
-
-    def _collect(self, step: Step) -> pa.Table:
-        return _collect(self._for_small_steps, step)
 
 
 _CHILDREN: WeakKeyDictionary[SparkSession, _Children] = WeakKeyDictionary()
@@ -98,7 +98,13 @@ _LOCK = Lock()
 
 def collect(spark: SparkSession, step: Step) -> pa.Table:
     """Run a small step as one Spark job and return its rows."""
-    return _children(spark).reuse.collect(spark, step) if is_classic(spark) else _collect(spark, step)
+    if not is_classic(spark):
+        return _collect(spark, step)
+    children = _children(spark)
+    if cache := children.reuse.start(spark):
+        with children.reuse.guarding(step):
+            return cache.collect(step)
+    return _collect(children.ordinary, step)
 
 
 def enable_plan_cache(spark: SparkSession) -> None:

@@ -224,7 +224,7 @@ def test_reuse_stays_off_and_logs_why(supplied, monkeypatch, caplog, sabotage, c
 def test_later_failure_of_private_api_falls_back(supplied, monkeypatch, caplog):
     assert count_builds(supplied) == 1
     monkeypatch.setattr(prepared._Parameter, "bind", call_missing_method)
-    assert count_builds(supplied, runs=3) == 4
+    assert count_builds(supplied, runs=3) == 5  # also the failed plan, and the query that shows the step to be valid
     [message] = caplog.messages
     assert "noSuchMethod" in message
 

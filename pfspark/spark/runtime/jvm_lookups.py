@@ -27,7 +27,7 @@ def cache_lookups_in_own_threads(jvm: JVMView) -> None:
     """Do the same for the gateway of a supplied session, but only in pfspark's threads. Users may add classes at any time."""
     if type(jvm) is JVMView:
         cached = object.__new__(_View)
-        vars(cached).update(vars(jvm))
+        cached.__dict__ = vars(jvm).copy()
         vars(jvm)["_cached"] = cached
         jvm.__class__ = _SharedView
 
