@@ -26,12 +26,17 @@ from pfspark.spark.runtime.quiet_logging import LOGGERS, suppress_error_logs
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS, prepare_session, require_arrow
 from pfspark.spark.runtime.temp_dirs import all_exist, create_temp_dir, sweep
 from pfspark.spark.runtime.tuning import SMALL_SETTINGS
+from pfspark.spark.small import is_classic
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 logger = logging.getLogger(__name__)
 
+DELTA_SETTINGS = {
+    "spark.sql.extensions": "io.delta.sql.DeltaSparkSessionExtension",
+    "spark.sql.catalog.spark_catalog": "org.apache.spark.sql.delta.catalog.DeltaCatalog",
+}
 # The error conditions that a Delta statement raises in a session without the Delta JARs or extension.
 NO_DELTA_ERRORS = ("PARSE_SYNTAX_ERROR", "DELTA_CONFIGURE_SPARK_SESSION_WITH_EXTENSION_AND_CATALOG")
 
@@ -175,6 +180,8 @@ def _existing_session() -> SparkSession:
     from pyspark.sql import SparkSession
 
     spark = prepare_session(SparkSession.builder.getOrCreate())
+    if _has_delta_settings(spark):
+        return spark
     try:
         with suppress_error_logs():
             spark.sql("OPTIMIZE delta.`/there is no such table`")  # parses only with Delta, and always fails
@@ -189,6 +196,16 @@ def _existing_session() -> SparkSession:
     return spark
 
 
+def _has_delta_settings(spark: SparkSession) -> bool:
+    """Return whether a classic session names Delta's classes and has them. That saves a new JVM the cost of a Delta statement."""
+    from py4j.java_gateway import JavaClass
+
+    return is_classic(spark) and all(
+        name in (spark.conf.get(key, None) or "").split(",") and isinstance(getattr(spark._jvm, name), JavaClass)
+        for key, name in DELTA_SETTINGS.items()
+    )
+
+
 def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, memory: str, app: str) -> dict[str, str]:
     """Return the settings of a local session whose files go under `temp_dir`. Each was measured on small organizations."""
     log_config = (Path(__file__).parent / "log4j2.properties").as_uri()
@@ -201,6 +218,7 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
     settings = {
         "spark.app.name": app,
         "spark.databricks.delta.snapshotPartitions": "1",  # a snapshot is rebuilt after each append
+        **DELTA_SETTINGS,
         **TIME_TRAVEL_SETTINGS,
         # The default implementations fork a process per file to check for symbolic links, 16 times per append. These do not.
         # Neither prevents concurrent commits; `Tables` and `LedgerWriter` do that for a lake.
@@ -216,12 +234,10 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
         "spark.hadoop.fs.permissions.umask-mode": f"{current_umask():03o}",  # Hadoop ignores the umask of the process
         "spark.local.dir": str(temp_dir),
         "spark.master": "local[*]",
-        "spark.sql.catalog.spark_catalog": "org.apache.spark.sql.delta.catalog.DeltaCatalog",
         "spark.sql.codegen.cache.maxEntries": "5000",  # 100 entries, the default, thrash within one round
         # Transfer a larger table once, instead of embedding it in every plan and sending it row by row to every task.
         "spark.sql.execution.arrow.localRelationThreshold": "2m",
         "spark.sql.execution.arrow.pyspark.enabled": "true",
-        "spark.sql.extensions": "io.delta.sql.DeltaSparkSessionExtension",
         "spark.sql.session.timeZone": "UTC",
         "spark.sql.ui.explainMode": "simple",  # every plan is rendered for the UI, even though it is disabled
         "spark.sql.warehouse.dir": (temp_dir / "warehouse").as_uri(),

@@ -159,6 +159,14 @@ def test_delta_statements_work_with_excluded_optimizer_rules(spark: SparkSession
     assert rows() == [(each, "old") for each in (1, 2, 3, 5, 6, 7)]
 
 
+def test_delta_is_recognized_from_the_settings_only_if_its_classes_exist(spark: SparkSession, monkeypatch) -> None:
+    assert session._has_delta_settings(spark)
+    other = small.child_session(spark, {"spark.sql.catalog.spark_catalog": "no.such.Catalog"})
+    assert not session._has_delta_settings(other)
+    monkeypatch.setitem(session.DELTA_SETTINGS, "spark.sql.catalog.spark_catalog", "no.such.Catalog")
+    assert not session._has_delta_settings(other)
+
+
 def test_active_session_is_reused(spark: SparkSession) -> None:
     assert session.open_session(small=False, memory="1g", app="another") is spark
     assert spark.conf.get("spark.app.name") == "pfspark"
