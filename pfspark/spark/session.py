@@ -19,14 +19,13 @@ from typing import TYPE_CHECKING
 from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
 from pfspark.spark.labels import CALL_SITE
-from pfspark.spark.runtime.external_session import external_session_variable
+from pfspark.spark.runtime.external_session import external_session_variable, is_classic
 from pfspark.spark.runtime.installation import class_archive, delta_jars, find_java, last_lines, require_pyspark, spark_home
 from pfspark.spark.runtime.lazy_pandas import enable_pandas
 from pfspark.spark.runtime.quiet_logging import LOGGERS, suppress_error_logs
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS, prepare_session, require_arrow
 from pfspark.spark.runtime.temp_dirs import all_exist, create_temp_dir, sweep
 from pfspark.spark.runtime.tuning import SMALL_SETTINGS
-from pfspark.spark.small import is_classic
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
