@@ -52,6 +52,7 @@ IMPURE_SQL = re.compile(
 CLASSIC_API = {"_jdf", "_jsc", "_jsparkSession", "_jvm", "_sc", "rdd", "sparkContext"}
 SESSION_MODULES = {
     *(f"pfspark.spark.runtime.{name}" for name in ("file_systems", "requirements", "tuning")),
+    "pfspark.spark.connect_child",
     *(f"pfspark.spark.{name}" for name in ("labels", "prepared", "repeatable_query", "session", "small", "watchdog")),
 }
 """The modules that start, inspect and tune sessions. Only they may use the classic API."""

@@ -10,6 +10,7 @@ import pyarrow.compute as pc
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 
+from pfspark.spark import connect_child, labels
 from pfspark.spark.conversion import to_arrow
 from pfspark.spark.step import Step
 
@@ -29,8 +30,17 @@ def fitting(steps: Sequence[Step]) -> int:
     return min(len(steps), MAX_STEPS)
 
 
-def collect(spark: SparkSession, steps: Sequence[Step]) -> list[pa.Table]:
+def collect(spark: SparkSession, steps: Sequence[Step], label: str) -> list[pa.Table]:
     """Run independent steps as one query, and return the rows of each."""
+
+    def query(session: SparkSession) -> list[pa.Table]:
+        with labels.labelled(session, label):
+            return _collect(session, steps)
+
+    return connect_child.run(spark, query)
+
+
+def _collect(spark: SparkSession, steps: Sequence[Step]) -> list[pa.Table]:
     results = [step.build([each.frame(spark) for each in step.inputs]) for step in steps]
     if len(results) == 1:
         return [to_arrow(results[0])]

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager
 from functools import partial
 from threading import Lock
 from typing import Any, cast
@@ -184,9 +183,8 @@ class Execution:
         self._submit(partial(self._materialize_batch, batch), self._complete_batch)
 
     def _materialize_batch(self, batch: Mapping[Node, Step]) -> dict[Node, Relation]:
-        with self._labelled(*batch):
-            results = zip(batch, batches.collect(self._session(), [*batch.values()]), strict=True)
-            return {step: self._cached_or_kept(step, self._fused(step), rows) for step, rows in results}
+        results = batches.collect(self._session(), [*batch.values()], self._label_of(*batch))
+        return {step: self._cached_or_kept(step, self._fused(step), rows) for step, rows in zip(batch, results, strict=True)}
 
     def _complete_batch(self, results: Mapping[Node, Relation]) -> None:
         self._batch_is_running = False
@@ -233,7 +231,7 @@ class Execution:
 
     def _materialize(self, step: Node, plan: Relation) -> Relation:
         """Compute a node. If its inputs are cached, its result is probably small too, and one job can return it."""
-        with self._labelled(step):
+        with labels.labelled(self._session(), self._label_of(step)):
             rows = None
             if plan.fused and (small_step := self._small_step(plan.fused)):
                 rows = small.collect(self._session(), small_step)
@@ -253,9 +251,9 @@ class Execution:
             return Relation.of(rows, schema)
         return Relation(lambda _spark: materialized.frame, schema=schema, count=materialized.rows, scratch=[materialized])
 
-    def _labelled(self, step: Node, *others: Node) -> AbstractContextManager[None]:
+    def _label_of(self, step: Node, *others: Node) -> str:
         names = " + ".join(each.rule.name if each.rule else each.name for each in (step, *others))
-        return labels.labelled(self._session(), ": ".join(filter(None, (self._label, step.phase, names))))
+        return ": ".join(filter(None, (self._label, step.phase, names)))
 
     def _fused(self, step: Node) -> Relation:
         """Return the step as a lazy relation, to be fused into the plans that read it."""

@@ -163,11 +163,38 @@ def test_warm_post_runs_at_most_8_queries(catalog_run: dict[str, Any]) -> None:
 @pytest.mark.integration
 def test_small_sending_round_runs_at_most_45_queries_and_20_other_requests(catalog_run: dict[str, Any]) -> None:
     requests, counts = Counter(catalog_run["round"]), catalog_run["counts"]
-    print(requests, catalog_run["post"])
     assert counts["changes"] == 3
     assert counts["messages"] >= 2
     assert 0 < requests["ExecutePlan"] <= 45, requests
     assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
+
+
+CHILD_SESSION = """
+import json, sys
+from pyspark.sql import SparkSession
+from pfspark.spark import connect_child
+from pfspark.spark.small import SINGLE_PARTITION
+spark = SparkSession.builder.remote(sys.argv[1]).getOrCreate()
+name = "spark.sql.autoBroadcastJoinThreshold"
+spark.conf.set(name, "7")
+
+def setting():
+    return connect_child.run(spark, lambda session: session.conf.get(name))
+
+seen = [setting(), spark.conf.get(name)]
+connect_child.run(spark, lambda child: child.client.release_session())
+seen += [setting(), setting()]
+connect_child._CHILDREN.clear()
+SINGLE_PARTITION["spark.sql.warehouse.dir"] = "a static setting, which the server refuses"
+print(json.dumps([*seen, setting(), spark.range(3).count()]))
+"""
+
+
+@pytest.mark.integration
+def test_child_session_has_its_own_settings_and_is_replaced_or_omitted_if_the_server_requires(service: str) -> None:
+    done = python(CHILD_SESSION, service, cwd=ROOT)
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout.splitlines()[-1]) == ["-1", "7", "7", "-1", "7", 3]
 
 
 WITHOUT_PRIVATE_API = """

@@ -22,6 +22,10 @@ class RequestCounter(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInt
 
     intercept_unary_stream = intercept_unary_unary
 
+    def __deepcopy__(self, _memo):
+        """Also count the requests of a cloned session, which gets a copy of the channel."""
+        return self
+
     def during(self, action):
         """Call a function, and return its result and the requests that it made."""
         before = len(self._methods)
