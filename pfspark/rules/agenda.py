@@ -63,10 +63,11 @@ def update(agenda: DataFrame, *, scheduled: DataFrame, recomputed: DataFrame, cl
         .join(scheduled.select(*TASK_KEY), list(TASK_KEY), "left_anti")
         .withColumn("due", F.lit(None).cast("timestamp"))
     )
-    existing = agenda.select(*TASK_KEY, "attempt", "since", "due")
-    is_unchanged = [F.col(f"a.{name}").eqNullSafe(F.col(f"b.{name}")) for name in existing.columns]
+    compared = (*TASK_KEY, "attempt", "since", "due")
+    existing = agenda.select(*compared)
+    is_unchanged = [F.col(f"a.{name}").eqNullSafe(F.col(f"b.{name}")) for name in compared]
     changed = scheduled.alias("a").join(existing.alias("b"), is_unchanged, "left_anti")
-    rows = changed.unionByName(cancelled.select(*changed.columns))
+    rows = changed.unionByName(cancelled.select(*scheduled.columns))
     return rows.join(clock.select("org", F.col("now").alias("at")), "org")
 
 

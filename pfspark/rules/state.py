@@ -276,7 +276,7 @@ def peer_reports(rows: DataFrame, *, replicas: DataFrame) -> DataFrame:
 @rule("peer_reports", inline=True)
 def with_new_reports(reports: DataFrame, new: DataFrame) -> DataFrame:
     """Add this round's `new` reports to the recorded ones."""
-    return reports.unionByName(new.select(*reports.columns))
+    return reports.unionByName(new.select(*REPORTED_KEY, "cn_min", "cn_max"))
 
 
 @rule("ranges", inline=True)

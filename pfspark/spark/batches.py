@@ -6,12 +6,10 @@ from collections.abc import Sequence
 from functools import reduce
 
 import pyarrow as pa
-import pyarrow.compute as pc
 from pyspark.sql import DataFrame, SparkSession
-from pyspark.sql import functions as F
 
 from pfspark.spark import connect_child, labels
-from pfspark.spark.conversion import to_arrow
+from pfspark.spark.conversion import packed_row, to_arrow, unpacked_rows
 from pfspark.spark.step import Step
 
 MAX_STEPS = 16
@@ -44,11 +42,9 @@ def _collect(spark: SparkSession, steps: Sequence[Step]) -> list[pa.Table]:
     results = [step.build([each.frame(spark) for each in step.inputs]) for step in steps]
     if len(results) == 1:
         return [to_arrow(results[0])]
-    # Each step fills its own column, which is null in the rows of the others. Arrow rejects a null struct with required fields,
-    # so the struct is wrapped in an array.
-    columns = [result.select(F.array(F.struct("*")).alias(f"step{position}")) for position, result in enumerate(results)]
-    rows = to_arrow(reduce(_union, columns))
-    return [pa.Table.from_struct_array(pc.list_flatten(column.combine_chunks())) for column in rows.columns]
+    # Each step fills its own column, which is null in the rows of the others.
+    columns = [result.select(packed_row().alias(f"step{position}")) for position, result in enumerate(results)]
+    return [unpacked_rows(column) for column in to_arrow(reduce(_union, columns)).columns]
 
 
 def _union(left: DataFrame, right: DataFrame) -> DataFrame:

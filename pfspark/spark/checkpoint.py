@@ -13,11 +13,15 @@ from pyspark import StorageLevel
 from pyspark.sql import functions as F
 
 from pfspark.spark import limits
-from pfspark.spark.conversion import to_arrow, to_records
+from pfspark.spark.conversion import packed_row, to_arrow, to_records, unpacked_rows
+from pfspark.spark.runtime.external_session import is_classic
 
 if TYPE_CHECKING:
     import pyarrow as pa
     from pyspark.sql import DataFrame, SparkSession
+
+FEW_ROWS, FEW_BYTES = 250, 1 << 20
+"""What a Spark Connect client fetches of a table before it knows the size."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -82,9 +86,15 @@ def _unpersist_released(spark: SparkSession) -> None:
 
 
 def fetch_if_small(frame: DataFrame, max_bytes: int = limits.MAX_BYTES) -> pa.Table | None:
-    """Return the rows if they fit into the cache. They are measured on the executors, so a large table sends nothing."""
-    max_rows = limits.cache_rows()
-    sizes = frame.select(F.octet_length(F.to_json(F.struct("*"))).alias("bytes")).limit(max_rows + 1)
+    """Return the rows if they fit into the cache. They are measured on the executors, so a large table stays there."""
+    max_rows, row_bytes = limits.cache_rows(), F.octet_length(F.to_json(F.struct("*")))
+    if not is_classic(frame.sparkSession):  # a request costs more than a few rows, and most tables have no more
+        few = min(FEW_ROWS, max_rows)
+        sample = frame.select(F.when(row_bytes <= min(FEW_BYTES, max_bytes) // FEW_ROWS, packed_row())).limit(few + 1)
+        [rows] = to_arrow(sample).columns
+        if len(rows) <= few and not rows.null_count:
+            return unpacked_rows(rows)
+    sizes = frame.select(row_bytes.alias("bytes")).limit(max_rows + 1)
     [size] = to_records(sizes.agg(F.count("*").alias("rows"), F.sum("bytes").alias("bytes")))
     return to_arrow(frame.limit(size["rows"])) if size["rows"] <= max_rows and (size["bytes"] or 0) <= max_bytes else None
 

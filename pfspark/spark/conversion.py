@@ -8,7 +8,8 @@ from inspect import signature
 from typing import Any, NamedTuple
 
 import pyarrow as pa
-from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql import Column, DataFrame, SparkSession
+from pyspark.sql import functions as F
 from pyspark.sql.pandas.types import to_arrow_schema
 from pyspark.sql.types import StructType
 
@@ -133,6 +134,16 @@ def to_records(frame: DataFrame) -> list[dict[str, Any]]:
     if connect.saves_requests(frame.sparkSession):
         return list(to_arrow(frame).to_pylist())
     return [row.asDict() for row in frame.collect()]
+
+
+def packed_row() -> Column:
+    """Return all columns as one value that can be null. Arrow would reject a null struct that has required fields."""
+    return F.array(F.struct("*"))
+
+
+def unpacked_rows(values: pa.ChunkedArray) -> pa.Table:
+    """Return the rows in the non-null values of `packed_row`."""
+    return pa.Table.from_struct_array(values.combine_chunks().flatten())
 
 
 def _contiguous(table: pa.Table) -> pa.Table:

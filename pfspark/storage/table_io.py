@@ -116,6 +116,8 @@ class TableIO(WithAliases):
         """The cached ledger, with its version and the fingerprint of that commit."""
         self._updated_tables: set[str] = set()
         self._can_combine_histories = True
+        self._last_commits: dict[str, Mapping[str, Any]] = {}
+        """The commit that `version` last found for each table that is not local."""
         self._log_checks = damage.LogChecks()
         self._session_lock = Lock()
         self.hook = hook
@@ -196,7 +198,8 @@ class TableIO(WithAliases):
             DamageError: If the table has no log.
         """
         if self.local_dir is None:
-            return int(to_records(self._history(table, 1).select("version"))[0]["version"])
+            [self._last_commits[table]] = to_records(self._history(table, 1))
+            return int(self._last_commits[table]["version"])
         newest = delta_log.latest_version(self.local_dir / table)
         if newest is None:
             raise damage_error(table, self.where, "_delta_log")
@@ -221,7 +224,8 @@ class TableIO(WithAliases):
             return dict(zip(names, threads.map(self.version, names), strict=True))
 
     def _history(self, name: str, commits: int) -> DataFrame:
-        return connect.statement(self.spark, f"DESCRIBE HISTORY {self.name(name)} LIMIT {commits}")
+        history = connect.statement(self.spark, f"DESCRIBE HISTORY {self.name(name)} LIMIT {commits}")
+        return history.select("version", "operation", "operationParameters")
 
     def properties(self, name: str) -> dict[str, str]:
         """Return the properties of a table.
@@ -312,10 +316,12 @@ class TableIO(WithAliases):
     def _commits(self, name: str, since: int, latest: int | None = None) -> Sequence[Mapping[str, Any]]:
         """Return the commits of a table after version `since`. `latest` is a version that the caller has just read."""
         count = (self.version(name) if latest is None else latest) - since
+        if count == 1 and (last := self._last_commits.get(name)) and last["version"] == since + 1:
+            return [last]
         while count > 0:
             commits = delta_rs.commits(table_dir, count) if (table_dir := self.local_path(name)) else None
             if commits is None:
-                commits = to_records(self._history(name, count).select("version", "operation", "operationParameters"))
+                commits = to_records(self._history(name, count))
             needed = max(commit["version"] for commit in commits) - since
             if needed <= count:  # otherwise concurrent commits have displaced the oldest ones
                 return [commit for commit in commits if commit["version"] > since]
