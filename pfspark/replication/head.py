@@ -11,6 +11,9 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.constants import MIN_TIME
 from pfspark.model.units import time_before
@@ -22,6 +25,7 @@ from pfspark.replication.state import SCHEMAS, ReplicationState, Work, times
 from pfspark.rules import scheduling, transfer
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.conversion import struct
+from pfspark.spark.evaluator import PUSHED_KEYS
 from pfspark.spark.relation import Relation
 from pfspark.storage.ledger import LedgerRow
 from pfspark.storage.snapshot import Snapshot
@@ -135,17 +139,28 @@ class Head:
     def duplicate_edit_ids(self, state: ReplicationState, round_times: Mapping[str, datetime]) -> Relation:
         """Return the IDs of pending edits that were already ingested within their organization's `edit_memory`.
 
-        An edit that another host ingested has no receipt here. It is recognized once `state` has its change.
+        An edit that another host ingested has no receipt here. It is recognized once `state` has its change. A search for
+        a few IDs skips files by time, and row groups by `storage.bloom_filters`.
         """
         evaluator, ids = state.evaluator, state.relation("edits").select(SCHEMAS["ingested_edit_ids"])
         if ids.is_empty:
             return ids
-        receipts = evaluator.matching(scan(self.snapshot, "receipts").select(INGESTED), ids)
-        if times_with_hosts := {org: now for org, now in round_times.items() if org in self.hosts}:
-            due_ids = evaluator.run(transfer.due_edit_ids(state.node("edits"), clocks=times(times_with_hosts).node))
-            receipts = receipts.union(evaluator.matching(state.relation("changes").select(INGESTED), due_ids))
-        windows = Relation.of(self.edit_memory(), "org string, since timestamp")
-        return evaluator.run(scheduling.remembered_edit_ids(receipts.node, memory=windows.node))
+        windows = Relation.of(memory := list(self.edit_memory()), "org string, since timestamp")
+        is_recent = partial(_ingested_after, since=min((each["since"] for each in memory), default=MIN_TIME))
+
+        def candidates(rows: Relation) -> Relation:
+            recent = rows.select(INGESTED) if rows.is_cached else rows.select(INGESTED).filtered(is_recent)
+            return evaluator.matching(recent, ids) if ids.is_cached or ids.estimated_rows <= PUSHED_KEYS else recent
+
+        times_with_hosts = {org: now for org, now in round_times.items() if org in self.hosts}
+        duplicates = transfer.duplicate_edit_ids(
+            state.node("edits"),
+            receipts=candidates(scan(self.snapshot, "receipts")).node,
+            changes=(candidates(state.relation("changes")) if times_with_hosts else Relation.empty(INGESTED)).node,
+            memory=windows.node,
+            clocks=times(times_with_hosts).node,
+        )
+        return evaluator.run(duplicates)
 
     def edit_memory(self) -> Iterable[dict[str, Any]]:
         """Yield the start of each organization's window for detecting duplicate edits."""
@@ -173,3 +188,7 @@ class Head:
             self.state.replace(name, Relation.of(self.directory[name], SCHEMAS[name]))
         self.hosts = topology.by_organization(self.directory)
         self.state.replace("remote", topology.remote_stores(self.hosts))
+
+
+def _ingested_after(rows: DataFrame, *, since: datetime) -> DataFrame:
+    return rows.where(F.col("at") > F.lit(since))

@@ -61,13 +61,20 @@ def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: 
     return state
 
 
+def is_small(snapshot: Snapshot, name: str) -> bool:
+    """Return whether a table's log shows that delta-rs can read it within the limits of the cache."""
+    path = snapshot.tables.local_path(name)
+    return path is not None and delta_rs.is_within(
+        path, snapshot.version(name), limits.cache_rows(), limits.MAX_BYTES // COMPRESSION
+    )
+
+
 def scan(snapshot: Snapshot, name: str) -> Relation:
     """Return the committed rows of a Delta table: cached if delta-rs can read them within the limits, or else as a lazy scan."""
     schema = schema_of(name)
     if snapshot.is_unwritten(name):
         return Relation.empty(schema)
-    path = snapshot.tables.local_path(name)
-    if path and delta_rs.is_within(path, snapshot.version(name), limits.cache_rows(), limits.MAX_BYTES // COMPRESSION):
+    if is_small(snapshot, name):
         rows = snapshot.arrow(name)
         if rows is not None and limits.can_cache(rows):
             return Relation.of(rows, schema)

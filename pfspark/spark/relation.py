@@ -110,6 +110,10 @@ class Relation(WithAliases):
             lambda spark: self.frame(spark).select(*schema.names), schema=schema, count=self.count, scratch=self.scratch
         )
 
+    def filtered(self, apply_filter: Callable[[DataFrame], DataFrame]) -> Relation:
+        """Return a lazy relation of the rows that a function keeps. Its filter lets a scan skip files."""
+        return Relation(lambda spark: apply_filter(self.frame(spark)), schema=self.schema, scratch=self.scratch)
+
     def with_constant(self, name: str, value: bool | int) -> Relation:
         """Add a column that has the same value in every row."""
         field = StructField(name, BooleanType() if isinstance(value, bool) else LongType())

@@ -20,6 +20,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pfspark.spark import limits
+from pfspark.storage import bloom_filters
 from pfspark.storage.delta_rs_cache import open_plain, open_table
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.hard_links import require_hard_links
@@ -43,6 +44,8 @@ PARALLEL_READ_FILES, THREADS = 16, min(os.cpu_count() or 2, 8)
 """File count from which files are read concurrently, and the number of threads used."""
 TARGET_FILE_SIZE = 2**22
 """Target file size of `compact`. Larger files are left alone, so each row is rewritten only a few times."""
+FILTERED_ROW_GROUP_ROWS = 1 << 17
+"""Rows per row group of a compacted file with Bloom filters, whose size must be chosen in advance."""
 DEFAULT_CHECKPOINT_INTERVAL = 10
 """Delta's default number of commits between checkpoints."""
 TABLE_FEATURES_VERSION = 7
@@ -104,19 +107,36 @@ def _append(table_dir: Path, table: DeltaTable, rows: pa.Table, properties: Comm
     from deltalake import write_deltalake
 
     write_deltalake(
-        table, rows, mode="append", schema_mode=_schema_mode(table, rows), writer_properties=_row_group_limit(rows),
+        table, rows, mode="append", schema_mode=_schema_mode(table, rows), writer_properties=_append_properties(table_dir, rows),
         commit_properties=properties, post_commithook_properties=_no_hooks(),
     )  # fmt: skip
     _after_commit(table_dir, table)
 
 
-def _row_group_limit(rows: pa.Table) -> WriterProperties | None:
-    """Split a large append into row groups that Spark can decode at once. delta-rs limits them only by their row count."""
+def _append_properties(table_dir: Path, rows: pa.Table) -> WriterProperties | None:
+    """Add Bloom filters, and split a large append into row groups that Spark can decode. delta-rs limits only their row count."""
     from deltalake import WriterProperties
 
-    if (size := rows.get_total_buffer_size()) <= limits.MAX_BYTES:
+    size = rows.get_total_buffer_size()
+    group_rows = max(1, rows.num_rows * limits.MAX_BYTES // size) if size > limits.MAX_BYTES else None
+    columns = bloom_filters.column_properties(table_dir.name, group_rows or rows.num_rows)
+    if group_rows is None and columns is None:
         return None
-    return WriterProperties(max_row_group_size=max(1, rows.num_rows * limits.MAX_BYTES // size), compression="SNAPPY")
+    return WriterProperties(max_row_group_size=group_rows, compression="SNAPPY", column_properties=columns)
+
+
+def _compaction_properties(table_dir: Path, table: DeltaTable, target_size: int | None = None) -> WriterProperties | None:
+    """Return the properties that give compacted files Bloom filters, sized for the rows of the files below `target_size`."""
+    from deltalake import WriterProperties
+
+    files = pa.table(table.get_add_actions(flatten=True))
+    merged = files if target_size is None else files.filter(pc.less(files["size_bytes"], target_size))
+    group_rows = min(pc.sum(merged["num_records"]).as_py() or 0, FILTERED_ROW_GROUP_ROWS)
+    if (columns := bloom_filters.column_properties(table_dir.name, group_rows)) is None:
+        return None
+    return WriterProperties(
+        max_row_group_size=FILTERED_ROW_GROUP_ROWS, compression="ZSTD", compression_level=4, column_properties=columns
+    )  # the compression is the default of a compaction
 
 
 def last_transaction(table_dir: Path, app: str) -> int:
@@ -287,7 +307,8 @@ def compact(table_dir: Path) -> None:
     """Compact the small files of a table. A storage error leaves them unchanged."""
     with attempt("compact", table_dir), open_plain(table_dir) as table:
         _require_writable(table, table_dir)
-        table.optimize.compact(target_size=TARGET_FILE_SIZE, post_commithook_properties=_no_hooks())
+        properties = _compaction_properties(table_dir, table, TARGET_FILE_SIZE)
+        table.optimize.compact(target_size=TARGET_FILE_SIZE, writer_properties=properties, post_commithook_properties=_no_hooks())
         _after_commit(table_dir, table)
 
 
@@ -302,7 +323,9 @@ def optimize_and_vacuum(table_dir: Path, *, optimize: bool = True, before_vacuum
             return False
         _require_writable(table, table_dir)
         if optimize:
-            table.optimize.compact(post_commithook_properties=_no_hooks())
+            table.optimize.compact(
+                writer_properties=_compaction_properties(table_dir, table), post_commithook_properties=_no_hooks()
+            )
             _after_commit(table_dir, table)
         if table.vacuum(full=True):
             _vacuum(table_dir, before_vacuum)

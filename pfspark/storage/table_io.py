@@ -33,7 +33,7 @@ from pfspark.spark.runtime.requirements import prepare_session, require_arrow
 from pfspark.spark.runtime.tuning import limiting_tasks, max_tasks
 from pfspark.spark.spill import to_frame
 from pfspark.spark.threads import inheriting_thread_pool
-from pfspark.storage import damage, delta_log, delta_rs, delta_rs_cache, durability, locations, quoting
+from pfspark.storage import bloom_filters, damage, delta_log, delta_rs, delta_rs_cache, durability, locations, quoting
 from pfspark.storage.failures import (
     SPARK_ERRORS,
     RewrittenError,
@@ -260,9 +260,13 @@ class TableIO(WithAliases):
         self._updated_tables.add(name)
 
     def required_properties(self, name: str) -> dict[str, str]:
-        """Return the properties that limit the memory for large bodies, and leave a local log to `log_files.remove_expired`."""
+        """Return the properties for large bodies and Bloom filters, and that leave a local log to `log_files.remove_expired`."""
         for_bodies = row_groups.PARQUET_SETTINGS if _has_bodies(name) else {}
-        return {**for_bodies, **({} if self.local_dir is None else {LOG_CLEANUP: "false"})}
+        return {
+            **for_bodies,
+            **bloom_filters.table_properties(name),
+            **({} if self.local_dir is None else {LOG_CLEANUP: "false"}),
+        }
 
     def _max_tasks(self, name: str, version: int | None = None) -> int | None:
         """Return how many tasks may hold the table's bodies at once, or None for no limit. A cluster has its own memory."""

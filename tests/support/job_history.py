@@ -37,3 +37,33 @@ def executed_queries(spark):
         queries.insert(
             0, Query(record.description(), record.physicalPlanDescription(), record.jobs().size(), record.stages().size())
         )
+
+
+class Stage(NamedTuple):
+    description: str
+    task_seconds: float
+    records_read: int
+    bytes_read: int
+
+
+@contextmanager
+def completed_stages(spark):
+    """Yield a list that holds the task metrics of the block's stages once the block has ended."""
+    context, jvm = spark.sparkContext._jsc.sc(), spark._jvm
+    # The session's own store keeps too few stages for a round.
+    settings = jvm.org.apache.spark.SparkConf(False).set("spark.ui.retainedStages", "100000")
+    store = jvm.org.apache.spark.status.AppStatusStore.createLiveStore(settings, jvm.scala.Option.empty())
+    context.listenerBus().waitUntilEmpty()
+    context.addSparkListener(listener := store.listener().get())
+    stages = []
+    try:
+        yield stages
+        context.listenerBus().waitUntilEmpty()
+        records = store.stageList(None, False, False, spark.sparkContext._gateway.new_array(jvm.double, 0), None).iterator()
+        while records.hasNext():
+            record = records.next()
+            description = record.description().get() if record.description().isDefined() else ""
+            stages.insert(0, Stage(description, record.executorRunTime() / 1000, record.inputRecords(), record.inputBytes()))
+    finally:
+        context.removeSparkListener(listener)
+        store.close()

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import partial
 
+import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from pfspark.model.constants import MAX_TIME
 from pfspark.replication.loading import scan
 from pfspark.rules import transfer
 from pfspark.spark import limits
@@ -22,6 +22,8 @@ from pfspark.storage.snapshot import Snapshot
 HASHES = struct(transfer.HASHES)
 LOCATIONS = struct("hash string, at timestamp")
 SIZED_LOCATIONS = struct("hash string, at timestamp, size bigint")
+
+Period = tuple[datetime | None, datetime | None]
 
 
 def content_of(snapshot: Snapshot) -> Relation:
@@ -48,20 +50,16 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     content = content_of(source)
     if content.is_cached:
         return _copy_materialized(evaluator, content, target, hashes, dry_run=dry_run)
-    # Hashes are random, so they cannot exclude files, but the times at which the bodies were added can.
-    is_bulk = hashes.estimated_rows > PUSHED_KEYS
-    locations = content if is_bulk else evaluator.run(evaluator.matching(content.select(SIZED_LOCATIONS), hashes).node)
-    availability = evaluator.run(transfer.survey_bodies(hashes.node, content=locations.select(LOCATIONS).node))
+    if hashes.estimated_rows <= PUSHED_KEYS:
+        return _copy_located(evaluator, content, _locate(evaluator, content, hashes), target, hashes, dry_run=dry_run)
+    availability = evaluator.run(transfer.survey_bodies(hashes.node, content=content.select(LOCATIONS).node))
     total = evaluator.run(transfer.wanted_total(availability.node))
     if total.is_empty:
         return hashes
     [span] = evaluator.collect(total).to_pylist()
-    candidates = _filtered(content, partial(_added_between, first=span["first"], last=span["last"]))
-    if dry_run or (not is_bulk and _can_fetch(evaluator, locations)):
+    candidates = _added_between(content, span["first"], span["last"])
+    if dry_run:
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
-    if not is_bulk:
-        copied = _verify_and_append(evaluator, evaluator.matching(candidates, hashes).node, target)
-        return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
     surplus = evaluator.run(transfer.surplus_hashes(availability.node, total=total.node))
     copied = _verify_and_append(evaluator, _wanted_candidates(evaluator, candidates, hashes, surplus), target)
     if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
@@ -69,9 +67,40 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
 
 
-def _can_fetch(evaluator: Evaluator, locations: Relation) -> bool:
-    """Return whether these bodies would move to the driver when materialized, from where they are appended faster."""
-    return bool(pc.sum(evaluator.collect(locations)["size"], min_count=0).as_py() <= limits.FETCH_BYTES)
+def copy_from_period(
+    evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, period: Period, *, dry_run: bool = False
+) -> Relation:
+    """Like `copy_bodies` for a few hashes, but take only the bodies that the source added in a period.
+
+    Neither lake's older files are read. A body is skipped if the target has stored it since, as an interrupted pull does. If the
+    target has had it for longer, it gets a second row, like a body that is posted twice.
+    """
+    candidates, own = _added_between(content_of(source), *period), content_of(target)
+    locations = _locate(evaluator, candidates, hashes)
+    if not locations.num_rows:
+        return hashes
+    recent = own if own.is_cached else _added_between(own, pc.min(locations["at"]).as_py(), MAX_TIME)
+    stored = evaluator.matching(recent.select(HASHES), hashes)
+    lacking = evaluator.run(transfer.absent_bodies(hashes.node, present=stored.node))
+    return _copy_located(evaluator, candidates, locations, target, lacking, dry_run=dry_run)
+
+
+def _locate(evaluator: Evaluator, content: Relation, hashes: Relation) -> pa.Table:
+    """Return the times and sizes of a few bodies."""
+    return evaluator.collect(evaluator.matching(content.select(SIZED_LOCATIONS), hashes).node)
+
+
+def _copy_located(
+    evaluator: Evaluator, content: Relation, locations: pa.Table, target: Snapshot, hashes: Relation, *, dry_run: bool
+) -> Relation:
+    """Copy a few bodies, and return the other hashes. Bodies that fit on the driver are appended faster from there."""
+    if hashes.is_empty or not locations.num_rows:
+        return hashes
+    candidates = _added_between(content, *pc.min_max(locations["at"]).as_py().values())
+    if dry_run or pc.sum(locations["size"], min_count=0).as_py() <= limits.FETCH_BYTES:
+        return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
+    copied = _verify_and_append(evaluator, evaluator.matching(candidates, hashes).node, target)
+    return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
 
 
 def _copy_materialized(
@@ -89,7 +118,7 @@ def _verify_and_append(evaluator: Evaluator, bodies: DataFrame, target: Snapshot
     """Verify and append bodies in a single pass. Return a scan of the hashes that were written."""
     now = datetime.now(UTC)
     target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
-    return _filtered(content_of(target), lambda rows: rows.where(F.col("at") == F.lit(now))).select(HASHES)
+    return content_of(target).filtered(lambda rows: rows.where(F.col("at") == F.lit(now))).select(HASHES)
 
 
 def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
@@ -103,9 +132,6 @@ def _wanted_candidates(evaluator: Evaluator, candidates: Relation, hashes: Relat
     return candidates.node if surplus.is_empty else transfer.absent_bodies(candidates.node, present=surplus.node)
 
 
-def _added_between(content: DataFrame, *, first: datetime | None, last: datetime | None) -> DataFrame:
-    return content.where(F.col("at").between(F.lit(first), F.lit(last)) | F.col("at").isNull())
-
-
-def _filtered(relation: Relation, apply_filter: Callable[[DataFrame], DataFrame]) -> Relation:
-    return Relation(lambda spark: apply_filter(relation.frame(spark)), schema=relation.schema)
+def _added_between(content: Relation, first: datetime | None, last: datetime | None) -> Relation:
+    """Hashes are random, so they cannot exclude files, but the times at which the bodies were added can."""
+    return content.filtered(lambda rows: rows.where(F.col("at").between(F.lit(first), F.lit(last)) | F.col("at").isNull()))

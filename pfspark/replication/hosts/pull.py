@@ -14,18 +14,18 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import Entry, Flag, MessageType, Reason
 from pfspark.replication.hosts.access import PeerError, is_local_failure, open_files, read_peer
-from pfspark.replication.hosts.bodies import HASHES, copy_bodies, stored_hashes
+from pfspark.replication.hosts.bodies import HASHES, copy_bodies, copy_from_period, stored_hashes
 from pfspark.replication.hosts.peers import READ_ERRORS, Peer
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.replication.loading import scan
+from pfspark.replication.loading import is_small, scan
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.replication.tree_rebuild import of_hierarchy
 from pfspark.rules import receiving, sending, transfer
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges, union_all
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.conversion import schema_of, struct
+from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.pushdown import narrowed
 from pfspark.spark.relation import Relation
 from pfspark.spark.watchdog import report_progress
@@ -37,6 +37,8 @@ from pfspark.storage.snapshot import Snapshot
 logger = logging.getLogger(__name__)
 
 MESSAGES = schema_of("messages", ("round",))
+CHANGE_ROUNDS = struct("org string, folder string, origin string, cn bigint, round bigint")
+ROUND_TIMES = struct("round bigint, kind string, turns array<struct<org:string,now:timestamp>>, began timestamp, ended timestamp")
 
 
 @dataclass(frozen=True)
@@ -110,7 +112,10 @@ class Puller:
             offered = evaluator.view(offered).node
         rows = evaluator.run_all({"known": known, "new": transfer.new_changes(offered, known=known, clocks=self._clocks)})
         changes = rows["new"].union(rows["known"]).node
-        failed = self._copy_bodies(offer, evaluator.run(transfer.body_hashes(changes)), sources)
+        # The bodies of known changes are usually stored already, however recently the peer added them.
+        failed = self._copy_bodies(
+            offer, evaluator.run(transfer.body_hashes(changes)), sources, needed if rows["known"].is_empty else None
+        )
         without_replica = transfer.outside_replicas(offer.wanted.node, needed=needed.node)
         checked = transfer.split_refused(
             transfer.refuse_without_replica(offer.messages.node, without_replica=without_replica),
@@ -123,16 +128,18 @@ class Puller:
         """Select by ranges. The input is narrowed here, so that cached rows and lazy plans benefit too."""
         return in_ranges(narrowed(changes.select(SCHEMAS["changes"]), ranges, BY_RANGES).node, ranges.node)
 
-    def _copy_bodies(self, offer: Offer, hashes: Relation, sources: Sequence[Peer]) -> DataFrame:
-        """Copy the bodies that this lake lacks. Return the hashes of those that could not be copied, each with the reason."""
+    def _copy_bodies(self, offer: Offer, hashes: Relation, sources: Sequence[Peer], new: Relation | None) -> DataFrame:
+        """Copy the bodies that this lake lacks. Return the hashes of those that could not be copied, each with the reason.
+
+        `new` has the ranges of their changes, if all are new here. Then a few bodies can be found without scanning all hashes.
+        """
         evaluator = self._evaluator
         if hashes.is_empty:
             return transfer.failure_reasons(hashes.node, offered=hashes.node)
-        lacking = evaluator.run(
-            transfer.absent_bodies(hashes.node, present=stored_hashes(evaluator, self._snapshot, hashes).node)
-        )
         try:
-            failed = self._copy(offer.snapshot, lacking)
+            if new is not None and hashes.estimated_rows <= PUSHED_KEYS:
+                hashes = self._copy_recent(offer.snapshot, hashes, new)
+            failed = self._copy(offer.snapshot, self._lacking(hashes))
             offered = evaluator.run(stored_hashes(evaluator, offer.snapshot, failed).node)
         except READ_ERRORS as error:
             damage, source = as_damage_error(error, "content"), offer.snapshot.tables
@@ -142,13 +149,30 @@ class Puller:
                 raise
             source.last_round()  # fails if the file is missing only because the whole lake is
             logger.warning("Refusing bodies from host %s as %s: %s", offer.peer.host, Reason.DAMAGED_BODY, damage)
-            failed = offered = lacking
+            failed = offered = self._lacking(hashes)
         # The source ranking knows nothing about damage, so every retry could choose the same damaged copy.
         responses = transfer.of_type(offer.messages.node, type=MessageType.CONTENT_RESPONSE)
         if not failed.is_empty and not evaluator.run(responses).is_empty:
             for peer in sources:
                 failed = self._copy_if_readable(peer, failed)
         return transfer.failure_reasons(failed.select(HASHES).node, offered=offered.node)
+
+    def _lacking(self, hashes: Relation) -> Relation:
+        if hashes.is_empty:
+            return hashes
+        stored = stored_hashes(self._evaluator, self._snapshot, hashes)
+        return self._evaluator.run(transfer.absent_bodies(hashes.node, present=stored.node))
+
+    def _copy_recent(self, source: Snapshot, hashes: Relation, ranges: Relation) -> Relation:
+        """Copy the bodies that the peer stored together with the changes in `ranges`. Return the other hashes."""
+        open_files(source, ("content",))
+        if is_small(source, "content") and is_small(self._snapshot, "content"):
+            return hashes
+        changes = narrowed(scan(source, "changes").select(CHANGE_ROUNDS), ranges, BY_RANGES)
+        period = transfer.ingestion_period(changes.node, ranges=ranges.node, ledger=scan(source, LEDGER).select(ROUND_TIMES).node)
+        [(first, last)] = (row.values() for row in self._evaluator.collect(period).to_pylist())
+        report_progress()  # a step that was cancelled must not begin to write
+        return copy_from_period(self._evaluator, source, self._snapshot, hashes, (first, last), dry_run=self._dry_run)
 
     def _copy(self, source: Snapshot, hashes: Relation) -> Relation:
         return copy_from(self._evaluator, source, self._snapshot, hashes, dry_run=self._dry_run)
@@ -196,4 +220,4 @@ def _rounds_after(snapshot: Snapshot, name: str, after: int) -> Relation:
     rows = scan(snapshot, name)
     if rows.rows is not None:
         return Relation.of(rows.rows.filter(pc.field("round") > after), rows.columns)
-    return Relation(lambda spark: rows.frame(spark).where(F.col("round") > after), schema=rows.schema)
+    return rows.filtered(lambda frame: frame.where(F.col("round") > after))
