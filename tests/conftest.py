@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -156,7 +157,7 @@ def spark() -> Iterator[SparkSession]:
     """A session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 3 * prepared.CAPACITY)
-        session = open_session(lasting=True, memory="5g")
+        session = open_session(lasting=True, memory=os.environ.get("PFSPARK_MEMORY") or "5g")
         small.enable_plan_cache(session)  # so that no test counts the jobs of the self-check
         remember_results(patch, session)
         yield session

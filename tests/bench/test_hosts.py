@@ -1,15 +1,16 @@
 """Replication of mail from one lake to two others, compared with a bare Delta copy, PostgreSQL and Dovecot.
 
-pytest --bench -s tests/bench/test_hosts.py [-k 100k] [--bench-items 2000] [--bench-bytes 1000]
+pytest --bench -s tests/bench/test_hosts.py [-k 100k | million | real] [--bench-items 2000] [--bench-bytes 1000]
 
-`--bench-items` caps both sizes. All contenders get the same mails. Loading the source and verifying the copies are not timed.
+`--bench-items` caps all sizes. All contenders get the same mails. Loading the source and verifying the copies are not timed.
+The test of real sizes has 50,000 mails that average 50 KB, of which one in 10,000 has 20 MB. It needs 25 GB of disk space.
 
 - pfspark: the source's round, which numbers and sends the posts, then one round at each target, which pulls them.
 - Bare copy: for each target in turn, one Spark job that reads the source's `content`, checks the hashes and appends.
 - PostgreSQL (Debian's `postgresql`): see `tests.support.postgres.replicate`.
 - Dovecot (Debian's `dovecot-core`): see `tests.support.dovecot.sync`. It is slow, so it fills only one target.
 
-All contenders except the bare copy call fsync.
+All contenders call fsync. Task time is the sum of the run times of Spark's tasks.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ import os
 import shutil
 import statistics
 import time
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
@@ -28,12 +30,16 @@ import pytest
 from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.rules.transfer import INTACT
+from pfspark.spark import row_groups
 from pfspark.spark.runtime import tuning
+from pfspark.storage import durability, quoting
 from tests.support import dovecot, postgres
 from tests.support.hosts import THREE, Sites, declaration
-from tests.support.mail_corpus import Corpus, Fingerprint
+from tests.support.job_history import Stage, completed_stages
+from tests.support.mail_corpus import Corpus, Fingerprint, real_sizes
 
 SMALL, LARGE = 100_000, 1_000_000
+REAL_MAILS, REAL_MEAN_BYTES, REAL_LARGEST_BYTES, MAILS_PER_LARGE_MAIL = 50_000, 50_000, 20_000_000, 10_000
 SOURCE, *TARGETS = THREE
 STORES = {host: store for host, [store] in THREE.items()}
 FOLDER = "/Sales"
@@ -45,10 +51,11 @@ MB = 2**20
 
 @dataclass(frozen=True)
 class Timing:
-    """The seconds of the source's round and of each target's round."""
+    """The seconds of the source's round and of each target's round, and the Spark stages of each round in the same order."""
 
     source: float
     pulls: list[float]
+    stages: list[list[Stage]]
 
     @property
     def total(self) -> float:
@@ -77,7 +84,7 @@ def warm_jvm(
     corpus = Corpus.generate(spark, directory / "corpus", mails, pytestconfig.getoption("--bench-bytes"), seed=2)
     with loaded_sites(spark, directory / "lakes", corpus) as sites:
         report(f"\nWarm-up with {mails:,} mails: pfspark {run_rounds(sites)}")
-        report(f"Warm-up: bare Delta copy {bare_copy(sites, directory / 'bare', corpus):.2f} s")
+        report(f"Warm-up: bare Delta copy {bare_copy(sites, directory / 'bare', corpus)[0]:.2f} s")
         for body in single_mails:
             post_one(sites, body)
     shutil.rmtree(directory)
@@ -113,7 +120,7 @@ def test_mail_from_one_source_to_two_targets(
         report(f"pfspark, two targets: {timing}, {len(TARGETS) * mails / timing.total:,.0f} copies/s")
         costs = report_memory(spark)
         verify_targets(sites, corpus.fingerprint)
-        compare("Bare Delta copy, two targets", bare_copy(sites, tmp_path / "bare", corpus), timing)
+        compare_with_bare_copy(*bare_copy(sites, tmp_path / "bare", corpus), timing)
 
         singles = [post_one(sites, body) for body in single_mails]
         costs["one more mail"] = median = statistics.median(each.total for each in singles)
@@ -128,6 +135,44 @@ def test_mail_from_one_source_to_two_targets(
     compare_with_postgres(corpus, timing)
     compare_with_dovecot(corpus, timing)
     shutil.rmtree(corpus.directory)
+
+
+@pytest.mark.usefixtures("warm_jvm")
+def test_real_mail_sizes(spark: SparkSession, tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    """Time pfspark, the bare copy and PostgreSQL on mails whose bodies outweigh their metadata."""
+    assert durability.is_enabled(), f"The contenders must all sync. Unset {durability.VARIABLE}."
+    mails = min(REAL_MAILS, pytestconfig.getoption("--bench-items"))
+    sizes = real_sizes(mails, REAL_MEAN_BYTES, REAL_LARGEST_BYTES, -(-mails // MAILS_PER_LARGE_MAIL))
+    corpus = Corpus.with_attachments(spark, tmp_path / "corpus", sizes)
+    assert corpus.rows(spark).selectExpr("count(*)", "sum(size)").collect() == [(mails, sum(sizes))]
+    report(
+        f"\n{mails:,} mails of {statistics.mean(sizes):,.0f} bytes on average, median {statistics.median(sizes):,.0f}, "
+        f"{sizes.count(REAL_LARGEST_BYTES)} of {REAL_LARGEST_BYTES:,}; {corpus.stored_bytes / MB:,.0f} MB in Parquet"
+    )
+    with loaded_sites(spark, tmp_path / "lakes", corpus) as sites:
+        reset_memory_peak(spark)
+        timing = run_rounds(sites)
+        report(f"pfspark, two targets: {timing}, {len(TARGETS) * sum(sizes) / MB / timing.total:,.0f} MB/s")
+        report_memory(spark)
+        verify_targets(sites, corpus.fingerprint)
+        # With Parquet's default row groups, these bodies do not fit into the heap.
+        compare_with_bare_copy(*bare_copy(sites, tmp_path / "bare", corpus, row_groups.PARQUET_SETTINGS), timing)
+    compare_with_postgres(corpus, timing)
+    shutil.rmtree(corpus.directory)
+
+
+def compare_with_bare_copy(seconds: float, stages: Sequence[Stage], timing: Timing) -> None:
+    """Print the ratio of the wall times, and that of each round's task time to one copy's, with the most expensive steps."""
+    compare("Bare Delta copy, two targets", seconds, timing)
+    bare = sum(stage.task_seconds for stage in stages) / len(TARGETS)
+    report(f"Task time of one bare copy: {bare:.1f} s")
+    for host, round_stages in zip((SOURCE, *TARGETS), timing.stages, strict=True):
+        steps: Counter[str] = Counter()
+        for stage in round_stages:
+            steps[stage.description.rpartition(": ")[2][:40] or "unlabeled"] += stage.task_seconds
+        largest = ", ".join(f"{step} {seconds:.1f}" for step, seconds in steps.most_common(8))
+        name = "source round" if host == SOURCE else f"pull at {host}"
+        report(f"Task time of the {name}: {steps.total():.1f} s, {steps.total() / bare:.2f} times the bare copy ({largest})")
 
 
 def compare_with_postgres(corpus: Corpus, timing: Timing) -> None:
@@ -172,14 +217,16 @@ def loaded_sites(spark: SparkSession, root: Path, corpus: Corpus) -> Iterator[Si
 def run_rounds(sites: Sites) -> Timing:
     """Time one round at the source and then one at each target."""
     sites.now += INTERVAL
-    seconds = []
+    seconds, stages = [], []
     for host in (SOURCE, *TARGETS):
-        began = time.perf_counter()
-        result = sites[host].round(sites.now)
-        seconds.append(time.perf_counter() - began)
+        with completed_stages(sites.spark) as round_stages:
+            began = time.perf_counter()
+            result = sites[host].round(sites.now)
+            seconds.append(time.perf_counter() - began)
+        stages.append(round_stages)
         assert result.round is not None, f"{host} had nothing to do"
         assert "changes" in result.counts, f"{host} added no changes"
-    return Timing(seconds[0], seconds[1:])
+    return Timing(seconds[0], seconds[1:], stages)
 
 
 def post_one(sites: Sites, body: bytes) -> Timing:
@@ -195,20 +242,26 @@ def verify_targets(sites: Sites, expected: Fingerprint) -> None:
         assert Fingerprint.of_rows(read(sites.spark, sites.path(host) / "content").where(INTACT), "hash") == expected
 
 
-def bare_copy(sites: Sites, directory: Path, corpus: Corpus) -> float:
-    """Return the seconds to append the source's intact bodies to two empty tables, which are then verified and deleted."""
+def bare_copy(
+    sites: Sites, directory: Path, corpus: Corpus, properties: Mapping[str, str] | None = None
+) -> tuple[float, list[Stage]]:
+    """Append the source's intact bodies to two empty tables, then verify and delete these. Return the seconds and the stages."""
     spark, source = sites.spark, sites.path(SOURCE) / "content"
     for host in TARGETS:
         append(read(spark, source).limit(0), directory / host)
+        if properties:
+            spark.sql(f"ALTER TABLE delta.`{directory / host}` SET {quoting.table_properties(properties)}")
     os.sync()
-    began = time.perf_counter()
-    for host in TARGETS:
-        append(read(spark, source).where(INTACT), directory / host)
-    seconds = time.perf_counter() - began
+    with completed_stages(spark) as stages:
+        began = time.perf_counter()
+        for host in TARGETS:
+            append(read(spark, source).where(INTACT), directory / host)
+            durability.sync_table(directory / host)
+        seconds = time.perf_counter() - began
     for host in TARGETS:
         assert Fingerprint.of_rows(read(spark, directory / host)) == corpus.fingerprint
     shutil.rmtree(directory)
-    return seconds
+    return seconds, stages
 
 
 def read(spark: SparkSession, table: Path) -> DataFrame:

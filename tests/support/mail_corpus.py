@@ -1,9 +1,11 @@
-"""A deterministic corpus of valid mails of one size, kept in Parquet files, and a fingerprint to verify its copies."""
+"""A deterministic corpus of valid mails, kept in Parquet files, and a fingerprint to verify its copies."""
 
 from __future__ import annotations
 
+import base64
 import random
-from collections.abc import Iterable, Iterator
+import shutil
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
@@ -16,6 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pyspark.sql import DataFrame, SparkSession
 
+from pfspark.spark import row_groups
 from pfspark.spark.runtime import tuning
 
 MIN_BYTES = 400
@@ -27,6 +30,9 @@ BLOCK = 1000
 WORDS, WORDS_PER_LINE = 30_000, 10
 LETTERS = "e" * 12 + "t" * 9 + "ao" * 8 + "in" * 7 + "shr" * 6 + "dl" * 4 + "cu" * 3 + "mwfgyp" * 2 + "bvk"
 """Letters in about their English proportions."""
+TEXT_BYTES = 2_000
+"""The size of the headers and the text of a mail with an attachment."""
+BATCH_BYTES = 50 << 20
 FIRST_DATE = datetime(2025, 1, 1, tzinfo=UTC)
 
 
@@ -84,10 +90,35 @@ class Corpus:
                     bodies.append(f"{(headers + ''.join(text))[: size - 3].rstrip():.<{size - 2}}\r\n".encode())
                 yield pa.record_batch({"id": pa.array(ids, pa.int64()), "body": pa.array(bodies, pa.binary())})
 
-        session = tuning.session_for_rows(spark, mails)
-        rows = session.range(-(-mails // BLOCK)).mapInArrow(write_blocks, "id bigint, body binary")
-        rows.selectExpr("id", "sha2(body, 256) as hash", "body", "bigint(length(body)) as size").write.parquet(str(directory))
-        return cls(directory, Fingerprint.of_rows(session.read.parquet(str(directory)), "hash"))
+        blocks = tuning.session_for_rows(spark, mails).range(-(-mails // BLOCK))
+        return cls._write(blocks.mapInArrow(write_blocks, "id bigint, body binary"), directory, {})
+
+    @classmethod
+    def with_attachments(cls, spark: SparkSession, directory: Path, sizes: Sequence[int], seed: int = 0) -> Corpus:
+        """Write mails of these sizes. Each has `TEXT_BYTES` of prose, followed by lines of random Base64 like an attachment."""
+        texts = cls.generate(spark, directory.with_name(f"{directory.name} texts"), len(sizes), TEXT_BYTES, seed)
+
+        def attach(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:  # nested, to be pickled by value
+            for batch in (each.slice(first, 50) for each in batches for first in range(0, each.num_rows, 50)):
+                bodies = []
+                for number, text in zip(batch["id"].to_pylist(), batch["body"].to_pylist(), strict=True):
+                    encoded = base64.encodebytes(np.random.default_rng([seed, number]).bytes(sizes[number] * 3 // 4))
+                    bodies.append(
+                        (text + encoded.replace(b"\n", b"\r\n"))[: sizes[number] - 2].rstrip().ljust(sizes[number] - 2, b"=")
+                        + b"\r\n"
+                    )
+                yield pa.record_batch({"id": batch["id"], "body": pa.array(bodies, pa.binary())})
+
+        rows = texts.rows(spark).select("id", "body").mapInArrow(attach, "id bigint, body binary")
+        corpus = cls._write(rows, directory, row_groups.PARQUET_SETTINGS)
+        shutil.rmtree(texts.directory)
+        return corpus
+
+    @classmethod
+    def _write(cls, rows: DataFrame, directory: Path, options: Mapping[str, str]) -> Corpus:
+        mails = rows.selectExpr("id", "sha2(body, 256) as hash", "body", "bigint(length(body)) as size")
+        mails.write.options(**options).parquet(str(directory))
+        return cls(directory, Fingerprint.of_rows(rows.sparkSession.read.parquet(str(directory)), "hash"))
 
     @property
     def mails(self) -> int:
@@ -102,11 +133,24 @@ class Corpus:
         return tuning.session_for_rows(spark, self.mails).read.parquet(str(self.directory))
 
     def batches(self, rows: int = 10_000) -> Iterator[list[tuple[str, bytes]]]:
-        """Yield the hashes and bodies, without holding the whole corpus in memory."""
+        """Yield the hashes and bodies, without holding the whole corpus in memory. A batch has about `BATCH_BYTES` at most."""
+        rows = min(rows, max(1, BATCH_BYTES * self.mails // self.stored_bytes))
         for file in sorted(self.directory.glob("*.parquet")):
             with pq.ParquetFile(file) as reader:
                 for batch in reader.iter_batches(rows, columns=["hash", "body"]):
                     yield list(zip(batch["hash"].to_pylist(), batch["body"].to_pylist(), strict=True))
+
+
+def real_sizes(mails: int, mean: int, largest: int, large_mails: int) -> list[int]:
+    """Return log-normal sizes, among which `large_mails` have the `largest` size. The mean of the others is adjusted to it."""
+    spread = np.random.default_rng(0).lognormal(sigma=1.2, size=mails)
+    large = np.linspace(0, mails, large_mails + 2, dtype=int)[1:-1]
+    spread[large] = 0
+    attached = mails * (mean - TEXT_BYTES) - large_mails * (largest - TEXT_BYTES)
+    assert attached > 0, "The large mails alone exceed the mean. Increase --bench-items."
+    sizes = TEXT_BYTES + (spread * attached / spread.sum()).astype(int)
+    sizes[large] = largest
+    return sizes.tolist()
 
 
 def _vocabulary() -> list[str]:

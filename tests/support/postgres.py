@@ -91,7 +91,7 @@ def replicate(programs: Path, corpus: Corpus) -> Iterator[tuple[str, float]]:
     Both are timed from enabling the subscriptions until the last mail is visible at both subscribers. Loading the publisher
     and verifying the copies are not timed.
 
-    - Change stream: the subscriptions exist before the load, so they decode and apply its transactions of 10,000 rows.
+    - Change stream: the subscriptions exist before the load, so they decode and apply its transactions of up to 10,000 rows.
     - Initial copy: the subscriptions are created after the load, so they copy the table.
     """
     with ExitStack() as stack:
