@@ -124,7 +124,13 @@ def without_changes(ranges: DataFrame, *, changes: DataFrame) -> DataFrame:
 @rule(HASHES)
 def body_hashes(changes: DataFrame) -> DataFrame:
     """Return the distinct hashes of the bodies that the changes refer to."""
-    return changes.where(F.col("hash").isNotNull() & (F.col("action") != Action.DELETE)).select("hash").distinct()
+    return referenced_hashes(changes).distinct()
+
+
+@rule(HASHES, inline=True)
+def referenced_hashes(changes: DataFrame) -> DataFrame:
+    """Return the hash of each change that refers to a body. Unlike `body_hashes`, this needs no shuffle."""
+    return changes.where(F.col("hash").isNotNull() & (F.col("action") != Action.DELETE)).select("hash")
 
 
 @rule("first timestamp, last timestamp")
@@ -206,7 +212,7 @@ def verified_bodies(content: DataFrame, *, clock: DataFrame) -> DataFrame:
 def failure_reasons(failed: DataFrame, *, offered: DataFrame) -> DataFrame:
     """Say why each body could not be copied: it is damaged if the peer has a row for it, and missing otherwise."""
     stored = offered.select("hash", F.lit(str(Reason.DAMAGED_BODY)).alias("reason")).distinct()
-    return failed.join(stored, "hash", "left").fillna(str(Reason.MISSING_BODY), ["reason"])
+    return failed.distinct().join(stored, "hash", "left").fillna(str(Reason.MISSING_BODY), ["reason"])
 
 
 @rule(like="changes", adds="reason string", needs=("changes", "failed"))

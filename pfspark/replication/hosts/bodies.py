@@ -36,6 +36,14 @@ def stored_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) ->
     return evaluator.matching(content_of(snapshot).select(HASHES), hashes)
 
 
+def lacking_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -> Relation:
+    """Return those of the hashes for which a lake has no row in `content`."""
+    if hashes.is_empty or (content := content_of(snapshot).select(HASHES)).is_empty:
+        return hashes
+    present = content if hashes.estimated_rows > PUSHED_KEYS else evaluator.matching(content, hashes)
+    return evaluator.run(transfer.absent_bodies(hashes.node, present=present.node))
+
+
 def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, *, dry_run: bool = False) -> Relation:
     """Append the intact bodies with these `hashes` to the target lake, in one commit. Return the hashes that were not copied.
 
@@ -55,13 +63,17 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     availability = evaluator.run(transfer.survey_bodies(hashes.node, content=content.select(LOCATIONS).node))
     total = evaluator.run(transfer.wanted_total(availability.node))
     if total.is_empty:
-        return hashes
+        return evaluator.run(transfer.not_offered(availability.node))
     [span] = evaluator.collect(total).to_pylist()
     candidates = _added_between(content, span["first"], span["last"])
     if dry_run:
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
     surplus = evaluator.run(transfer.surplus_hashes(availability.node, total=total.node))
-    copied = _verify_and_append(evaluator, _wanted_candidates(evaluator, candidates, hashes, surplus), target)
+    if surplus.estimated_rows >= span["rows"]:
+        wanted = evaluator.matching(candidates, hashes).node
+    else:  # excluding the few others avoids a shuffle of all bodies
+        wanted = candidates.node if surplus.is_empty else transfer.absent_bodies(candidates.node, present=surplus.node)
+    copied = _verify_and_append(evaluator, wanted, target)
     if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
         return evaluator.run(transfer.not_offered(availability.node))
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
@@ -123,13 +135,6 @@ def _verify_and_append(evaluator: Evaluator, bodies: DataFrame, target: Snapshot
 
 def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
     return transfer.verified_bodies(bodies, clock=Relation.of([{"now": now}], "now timestamp").node)
-
-
-def _wanted_candidates(evaluator: Evaluator, candidates: Relation, hashes: Relation, surplus: Relation) -> DataFrame:
-    """Return the candidates with the given hashes. If most are wanted, excluding the `surplus` avoids a shuffle of all bodies."""
-    if surplus.estimated_rows >= hashes.estimated_rows:
-        return evaluator.matching(candidates, hashes).node
-    return candidates.node if surplus.is_empty else transfer.absent_bodies(candidates.node, present=surplus.node)
 
 
 def _added_between(content: Relation, first: datetime | None, last: datetime | None) -> Relation:

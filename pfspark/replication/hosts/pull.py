@@ -14,7 +14,7 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import Entry, Flag, MessageType, Reason
 from pfspark.replication.hosts.access import PeerError, is_local_failure, open_files, read_peer
-from pfspark.replication.hosts.bodies import HASHES, copy_bodies, copy_from_period, stored_hashes
+from pfspark.replication.hosts.bodies import HASHES, copy_bodies, copy_from_period, lacking_hashes, stored_hashes
 from pfspark.replication.hosts.peers import READ_ERRORS, Peer
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.replication.loading import is_small, scan
@@ -112,10 +112,10 @@ class Puller:
             offered = evaluator.view(offered).node
         rows = evaluator.run_all({"known": known, "new": transfer.new_changes(offered, known=known, clocks=self._clocks)})
         changes = rows["new"].union(rows["known"]).node
+        is_bulk = rows["new"].rows is None and rows["new"].estimated_rows > PUSHED_KEYS  # then a later shuffle removes repeats
+        hashes = evaluator.plan(transfer.referenced_hashes(changes)) if is_bulk else evaluator.run(transfer.body_hashes(changes))
         # The bodies of known changes are usually stored already, however recently the peer added them.
-        failed = self._copy_bodies(
-            offer, evaluator.run(transfer.body_hashes(changes)), sources, needed if rows["known"].is_empty else None
-        )
+        failed = self._copy_bodies(offer, hashes, sources, needed if rows["known"].is_empty else None)
         without_replica = transfer.outside_replicas(offer.wanted.node, needed=needed.node)
         checked = transfer.split_refused(
             transfer.refuse_without_replica(offer.messages.node, without_replica=without_replica),
@@ -139,7 +139,7 @@ class Puller:
         try:
             if new is not None and hashes.estimated_rows <= PUSHED_KEYS:
                 hashes = self._copy_recent(offer.snapshot, hashes, new)
-            failed = self._copy(offer.snapshot, self._lacking(hashes))
+            failed = self._copy(offer.snapshot, lacking_hashes(evaluator, self._snapshot, hashes))
             offered = evaluator.run(stored_hashes(evaluator, offer.snapshot, failed).node)
         except READ_ERRORS as error:
             damage, source = as_damage_error(error, "content"), offer.snapshot.tables
@@ -149,19 +149,13 @@ class Puller:
                 raise
             source.last_round()  # fails if the file is missing only because the whole lake is
             logger.warning("Refusing bodies from host %s as %s: %s", offer.peer.host, Reason.DAMAGED_BODY, damage)
-            failed = offered = self._lacking(hashes)
+            failed = offered = lacking_hashes(evaluator, self._snapshot, hashes)
         # The source ranking knows nothing about damage, so every retry could choose the same damaged copy.
         responses = transfer.of_type(offer.messages.node, type=MessageType.CONTENT_RESPONSE)
         if not failed.is_empty and not evaluator.run(responses).is_empty:
             for peer in sources:
                 failed = self._copy_if_readable(peer, failed)
         return transfer.failure_reasons(failed.select(HASHES).node, offered=offered.node)
-
-    def _lacking(self, hashes: Relation) -> Relation:
-        if hashes.is_empty:
-            return hashes
-        stored = stored_hashes(self._evaluator, self._snapshot, hashes)
-        return self._evaluator.run(transfer.absent_bodies(hashes.node, present=stored.node))
 
     def _copy_recent(self, source: Snapshot, hashes: Relation, ranges: Relation) -> Relation:
         """Copy the bodies that the peer stored together with the changes in `ranges`. Return the other hashes."""
