@@ -160,6 +160,8 @@ class Head:
             memory=windows.node,
             clocks=times(times_with_hosts).node,
         )
+        if ids.estimated_rows <= PUSHED_KEYS and not self.snapshot.tables.uses_delta_rs:  # too few for scratch storage
+            duplicates = evaluator.cache_if_small(evaluator.plan(duplicates)).node
         return evaluator.run(duplicates)
 
     def edit_memory(self) -> Iterable[dict[str, Any]]:
