@@ -106,9 +106,8 @@ def submitted_edits(snapshot: Snapshot, evaluator: Evaluator, after: int, last: 
         return Relation.empty(SCHEMAS["edits"])
     feed = snapshot.tables.edits_between(after, last)
     if isinstance(feed, DataFrame):
-        return evaluator.cache_if_small(
-            Relation(lambda _spark: intake.well_formed(feed), schema=schema_of("edits")).select(SCHEMAS["edits"])
-        )
+        lazy = Relation(lambda _spark: intake.well_formed(feed), schema=schema_of("edits")).select(SCHEMAS["edits"])
+        return lazy if snapshot.tables.uses_delta_rs else evaluator.cache_if_small(lazy)  # delta-rs has already tried
     rows = Relation.of(feed, SCHEMAS["edits"])
     return rows if _is_well_formed(feed) else evaluator.run(intake.well_formed(rows.node))
 

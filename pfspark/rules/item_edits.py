@@ -284,8 +284,8 @@ def as_changes(edits: DataFrame) -> DataFrame:
     An item's modification time is the time of the edit, not of the round (F31).
     """
     stamp = F.struct(F.col("at").alias("at"), F.col("label").alias("origin"), "cn")
-    headers = F.transform(
-        F.map_entries(F.coalesce("properties", F.create_map().cast("map<string,string>"))),
+    headers = F.transform(  # sorted, because the order of headers is not significant
+        F.sort_array(F.map_entries(F.coalesce("properties", F.create_map().cast("map<string,string>")))),
         lambda header: F.struct(header["key"].alias("name"), header["value"].alias("value"), stamp.alias("stamp")),
     )
     return edits.select(
@@ -296,7 +296,7 @@ def as_changes(edits: DataFrame) -> DataFrame:
         "object",
         "action",
         "name",
-        F.array_sort(headers).alias("properties"),  # the order of headers is not significant
+        headers.alias("properties"),
         "predecessors",
         F.coalesce("size", F.lit(0)).alias("size"),
         "hash",

@@ -79,6 +79,7 @@ def profile_sending_round(directory: str, mails: int) -> None:
         "spark.driver.host": "127.0.0.1",
         "spark.driver.memory": "2g",
         "spark.ui.enabled": "false",
+        "spark.ui.showConsoleProgress": "false",
     }
     spark = SparkSession.builder.config(map=settings).getOrCreate()
     send_and_copy(spark, Path(directory) / "warm-up", mails // 10)

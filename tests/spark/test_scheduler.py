@@ -18,7 +18,7 @@ from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.table import Column, Table
 from pfspark.rules.dataframe_ops import append, materialized, sent_now, union_all
 from pfspark.sim.player import play
-from pfspark.spark import limits
+from pfspark.spark import dag, limits
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.conversion import struct
 from pfspark.spark.dag import RULES, node, rule, source
@@ -130,6 +130,16 @@ def test_shared_step_runs_once(spark: SparkSession) -> None:
     results = collected(spark, outputs, {"given": numbers(1, 2)})
     assert {name: sorted(rows["n"].to_pylist()) for name, rows in results.items()} == {"0": [1, 2], "1": [2], "2": []}
     assert built == [1]
+
+
+def test_input_that_fits_into_one_block_is_not_split(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    @rule(N, splits=True)
+    def blocks(rows: DataFrame) -> DataFrame:
+        return rows
+
+    monkeypatch.setattr(dag, "BLOCK_ROWS", 2)
+    assert column(spark, blocks(source("given")), given=numbers(1, 2)) == []
+    assert column(spark, blocks(source("given")), given=numbers(1, 2, 3)) == [1, 2, 3]
 
 
 def test_inline_rule_is_fused_into_its_readers(spark: SparkSession) -> None:
