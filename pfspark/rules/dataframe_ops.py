@@ -52,6 +52,12 @@ def materialized(rows: DataFrame) -> DataFrame:
     return rows
 
 
+@rule(like="rows", recomputed=True)
+def counted(rows: DataFrame) -> DataFrame:
+    """Like `materialized`, but a large result is not copied: its readers compute it from the inputs of the `inline` rule."""
+    return rows
+
+
 @rule(like="frames", inline=True)
 def union_all(*frames: DataFrame) -> DataFrame:
     """Return the union of the DataFrames by column name. Missing columns are null."""

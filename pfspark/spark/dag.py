@@ -72,6 +72,8 @@ class Rule:
         pushdown: A filter that lets Delta skip files of an input that is not cached.
         splits: The rule divides its driving inputs into blocks, so that its readers can work in parallel. It is skipped if they
             fit into one block (`BLOCK_ROWS`). An empty output must not change the results of its readers.
+        recomputed: If the inputs are materialized and the result is too large to cache, it is only counted, and each reader
+            computes it again. Intended for projections, which cost less than a copy of their rows.
     """
 
     name: str
@@ -87,6 +89,7 @@ class Rule:
     adds: str
     pushdown: Pushdown | None
     splits: bool
+    recomputed: bool
 
 
 @dataclass(frozen=True, eq=False)
@@ -146,6 +149,7 @@ def rule(
     probed: bool = False,
     pushdown: Pushdown | None = None,
     splits: bool = False,
+    recomputed: bool = False,
 ) -> Callable[[Callable[P, DataFrame]], Callable[P, DataFrame]]:
     """Declare a function as a rule. See `Rule` for the parameters."""
 
@@ -156,7 +160,7 @@ def rule(
         driving = drives or (() if needs else tuple(positional))
         declared = Rule(
             name, body, signature, returns, like or amends, driving, needs, amends, inline or probed, probed, adds, pushdown,
-            splits,
+            splits, recomputed,
         )  # fmt: skip
         RULES[name] = declared
 

@@ -244,7 +244,13 @@ class Execution:
         schema = self.schema(step)
         if rows is not None and limits.can_cache(rows):
             return Relation.of(rows, schema)
-        materialized = self._materializer.keep(self._frame(plan).select(*schema.names))
+        frame = self._frame(plan).select(*schema.names)
+        if step.rule and step.rule.recomputed and plan.estimated_rows > limits.cache_rows():
+            leaves = self._leaves(step)
+            if all(leaf.count is not None for leaf in leaves) and (count := frame.count()) > limits.cache_rows():
+                scratch = [item for leaf in leaves for item in leaf.scratch]
+                return Relation(lambda _spark: frame, schema=schema, count=count, scratch=scratch)
+        materialized = self._materializer.keep(frame)
         if not materialized.rows:
             return Relation.empty(schema)
         if materialized.rows <= limits.cache_rows() and (rows := materialized.fetch(limits.FETCH_BYTES)) is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -16,6 +17,7 @@ from pyspark.sql import functions as F
 import pfspark.spark.scheduler
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.table import Column, Table
+from pfspark.rules import dataframe_ops
 from pfspark.rules.dataframe_ops import append, materialized, sent_now, union_all
 from pfspark.sim.player import play
 from pfspark.spark import dag, limits
@@ -140,6 +142,22 @@ def test_input_that_fits_into_one_block_is_not_split(spark: SparkSession, monkey
     monkeypatch.setattr(dag, "BLOCK_ROWS", 2)
     assert column(spark, blocks(source("given")), given=numbers(1, 2)) == []
     assert column(spark, blocks(source("given")), given=numbers(1, 2, 3)) == [1, 2, 3]
+
+
+def test_large_recomputed_result_keeps_its_input_and_is_not_copied(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    copies = []
+
+    def keep(frame: DataFrame) -> Any:
+        copies.append(frame.columns)
+        return FILE_MATERIALIZER.keep(frame)
+
+    monkeypatch.setenv(limits.CACHE_VARIABLE, "2")
+    stored = above(source("given"), least=0)
+    outputs = {"rows": dataframe_ops.counted(union_all(stored, stored))}
+    result = evaluate(spark, outputs, {"given": numbers(0, 1, 2, 3)}, Materializer(CHECKPOINTS.session_for, keep))["rows"]
+    gc.collect()
+    assert (result.count, len(copies), len(result.scratch)) == (6, 1, 1)
+    assert sorted(collect(spark, result)["n"].to_pylist()) == [1, 1, 2, 2, 3, 3]
 
 
 def test_inline_rule_is_fused_into_its_readers(spark: SparkSession) -> None:
