@@ -249,7 +249,8 @@ def _with_limits(updates: DataFrame, *, stores: DataFrame, limits: DataFrame, cl
         *STORE_KEY, F.coalesce(store_limit, policy_limit).alias("store_limit"), "folders_per_hierarchy_message"
     )  # fmt: skip
     folder_limits = limits.select(*REPLICA_KEY, F.col("size_limit").alias("folder_limit"))
-    joined = updates.join(store_limits, list(STORE_KEY)).join(folder_limits, list(REPLICA_KEY), "left")
+    # Adaptive execution overestimates `store_limits`. Without the hint, it would move all updates of a store to one task.
+    joined = updates.join(F.broadcast(store_limits), list(STORE_KEY)).join(folder_limits, list(REPLICA_KEY), "left")
     limit = F.coalesce("folder_limit", "store_limit")
     max_folders = F.when(F.col("folder") == HIERARCHY, F.col("folders_per_hierarchy_message"))
     return joined.withColumns({"max_bytes": limit, "max_updates": F.coalesce(max_folders, F.lit(UNLIMITED))})

@@ -73,9 +73,10 @@ def test_bulk_and_small_sessions_give_the_same_rows(spark: SparkSession, monkeyp
 
 @pytest.mark.integration
 def test_no_task_gets_most_edits_of_one_folder(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The posts differ only in their IDs. Adaptive execution is off, because it would merge such small partitions."""
+    """The posts differ only in their IDs. Adaptive execution may change the joins, but not merge such small partitions."""
     posts = 4_000
-    session = child_session(spark, {**tuning.SMALL_SETTINGS, "spark.sql.shuffle.partitions": "8"})
+    adaptive = {"spark.sql.adaptive.enabled": "true", "spark.sql.adaptive.coalescePartitions.enabled": "false"}
+    session = child_session(spark, {**tuning.SMALL_SETTINGS, **adaptive, "spark.sql.shuffle.partitions": "8"})
     story = scenario(1)
     driver = RoundDriver(spark, story)
     [folder] = {row["folder"] for row in driver.state.tables["replicas"].to_pylist()} - {"1-1"}
