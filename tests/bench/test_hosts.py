@@ -4,6 +4,7 @@ pytest --bench -s tests/bench/test_hosts.py [-k 100k | million | real] [--bench-
 
 `--bench-items` caps all sizes. All contenders get the same mails. Loading the source and verifying the copies are not timed.
 The test of real sizes has 50,000 mails that average 50 KB, of which one in 10,000 has 20 MB. It needs 25 GB of disk space.
+The tests' session has a larger heap than the default, so run it with PFSPARK_MEMORY=2g.
 
 - pfspark: the source's round, which numbers and sends the posts, then one round at each target, which pulls them.
 - Bare copy: for each target in turn, one Spark job that reads the source's `content`, checks the hashes and appends.
@@ -169,7 +170,8 @@ def compare_with_bare_copy(seconds: float, stages: Sequence[Stage], timing: Timi
     for host, round_stages in zip((SOURCE, *TARGETS), timing.stages, strict=True):
         steps: Counter[str] = Counter()
         for stage in round_stages:
-            steps[stage.description.rpartition(": ")[2][:40] or "unlabeled"] += stage.task_seconds
+            step = "Delta log" if stage.description.startswith("Delta: ") else stage.description.rpartition(": ")[2]
+            steps[step or "unlabeled"] += stage.task_seconds
         largest = ", ".join(f"{step} {seconds:.1f}" for step, seconds in steps.most_common(8))
         name = "source round" if host == SOURCE else f"pull at {host}"
         report(f"Task time of the {name}: {steps.total():.1f} s, {steps.total() / bare:.2f} times the bare copy ({largest})")

@@ -13,7 +13,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import MAX_TIME
 from pfspark.replication.loading import scan
 from pfspark.rules import transfer
-from pfspark.spark import limits
+from pfspark.spark import labels, limits
 from pfspark.spark.conversion import struct
 from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.relation import Relation
@@ -129,7 +129,8 @@ def _copy_materialized(
 def _verify_and_append(evaluator: Evaluator, bodies: DataFrame, target: Snapshot) -> Relation:
     """Verify and append bodies in a single pass. Return a scan of the hashes that were written."""
     now = datetime.now(UTC)
-    target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
+    with labels.labelled(evaluator.spark, f"{labels.prefix()}: append: content"):
+        target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
     return content_of(target).filtered(lambda rows: rows.where(F.col("at") == F.lit(now))).select(HASHES)
 
 
