@@ -22,7 +22,7 @@ from pfspark.replication.hosts import topology
 from pfspark.replication.loading import COMMITTED, Loader, load_state, scan, submitted_edits
 from pfspark.replication.round_times import last_round_times, reconfigured_since_last_round
 from pfspark.replication.state import SCHEMAS, ReplicationState, Work, times
-from pfspark.rules import scheduling, transfer
+from pfspark.rules import scheduling
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.conversion import struct
 from pfspark.spark.evaluator import PUSHED_KEYS
@@ -153,7 +153,7 @@ class Head:
             return evaluator.matching(recent, ids) if ids.is_cached or ids.estimated_rows <= PUSHED_KEYS else recent
 
         times_with_hosts = {org: now for org, now in round_times.items() if org in self.hosts}
-        duplicates = transfer.duplicate_edit_ids(
+        duplicates = scheduling.duplicate_edit_ids(
             state.node("edits"),
             receipts=candidates(scan(self.snapshot, "receipts")).node,
             changes=(candidates(state.relation("changes")) if times_with_hosts else Relation.empty(INGESTED)).node,

@@ -52,3 +52,15 @@ def next_edit(edits: DataFrame, *, clocks: DataFrame) -> DataFrame:
 def remembered_edit_ids(receipts: DataFrame, *, memory: DataFrame) -> DataFrame:
     """Return the edit IDs that still count as duplicates: those ingested after their organization's `memory.since`."""
     return receipts.join(memory, "org").where("at > since").select(*EDIT_KEY).distinct()
+
+
+@rule("edit_ids", drives=("receipts", "changes"))
+def duplicate_edit_ids(
+    edits: DataFrame, *, receipts: DataFrame, changes: DataFrame, memory: DataFrame, clocks: DataFrame
+) -> DataFrame:
+    """Return the IDs of the edits that have a remembered receipt or, if they are due in `clocks`, a remembered change."""
+    # Unlike a semi join, an inner join can broadcast either side.
+    ingested = remembered_edit_ids(receipts, memory=memory).join(edits.select(*EDIT_KEY), list(EDIT_KEY))
+    due = edits.join(clocks, "org").where("at <= now").select(*EDIT_KEY)
+    pulled = remembered_edit_ids(changes, memory=memory).join(due, list(EDIT_KEY))
+    return ingested.unionByName(pulled).distinct()

@@ -26,7 +26,6 @@ from pfspark.model.constants import (
 )
 from pfspark.model.keys import (
     CHANGE_KEY,
-    EDIT_KEY,
     FOLDER_KEY,
     MESSAGE_KEY,
     ORIGIN_KEY,
@@ -36,8 +35,6 @@ from pfspark.model.keys import (
     STORE_KEY,
 )
 from pfspark.model.table import RANGE
-from pfspark.rules.dataframe_ops import in_ranges
-from pfspark.rules.scheduling import remembered_edit_ids
 from pfspark.spark.dag import rule
 
 HASHES = "hash string"
@@ -134,12 +131,12 @@ def referenced_hashes(changes: DataFrame) -> DataFrame:
 
 
 @rule("first timestamp, last timestamp")
-def ingestion_period(changes: DataFrame, *, ranges: DataFrame, ledger: DataFrame) -> DataFrame:
-    """Return the system times between which a peer has probably stored the bodies of its changes in the `ranges`.
+def ingestion_period(changes: DataFrame, *, ledger: DataFrame) -> DataFrame:
+    """Return the system times between which a peer has probably stored the bodies of some of its changes.
 
     A body is written just before its edit, which the organization's next round ingests unless it is not due yet.
     """
-    rounds = in_ranges(changes, ranges).groupBy("org").agg(F.min("round").alias("_first"), F.max("round").alias("_last"))
+    rounds = changes.groupBy("org").agg(F.min("round").alias("_first"), F.max("round").alias("_last"))
     has_ingested = (F.col("kind") == RoundKind.PLAYED) & F.array_contains("turns.org", F.col("org"))
     is_earlier = (has_ingested | (F.col("kind") == RoundKind.CREATED)) & (F.col("round") < F.col("_first"))
     return ledger.crossJoin(rounds).agg(
@@ -338,20 +335,3 @@ def recipient_hosts(messages: DataFrame, *, remote: DataFrame) -> DataFrame:
 def folders_to_erase(agenda: DataFrame, *, clocks: DataFrame) -> DataFrame:
     """Return the folders of which a replica is due to be erased (D8)."""
     return agenda.where(F.col("why") == TaskKind.ERASE).join(clocks, "org").where("due <= now").select(*FOLDER_KEY).distinct()
-
-
-@rule("edit_ids")
-def due_edit_ids(edits: DataFrame, *, clocks: DataFrame) -> DataFrame:
-    """Return the IDs of the edits that are due in the organizations of `clocks`."""
-    return edits.join(clocks, "org").where("at <= now").select(*EDIT_KEY)
-
-
-@rule("edit_ids", drives=("receipts", "changes"))
-def duplicate_edit_ids(
-    edits: DataFrame, *, receipts: DataFrame, changes: DataFrame, memory: DataFrame, clocks: DataFrame
-) -> DataFrame:
-    """Return the IDs of the edits that have a remembered receipt or, if they are due in `clocks`, a remembered change."""
-    # Unlike a semi join, an inner join can broadcast either side.
-    ingested = remembered_edit_ids(receipts, memory=memory).join(edits.select(*EDIT_KEY), list(EDIT_KEY))
-    pulled = remembered_edit_ids(changes, memory=memory).join(due_edit_ids(edits, clocks=clocks), list(EDIT_KEY))
-    return ingested.unionByName(pulled).distinct()

@@ -163,7 +163,8 @@ class Puller:
         if is_small(source, "content") and is_small(self._snapshot, "content"):
             return hashes
         changes = narrowed(scan(source, "changes").select(CHANGE_ROUNDS), ranges, BY_RANGES)
-        period = transfer.ingestion_period(changes.node, ranges=ranges.node, ledger=scan(source, LEDGER).select(ROUND_TIMES).node)
+        pulled = self._evaluator.view(in_ranges(changes.node, ranges.node))
+        period = transfer.ingestion_period(pulled.node, ledger=scan(source, LEDGER).select(ROUND_TIMES).node)
         [(first, last)] = (row.values() for row in self._evaluator.collect(period).to_pylist())
         report_progress()  # a step that was cancelled must not begin to write
         return copy_from_period(self._evaluator, source, self._snapshot, hashes, (first, last), dry_run=self._dry_run)
