@@ -49,7 +49,7 @@ def with_replica_prefix(values: Mapping[str, str]) -> dict[str, str]:
 
 def edits(spark: SparkSession, cases: Mapping[str, Sequence[Edit]]) -> DataFrame:
     """Build the edits of each case in its own organization, by default at P1, with IDs and positions 1, 2, ..."""
-    schema = struct(INTERMEDIATE_SCHEMAS["edits"].ddl)
+    schema = struct(INTERMEDIATE_SCHEMAS["positioned_edits"].ddl)
     rows = [
         {"org": org, "store": "P1", "edit_id": str(nth), "position": nth, "place": nth, "at": NOW, "now": NOW, **edit}
         | {"properties": [*edit["properties"].items()]}
@@ -100,7 +100,7 @@ def run_validation(spark: SparkSession, cases: Mapping[str, Sequence[Edit]]) -> 
         name: arrow(input_schema(name), view_rows(name, [*cases])) for name in ("hierarchy", "replica_lists", "folder_properties")
     }
     inputs = {name: _relation(table, input_schema(name)) for name, table in rows.items()}
-    submitted, schema = edits(spark, cases), struct(INTERMEDIATE_SCHEMAS["edits"].ddl)
+    submitted, schema = edits(spark, cases), struct(INTERMEDIATE_SCHEMAS["positioned_edits"].ddl)
     inputs["edits"] = _relation(submitted.toArrow(), schema)
     inputs["names"] = _relation(
         arrow(struct(INTERMEDIATE_SCHEMAS["object_ids"].ddl), []), struct(INTERMEDIATE_SCHEMAS["object_ids"].ddl)
