@@ -594,7 +594,10 @@ class TableIO(WithAliases):
             raise damage_error(name, self.where, file)
 
     def read_ledger(self) -> DataFrame:
-        """Return all rows of the ledger. Unless it is local, a failure to read it may surface only when they are collected."""
+        """Return the ledger like `read_raw`, but without a request through Spark Connect.
+
+        It may then lack the columns that later formats added, and a failure surfaces only when rows are collected.
+        """
         if self.local_dir is None and connect.saves_requests(self.spark):
             return connect.statement(self.spark, f"SELECT * FROM {self.name(LEDGER)}")
         return self.read_raw(LEDGER)

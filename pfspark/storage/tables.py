@@ -14,12 +14,14 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, cast
 
+from pyspark.errors import AnalysisException
 from pyspark.sql import DataFrame
 
 from pfspark.errors import LakeError, NewerFormatError, NoLakeError, NoPlaceError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session, to_arrow
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import backup_files, damage, delta_log, locations, table_creation, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
@@ -171,9 +173,20 @@ class Tables(TableIO):
 
     def _resolve_with_spark(self, as_of: AsOf, org: str | None) -> dict[str, Any]:
         """Resolve `as_of` with Spark. See `ledger.resolve_as_of`."""
+
+        def resolve(ledger: DataFrame) -> dict[str, Any]:
+            [resolved] = to_arrow(resolve_as_of_with_spark(ledger, as_of, org)).to_pylist()
+            return cast(dict[str, Any], resolved)
+
         try:
-            rows = self.read_ledger()  # first, because building columns needs an active session
-            [resolved] = to_arrow(resolve_as_of_with_spark(rows, as_of, org)).to_pylist()
+            try:
+                with suppress_error_logs():
+                    return resolve(self.read_ledger())
+            except AnalysisException as error:
+                if not (error.getCondition() or "").startswith("UNRESOLVED_COLUMN"):
+                    raise
+                logger.info("Reading the ledger again, because one of an older format lacks a column: %r", error)
+                return resolve(self.read_raw(LEDGER))
         except LakeError:
             raise
         except SPARK_ERRORS as error:
@@ -182,7 +195,6 @@ class Tables(TableIO):
             if self.local_dir is None and not is_missing(error):
                 raise read_error(self.where, LEDGER, error) from error
             raise NoLakeError(f"{self.where} is not a lake: it has no ledger. Create a lake with `pfspark init`.") from error
-        return cast(dict[str, Any], resolved)
 
     def damaged_log_files(self, name: str) -> list[str]:
         """Return the missing or corrupt log files of a table. A state table is not expected until the ledger pins it."""

@@ -16,6 +16,7 @@ from pfspark.maintenance.audit import content_violations
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
 from tests.support.connect import FOR_SMALL_LAKES
+from tests.support.golden_lakes import golden_lake
 from tests.support.lakes import DAY
 from tests.support.processes import ROOT, pfspark, python
 
@@ -167,6 +168,31 @@ def test_small_sending_round_runs_at_most_45_queries_and_20_other_requests(catal
     assert counts["messages"] >= 2
     assert 0 < requests["ExecutePlan"] <= 45, requests
     assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
+
+
+OLD_AND_MISSING_LEDGER = """
+import sys
+from pfspark.errors import NoLakeError
+from pfspark.spark.session import open_session
+from pfspark.storage.tables import Tables
+spark, (schema, directory) = open_session(), sys.argv[1:]
+spark.sql(f"CREATE SCHEMA {schema}")
+try:
+    Tables.open(spark, schema)
+except NoLakeError:
+    print("missing")
+spark.sql(f"CREATE TABLE {schema}.rounds USING delta LOCATION '{directory}/rounds'")
+print(Tables.open(spark, schema).snapshot().row.format)
+"""
+
+
+@pytest.mark.integration
+def test_catalog_ledger_of_format_1_opens_and_a_missing_one_logs_nothing(service: str, tmp_path: Path) -> None:
+    schema = f"spark_catalog.connect_{uuid4().hex}"
+    done = python(OLD_AND_MISSING_LEDGER, schema, str(golden_lake(1, tmp_path)), SPARK_REMOTE=service)
+    assert done.stdout.split() == ["missing", "1"], done.stderr
+    assert "TABLE_OR_VIEW_NOT_FOUND" not in done.stderr
+    assert "UNRESOLVED_COLUMN" not in done.stderr
 
 
 CHILD_SESSION = """
