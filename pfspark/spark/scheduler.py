@@ -34,6 +34,7 @@ from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.step import Input, Step
 from pfspark.spark.threads import inheriting_thread_pool
 from pfspark.spark.traversal import steps
+from pfspark.spark.watchdog import report_progress
 
 MAX_CONCURRENT_STEPS = 8
 """Maximum number of steps that run at once. It exceeds the core count, because a small step spends most time on planning."""
@@ -188,6 +189,7 @@ class Execution:
 
     def _complete_batch(self, results: Mapping[Node, Relation]) -> None:
         self._batch_is_running = False
+        report_progress()  # the watchdog sees only the jobs of the parent session
         for step, result in results.items():
             self.complete(step, result)
 
