@@ -33,7 +33,7 @@ _SOURCES = "no bigint, org string, folder_name string, include_deleted boolean"
 _MESSAGE = (
     "row bigint, no bigint, position bigint, org string, folder_name string, hash string, identity string, reason string, "
     "problem string, size bigint, envelope binary, subject string, sender string, sent_at timestamp, message_id string, "
-    "in_reply_to string"
+    "in_reply_to string, received string, flags string, keywords string"
 )
 
 

@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import BinaryIO, NamedTuple
 
 from pfspark.mail import mbox
+from pfspark.mail.delivery import Delivery
 from pfspark.mail.mime import MIB, Reason
 from pfspark.model.constants import MAX_BODY_BYTES
 
@@ -66,6 +67,10 @@ class RawMessage(NamedTuple):
     problem: str | None = None
     """Why the message is unreadable or, if `raw` is set, what is missing from it."""
     deleted: bool = False
+    delivery: Delivery = Delivery()
+    """What the file holds beside the message."""
+    identity: str | None = None
+    """The identity of a converted item, which does not depend on `raw`."""
 
 
 def open_regular(path: Path | bytes) -> BinaryIO:

@@ -52,6 +52,8 @@ class Reason(StrEnum):
     """The file is a link, not a regular file, missing or not readable, so `raw` is null."""
     NO_BODY = "no_body"
     """The item has no body, like the items of a scenario."""
+    PLACEHOLDER = "placeholder"
+    """An IMAP server keeps its own data in this entry of an mbox. An import skips it."""
 
 
 class ParsedHeaders(NamedTuple):

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
+from pfspark.mail import delivery
 from pfspark.model.constants import Action
 from pfspark.spark.conversion import rows_of
 
@@ -21,7 +22,7 @@ HEADERS = {
     "unparsed": "reason",
 }
 """The source column of each item property. `unparsed` is the reason why parsing failed (`mime.Reason`)."""
-EDIT_COLUMNS = ["no", "position", "edit_id", "envelope", "sha256", "size", "sent_at", *HEADERS.values()]
+EDIT_COLUMNS = ["no", "position", "edit_id", "envelope", "sha256", "size", "sent_at", *HEADERS.values(), *delivery.PROPERTIES]
 
 
 class Import(NamedTuple):
@@ -62,7 +63,8 @@ def _edit(mail: Mapping[str, Any], context: Import) -> dict[str, Any]:
     folder, at = context.targets[mail["no"]]
     properties = {
         **{name: mail[column] for name, column in HEADERS.items()},
-        "date": sent_at and f"{sent_at:%Y-%m-%dT%H:%M:%SZ}",
+        "date": sent_at and sent_at.strftime(delivery.TIME_FORMAT),
+        **{name: mail[name] for name in delivery.PROPERTIES},
         ENVELOPE: None if envelope is None else envelope.decode("latin-1"),
     }
     return {

@@ -11,6 +11,7 @@ from typing import NamedTuple
 import pyarrow as pa
 
 from pfspark.errors import MailError
+from pfspark.mail import delivery
 from pfspark.mail.files import Kind, RawMessage, Source, extracted_message, read_eml, read_emlx, split_mbox, split_offsets
 from pfspark.mail.identity import canonical
 from pfspark.mail.mime import MIB, ParsedHeaders, parse_headers
@@ -37,6 +38,7 @@ MAIL_SCHEMA = pa.schema(
         ("identity", pa.string()),
         ("deleted", pa.bool_()),
         ("problem", pa.string()),
+        *((name, pa.string()) for name in delivery.PROPERTIES),
     ]
 )
 RANGE_SCHEMA = pa.schema([
@@ -99,16 +101,16 @@ def parse(batches: Iterable[pa.RecordBatch], batch_bytes: int) -> Iterator[pa.Re
     """Parse batches of ranges into `MAIL_SCHEMA` batches of about `batch_bytes`. The last batch may be empty."""
     rows: list[tuple[object, ...]] = []
     buffered_bytes = 0
-    for each, (position, envelope, raw, size, reason, problem, deleted) in _raw_messages(batches):
+    for each, (position, envelope, raw, size, reason, problem, deleted, delivered, identity) in _raw_messages(batches):
         source = each.path.decode("utf-8", "backslashreplace")
-        sha256, identity, flagged = None, None, False
+        sha256, flagged = None, False
         if raw is not None:
             message, flagged = canonical(raw, envelope)
             sha256 = hashlib.sha256(raw).hexdigest()
-            identity = sha256 if message == raw else hashlib.sha256(message).hexdigest()
+            identity = identity or (sha256 if message == raw else hashlib.sha256(message).hexdigest())
         state = identity, each.deleted or deleted or flagged, problem and problem.encode(errors="backslashreplace").decode()
         headers = ParsedHeaders(reason=reason) if raw is None else parse_headers(raw)
-        rows.append((each.no, source, position, raw, envelope, sha256, size, *headers, *state))
+        rows.append((each.no, source, position, raw, envelope, sha256, size, *headers, *state, *delivered.encoded()))
         buffered_bytes += len(raw or b"")
         if buffered_bytes >= batch_bytes or len(rows) >= BATCH_ROWS:
             yield as_arrow(rows, MAIL_SCHEMA)
@@ -144,4 +146,7 @@ def _read(part: Range) -> Iterable[RawMessage]:
 
     path = os.fsdecode(part.path)
     items = outlook.read_pst(path, tuple(part.member)) if part.kind == Kind.PST else [outlook.read_msg(path)]
-    return (extracted_message(item.position, item.raw, item.problem) for item in items)
+    return (
+        extracted_message(item.position, item.raw, item.problem)._replace(delivery=item.delivery, identity=item.identity)
+        for item in items
+    )

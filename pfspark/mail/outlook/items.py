@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager
 from enum import IntEnum
 from typing import NamedTuple, Protocol
 
+from pfspark.mail.delivery import Delivery
 from pfspark.mail.mime import MIB
 
 # Maximum content size of one item. Base64 expands it to just under the import limit of 64 MiB per message.
@@ -22,11 +23,15 @@ class Converted(NamedTuple):
         position: The item's ordinal in its folder, from 0.
         raw: The MIME message, or None if the item was not converted.
         problem: Why the item was not converted or, if `raw` is set, what is missing from it.
+        delivery: The delivery time, flags and categories.
+        identity: What identifies the item, however it is converted.
     """
 
     position: int
     raw: bytes | None
     problem: str | None
+    delivery: Delivery = Delivery()
+    identity: str | None = None
 
 
 class ConversionError(Exception):
