@@ -1,16 +1,19 @@
-"""Separate a message from the state that mail clients write into its headers."""
+"""Separate a message from the state that mail clients write into its headers and from the changes made in transport."""
 
 from __future__ import annotations
 
+import hashlib
 import re
 from codecs import BOM_UTF8
 
 from pfspark.mail.mbox import header_length, message_bytes
 
-# Edit IDs contain the hash of the canonical form: changing this list makes imported mail look new.
+OUTLOOK_PREFIX = "outlook-"
+"""Starts the identity and the fingerprint of an Outlook item. Any other identity is the hash of the `canonical` form."""
+LINE_END = re.compile(rb"(?<!\r)\r++\n")
 CLIENT_HEADER = re.compile(
     rb"\n(?=[xscl])(?:(?:x-mozilla-(?:status2?|keys)|x-gmail-labels|x-gm-(?:labels|thrid|msgid)|x-keywords|x-label|x-uidl?"
-    rb"|x-imap(?:base)?|x-evolution(?:-source)?|x-account-key|content-length|lines):.*(?:\n[ \t].*)*"
+    rb"|x-imap(?:base)?|x-evolution(?:-source)?|x-account-key|x-tuid|x-offlineimap[\w-]*|content-length|lines):.*(?:\n[ \t].*)*"
     # Ticket systems use these two names for content, so only flag letters count as client state.
     rb"|(?:x-)?status:[ \t]*+(?-i:(?!DONE|SENT)[ROUNADFTS$]{0,6})[ \t\r]*+(?=\n))",
     re.I,
@@ -24,11 +27,27 @@ def canonical(raw: bytes, envelope: bytes | None) -> tuple[bytes, bool]:
     message = message_bytes(raw, envelope).removeprefix(BOM_UTF8)
     if not message.endswith(b"\n"):
         message += b"\n"  # an mbox export has to add it
+    if b"\r" in message and b"\r\n" in (message := message.replace(b"\r\n", b"\n")):
+        message = LINE_END.sub(b"\n", message)  # line ends that were converted repeatedly
+    message = message.replace(b"\0", b"\x80")  # as Dovecot returns it, because IMAP cannot carry NUL
     length = header_length(message)
     head = b"\n" + message[:length]
     if not (headers := CLIENT_HEADER.findall(head)):
         return message, False
     return CLIENT_HEADER.sub(b"", head)[1:] + message[length:], any(map(_marks_deleted, headers))
+
+
+def identify(raw: bytes, envelope: bytes | None = None) -> str:
+    """Return the identity of a message."""
+    return hashlib.sha256(canonical(raw, envelope)[0]).hexdigest()
+
+
+def match_keys(body: bytes, *, is_from_mbox: bool) -> list[str]:
+    """Return the keys by which an import recognizes a stored message: its identity and, if it has one, its fingerprint."""
+    from pfspark.mail.outlook import fingerprint
+
+    identity = identify(body, b"" if is_from_mbox else None)
+    return [identity, fingerprint.describe(body)[0]] if fingerprint.is_conversion(body) else [identity]
 
 
 def _marks_deleted(header: bytes) -> bool:
