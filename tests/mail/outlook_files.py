@@ -7,8 +7,24 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import accumulate, count
 from struct import pack, pack_into
+from uuid import UUID
 
-from pfspark.mail.outlook.items import BINARY, INTEGER, TIME, UNICODE, Tag, Value
+from pfspark.mail.outlook.items import (
+    BINARY,
+    BOOLEAN,
+    DOUBLE,
+    FIXED_SIZES,
+    GUID,
+    INTEGER,
+    MULTIPLE,
+    STRING8,
+    TIME,
+    UNICODE,
+    Named,
+    Tag,
+    Value,
+)
+from pfspark.mail.outlook.names import MAPI, PUBLIC_STRINGS
 
 END, FREE, FAT = 0xFFFFFFFE, 0xFFFFFFFF, 0xFFFFFFFD
 OBJECT, ROW_ID = 0xD, 0x67F2
@@ -16,11 +32,16 @@ OBJECT, ROW_ID = 0xD, 0x67F2
 
 @dataclass
 class Message:
-    """Property sets are dictionaries by tag. An attachment is a property set or a message."""
+    """Property sets are dictionaries by tag or `Named`. An attachment is a property set or a message.
+
+    A value is a str, int, bool, float, bytes, UUID, datetime, a list of one of these, or a `Value` of any other type.
+    An attached message's `attached_as` holds further properties of its attachment.
+    """
 
     properties: dict
     recipients: list[dict] = field(default_factory=list)
     attachments: list[dict | Message] = field(default_factory=list)
+    attached_as: dict = field(default_factory=dict)
 
 
 @dataclass
@@ -38,8 +59,16 @@ def _encode(value: object) -> Value:
     match value:
         case str():
             return Value(UNICODE, value.encode("utf-16-le"))
+        case bool():
+            return Value(BOOLEAN, bytes([value]))
         case int():
-            return Value(INTEGER, pack("<I", value))
+            return Value(INTEGER, pack("<i" if value < 0 else "<I", value))
+        case float():
+            return Value(DOUBLE, pack("<d", value))
+        case UUID():
+            return Value(GUID, value.bytes_le)
+        case list():
+            return Value.multiple(_encode(value[0]).type if value else UNICODE, [_encode(element).data for element in value])
         case bytes():
             return Value(BINARY, value)
         case datetime():
@@ -51,32 +80,70 @@ def _chunks(values, size: int) -> list:
     return [values[start : start + size] for start in range(0, len(values), size)]
 
 
+class _Names:
+    """Assigns identifiers to named properties."""
+
+    def __init__(self) -> None:
+        self.ids = {}
+
+    def resolve(self, properties: dict) -> dict:
+        return {
+            self.ids.setdefault(key, 0x8000 + len(self.ids)) if isinstance(key, Named) else key: value
+            for key, value in properties.items()
+        }
+
+    def table(self) -> dict:
+        sets = list(dict.fromkeys([None, MAPI, PUBLIC_STRINGS, *(key.set for key in self.ids)]))
+        entries = strings = b""
+        for index, (guid, name) in enumerate(self.ids):
+            is_string = isinstance(name, str)
+            entries += pack("<IHH", len(strings) if is_string else name, 2 * sets.index(guid) + is_string, index)
+            if is_string:
+                data = name.encode("utf-16-le")
+                strings += pack("<I", len(data)) + data + bytes(-len(data) % 4)
+        # libpff rejects an empty part, so each has an unused element.
+        return {2: b"".join(guid.bytes_le for guid in sets[3:]) + bytes(16), 3: entries, 4: strings + bytes(4)}
+
+
 def msg_bytes(message: Message) -> bytes:
-    return compound_file(_message_storage(message, 32))
+    return compound_file(msg_streams(message))
 
 
-def _storage(properties: dict, header: bytes = bytes(8)) -> dict:
+def msg_streams(message: Message) -> dict:
+    names = _Names()
+    root = _message_storage(message, 32, names)
+    if names.ids:
+        root["__nameid_version1.0"] = {f"__substg1.0_{tag:04X}0102": data for tag, data in names.table().items()}
+    return root
+
+
+def _storage(properties: dict, names: _Names, header: bytes = bytes(8)) -> dict:
     streams, table = {}, header
-    for tag, value in properties.items():
+    for tag, value in names.resolve(properties).items():
         kind, data = _encode(value)
-        if kind not in (INTEGER, TIME):
-            streams[f"__substg1.0_{tag:04X}{kind:04X}"] = data
-            data = pack("<I", len(data))
+        name = f"__substg1.0_{tag:04X}{kind:04X}"
+        if (terminator := {UNICODE: bytes(2), STRING8: bytes(1), BINARY: b""}.get(kind ^ MULTIPLE)) is not None:
+            elements = [element.data + terminator for element in Value(kind, data).elements()]
+            streams |= {f"{name}-{index:08X}": element for index, element in enumerate(elements)}
+            data = b"".join(pack("<I" if terminator else "<Q", len(element)) for element in elements)
+        if FIXED_SIZES.get(kind, 16) > 8:
+            streams[name], data = data, pack("<I", len(data))
         table += pack("<HHI8s", kind, tag, 6, data)
     return {**streams, "__properties_version1.0": table}
 
 
-def _message_storage(message: Message, header_size: int) -> dict:
+def _message_storage(message: Message, header_size: int, names: _Names) -> dict:
     counts = len(message.recipients), len(message.attachments)
-    storage = _storage(message.properties, pack("<8x4I", *counts, *counts).ljust(header_size, b"\0"))
+    storage = _storage(message.properties, names, pack("<8x4I", *counts, *counts).ljust(header_size, b"\0"))
     for index, recipient in enumerate(message.recipients):
-        storage[f"__recip_version1.0_#{index:08X}"] = _storage(recipient)
+        storage[f"__recip_version1.0_#{index:08X}"] = _storage(recipient, names)
     for index, attachment in enumerate(message.attachments):
-        storage[f"__attach_version1.0_#{index:08X}"] = (
-            {**_storage({Tag.ATTACHMENT_METHOD: 5}), "__substg1.0_3701000D": _message_storage(attachment, 24)}
-            if isinstance(attachment, Message)
-            else _storage(attachment)
-        )
+        if isinstance(attachment, Message):
+            streams = _storage({Tag.ATTACHMENT_METHOD: 5, **attachment.attached_as}, names)
+            streams["__substg1.0_3701000D"] = _message_storage(attachment, 24, names)
+        else:
+            streams = _storage(attachment, names)
+        storage[f"__attach_version1.0_#{index:08X}"] = streams
     return storage
 
 
@@ -127,6 +194,8 @@ def pst_bytes(top: Folder, *hidden: Folder) -> bytes:
     writer = _Pst()
     top_id, *_ = writer.folder(Folder("", folders=[top, *hidden]), 0x122, 0x122)
     writer.nodes.append((0x21, *writer.properties({Tag.TOP_FOLDER: pack("<20xI", top_id)}, []), 0))
+    if writer.names.ids:
+        writer.nodes.append((0x61, *writer.properties(writer.names.table(), []), 0))
     return writer.finish()
 
 
@@ -134,7 +203,7 @@ class _Pst:
     def __init__(self) -> None:
         self.data = bytearray(0x4800)
         self.blocks, self.nodes = [], []
-        self.ids = count(0x8000, 32)
+        self.ids, self.names = count(0x8000, 32), _Names()
 
     def block(self, data: bytes, *, internal: bool = False) -> int:
         if len(data) > 8176:
@@ -152,8 +221,8 @@ class _Pst:
 
     def cell(self, value: object, heap: list[bytes], subnodes: list) -> bytes:
         kind, data = _encode(value)
-        if kind == INTEGER or not data:
-            return data or bytes(4)
+        if FIXED_SIZES.get(kind, 8) <= 4 or not data:
+            return data.ljust(4, b"\0")
         if len(data) > 1000:
             subnodes.append((next(self.ids) | 0x1F, self.block(data), 0))
             return pack("<I", subnodes[-1][0])
@@ -162,17 +231,20 @@ class _Pst:
 
     def properties(self, properties: dict, subnodes: list) -> tuple[int, int]:
         heap = [pack("<4BI", 0xB5, 2, 6, 0, 64), b""]
-        for tag, value in sorted(properties.items()):
+        for tag, value in sorted(self.names.resolve(properties).items()):
             heap[1] += pack("<HH", tag, _encode(value).type) + self.cell(value, heap, subnodes)
         index = pack("<BBH4x", 2, 0, len(subnodes)) + b"".join(pack("<3Q", *node) for node in sorted(subnodes))
         return self.heap(0xBC, heap), self.block(index, internal=True) if subnodes else 0
 
     def table(self, rows: list[dict]) -> int:
         """Write rows that have the same tags, at most eight."""
+        rows = [self.names.resolve(row) for row in rows]
         width = 4 * len(rows[0])
         header = pack("<BB4H3I", 0x7C, len(rows[0]), width, width, width, width + 1, 64, 128, 0)
         for column, (tag, value) in enumerate(rows[0].items()):
-            header += pack("<HHHBB", _encode(value).type, tag, 4 * column, 4, column)
+            kind = _encode(value).type
+            size = FIXED_SIZES.get(kind, 4)
+            header += pack("<HHHBB", kind, tag, 4 * column, min(size, 4), column)
         heap = [header, pack("<4BI", 0xB5, 4, 4, 0, 96), b"", b""]
         for index, row in enumerate(rows):
             heap[2] += pack("<II", row[ROW_ID], index)
@@ -184,7 +256,7 @@ class _Pst:
             return self.properties(attachment, [])
         inner = next(self.ids) | 4
         properties = {Tag.ATTACHMENT_METHOD: 5, Tag.ATTACHMENT_DATA: Value(OBJECT, pack("<II", inner, 0))}
-        return self.properties(properties, [(inner, *self.message(attachment))])
+        return self.properties({**properties, **attachment.attached_as}, [(inner, *self.message(attachment))])
 
     def message(self, message: Message) -> tuple[int, int]:
         subnodes = [(next(self.ids) | 5, *self.attachment(attachment)) for attachment in message.attachments]

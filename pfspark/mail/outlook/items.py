@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import struct
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from enum import IntEnum
+from itertools import accumulate, pairwise
 from typing import NamedTuple, Protocol
+from uuid import UUID
 
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.mime import MIB
 
 # Maximum content size of one item. Base64 expands it to just under the import limit of 64 MiB per message.
 CONTENT_BYTES = 47 * MIB
+_MAX_ELEMENTS = 100_000
 
 INTEGER, STRING8, UNICODE, TIME, BINARY = 0x3, 0x1E, 0x1F, 0x40, 0x102
+SHORT, FLOAT, DOUBLE, CURRENCY, FLOATING_TIME, ERROR, BOOLEAN, LONG, GUID = 0x2, 0x4, 0x5, 0x6, 0x7, 0xA, 0xB, 0x14, 0x48
+MULTIPLE = 0x1000  # added to the type of a multi-valued property
+FIXED_SIZES = {
+    SHORT: 2, INTEGER: 4, FLOAT: 4, DOUBLE: 8, CURRENCY: 8, FLOATING_TIME: 8, ERROR: 4, BOOLEAN: 1, LONG: 8, TIME: 8, GUID: 16,
+}  # fmt: skip
 
 
 class Converted(NamedTuple):
@@ -88,21 +97,59 @@ class Tag(IntEnum):
     AUTHOR_SMTP_ADDRESS = 0x5D02
 
 
+class Named(NamedTuple):
+    """A named property: a property set, and a number or string within it."""
+
+    set: UUID
+    name: int | str
+
+
+Key = int | Named
+
+
 class Value(NamedTuple):
-    """A property's type and undecoded bytes."""
+    """A property's type and undecoded bytes. Multiple values have the layout of a PST file (MS-PST 2.3.3.4)."""
 
     type: int
     data: bytes
 
+    @classmethod
+    def multiple(cls, kind: int, elements: Sequence[bytes]) -> Value:
+        """Combine values of one type."""
+        if kind in FIXED_SIZES or not elements:
+            return cls(kind | MULTIPLE, b"".join(elements))
+        offsets = accumulate(map(len, elements[:-1]), initial=4 + 4 * len(elements))
+        return cls(kind | MULTIPLE, struct.pack(f"<I{len(elements)}I", len(elements), *offsets) + b"".join(elements))
 
-Lookup = Callable[[Tag], Value | None]
+    def elements(self) -> list[Value]:
+        """Split a multi-valued property, or raise ConversionError. A single value is its own only element."""
+        if not self.type & MULTIPLE:
+            return [self]
+        kind, end = self.type ^ MULTIPLE, len(self.data)
+        size = FIXED_SIZES.get(kind)
+        count = end // size if size else int.from_bytes(self.data[:4], "little")
+        if count > _MAX_ELEMENTS:
+            raise ConversionError(f"a property has more than {_MAX_ELEMENTS} values")
+        if size:
+            offsets = list(range(0, end, size))
+        else:
+            offsets = [int.from_bytes(self.data[at : at + 4], "little") for at in range(4, 4 + 4 * count, 4)]
+        if end % size if size else count and [4 + 4 * count, *offsets, end] != sorted([4 + 4 * count, *offsets, end]):
+            raise ConversionError("a property with several values is damaged")
+        return [Value(kind, self.data[start:stop]) for start, stop in pairwise([*offsets, end])]
+
+
+Lookup = Callable[[Key], Value | None]
 
 
 class Item(Protocol):
     """A message or an attachment. Every method raises ConversionError for damaged or oversized data."""
 
-    def get(self, tag: Tag) -> Value | None:
+    def get(self, key: Key) -> Value | None:
         """Return a property, if it is set."""
+
+    def keys(self) -> list[Key]:
+        """List the properties that are set, in the order of their identifiers in this file."""
 
     def recipients(self) -> Iterator[Lookup]:
         """Yield a property lookup for each recipient. Each is valid only until the next one is requested."""

@@ -14,7 +14,8 @@ from functools import partial
 
 import pypff
 
-from pfspark.mail.outlook.items import ConversionError, Lookup, Tag, Value, check_size
+from pfspark.mail.outlook.items import ConversionError, Key, Lookup, Value, check_size
+from pfspark.mail.outlook.names import NameMap
 
 DAMAGED = "the PST file is damaged; repair a copy with Outlook's scanpst.exe"
 _READ_ONLY = 1
@@ -46,17 +47,42 @@ def _pointer(kind: str) -> Iterator[c_void_p]:
             _call(f"{kind}_free", byref(pointer))
 
 
+def _number(function: str, pointer: c_void_p) -> int:
+    number = c_uint32()
+    _call(function, pointer, byref(number))
+    return number.value
+
+
+def _value(item: c_void_p, row: int, tag: int) -> Value | None:
+    with _pointer("record_set") as record, _pointer("record_entry") as entry:
+        _call("item_get_record_set_by_index", item, row, byref(record))
+        flags = c_uint8(_ANY_VALUE_TYPE | _IGNORE_NAMED_PROPERTIES)
+        if not _call("record_set_get_entry_by_type", record, c_uint32(tag), c_uint32(0), byref(entry), flags):
+            return None
+        size = c_size_t()
+        _call("record_entry_get_data_size", entry, byref(size))
+        check_size(size.value)
+        buffer = create_string_buffer(size.value)
+        if size:
+            _call("record_entry_get_data", entry, buffer, size)
+        return Value(_number("record_entry_get_value_type", entry), buffer.raw)
+
+
+def _name_table(file: c_void_p, tag: int) -> bytes:
+    with _pointer("item") as item:
+        value = _value(item, 0, tag) if _call("file_get_name_to_id_map", file, byref(item)) else None
+    return value.data if value else b""
+
+
 class Handle:
     """A libpff object."""
 
-    def __init__(self, pointer: c_void_p) -> None:
-        self._pointer = pointer
+    def __init__(self, pointer: c_void_p, names: NameMap) -> None:
+        self._pointer, self._names = pointer, names
 
     def number(self, function: str) -> int:
         """Call a function that outputs a 32-bit count or identifier."""
-        number = c_uint32()
-        _call(function, self._pointer, byref(number))
-        return number.value
+        return _number(function, self._pointer)
 
     @contextmanager
     def open(self, function: str, *arguments: int) -> Iterator[Node]:
@@ -64,14 +90,15 @@ class Handle:
         with _pointer("item") as pointer:
             if not _call(function, self._pointer, *arguments, byref(pointer)):
                 raise ConversionError(DAMAGED)
-            yield Node(pointer)
+            yield Node(pointer, self._names)
 
 
 class File(Handle):
     """An open PST file. It is closed when the last reference to it is dropped."""
 
     def __init__(self, path: str) -> None:
-        super().__init__(c_void_p())
+        pointer = c_void_p()
+        super().__init__(pointer, NameMap(partial(_name_table, pointer)))
         _call("file_initialize", byref(self._pointer))
         # At exit, a suspended generator can still hold items, which must not outlive the file.
         weakref.finalize(self, _call, "file_free", byref(self._pointer)).atexit = False
@@ -85,26 +112,27 @@ class File(Handle):
 class Node(Handle):
     """A store, folder, message or attachment. Implements `Item`."""
 
-    def get(self, tag: Tag, row: int = 0) -> Value | None:
+    def get(self, key: Key, row: int = 0) -> Value | None:
         """Return a property from record set `row`, if it is set."""
-        with _pointer("record_set") as record, _pointer("record_entry") as entry:
-            _call("item_get_record_set_by_index", self._pointer, row, byref(record))
-            flags = c_uint8(_ANY_VALUE_TYPE | _IGNORE_NAMED_PROPERTIES)
-            if not _call("record_set_get_entry_by_type", record, c_uint32(tag), c_uint32(0), byref(entry), flags):
-                return None
-            size = c_size_t()
-            _call("record_entry_get_data_size", entry, byref(size))
-            check_size(size.value)
-            buffer = create_string_buffer(size.value)
-            if size:
-                _call("record_entry_get_data", entry, buffer, size)
-            return Value(Handle(entry).number("record_entry_get_value_type"), buffer.raw)
+        tag = self._names.identifier(key)
+        return None if tag is None else _value(self._pointer, row, tag)
+
+    def keys(self) -> list[Key]:
+        """List the properties that are set, in the order of their identifiers in this file."""
+        tags = set()
+        with _pointer("record_set") as record:
+            _call("item_get_record_set_by_index", self._pointer, 0, byref(record))
+            for index in range(_number("record_set_get_number_of_entries", record)):
+                with _pointer("record_entry") as entry:
+                    _call("record_set_get_entry_by_index", record, index, byref(entry))
+                    tags.add(_number("record_entry_get_entry_type", entry))
+        return [self._names.key(tag) for tag in sorted(tags)]
 
     def recipients(self) -> Iterator[Lookup]:
         """Yield a property lookup for each recipient. Each is valid only until the next one is requested."""
         with _pointer("item") as pointer:
             if _call("message_get_recipients", self._pointer, byref(pointer)):
-                table = Node(pointer)
+                table = Node(pointer, self._names)
                 for row in range(table.number("item_get_number_of_record_sets")):
                     yield partial(table.get, row=row)
 

@@ -3,23 +3,44 @@
 from __future__ import annotations
 
 import re
+import struct
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 import webencodings
 
 from pfspark.mail.outlook.code_pages import UTF8, ansi_page, decode
-from pfspark.mail.outlook.items import BINARY, UNICODE, Lookup, Tag
+from pfspark.mail.outlook.items import (
+    BINARY,
+    CURRENCY,
+    DOUBLE,
+    FIXED_SIZES,
+    FLOAT,
+    FLOATING_TIME,
+    INTEGER,
+    LONG,
+    SHORT,
+    UNICODE,
+    Key,
+    Lookup,
+    Tag,
+    Value,
+)
 
 _UTF16 = 1200
 _EPOCH = datetime(1601, 1, 1, tzinfo=UTC)
 _NO_DATE = datetime(4500, 1, 1, tzinfo=UTC)  # Outlook stores "none" as a date from this year on
+_NUMBER_FORMATS = {SHORT: "<h", INTEGER: "<i", LONG: "<q", CURRENCY: "<q", FLOAT: "<f", DOUBLE: "<d", FLOATING_TIME: "<d"}
 _META_CHARSET = re.compile(r"""(<meta\b[^<>]{0,200}?charset\s*=\s*["']?)([\w:.-]+)""", re.I | re.A)
 
 
 def declare_utf8(html: str) -> str:
     """Make the charset declaration of an HTML document agree with its MIME part."""
     return _META_CHARSET.sub(r"\1utf-8", html)
+
+
+def _integer(value: Value) -> int:
+    return int.from_bytes(value.data[: FIXED_SIZES.get(value.type, 4)], "little")
 
 
 @dataclass(frozen=True)
@@ -34,28 +55,48 @@ class Properties:
         """Return the properties of a recipient, attachment or embedded message."""
         return Properties(get, self.problems, self)
 
-    def binary(self, tag: Tag) -> bytes:
+    def binary(self, key: Key) -> bytes:
         """Return a property's bytes, which are empty if it is not set."""
-        value = self.get(tag)
+        value = self.get(key)
         return value.data if value else b""
 
-    def integer(self, tag: Tag, default: int = 0) -> int:
-        """Return a 32-bit property."""
-        data = self.binary(tag)
-        return int.from_bytes(data[:4], "little") if data else default
+    def binaries(self, key: Key) -> list[bytes]:
+        """Return the bytes of each value of a multi-valued property."""
+        return [value.data for value in self._elements(key)]
 
-    def time(self, tag: Tag) -> datetime | None:
+    def integer(self, key: Key, default: int = 0) -> int:
+        """Return an integer property of any width, without a sign."""
+        value = self.get(key)
+        return _integer(value) if value and value.data else default
+
+    def integers(self, key: Key) -> list[int]:
+        """Return the values of a multi-valued integer property, without a sign."""
+        return [_integer(value) for value in self._elements(key)]
+
+    def boolean(self, key: Key) -> bool:
+        """Return whether a property is set and true."""
+        return bool(self.integer(key))
+
+    def real(self, key: Key) -> float | None:
+        """Return a floating-point, currency or integer property, with its sign."""
+        value = self.get(key)
+        if value is None or value.type not in _NUMBER_FORMATS or len(value.data) < FIXED_SIZES[value.type]:
+            return None
+        number: float = struct.unpack_from(_NUMBER_FORMATS[value.type], value.data)[0]
+        return number / (10_000 if value.type == CURRENCY else 1)
+
+    def time(self, key: Key) -> datetime | None:
         """Return a time property, if it holds a date."""
-        elapsed = timedelta(seconds=int.from_bytes(self.binary(tag)[:8], "little") // 10**7)
+        elapsed = timedelta(seconds=int.from_bytes(self.binary(key)[:8], "little") // 10**7)
         return _EPOCH + elapsed if timedelta() < elapsed < _NO_DATE - _EPOCH else None
 
-    def text(self, *tags: Tag) -> str:
+    def text(self, *keys: Key) -> str:
         """Return the first of these string properties that is not empty."""
-        for value in filter(None, map(self.get, tags)):
-            pages = (_UTF16,) if value.type == UNICODE else self._pages()
-            if text := decode(value.data, pages, self.problems).rstrip("\0"):
-                return text
-        return ""
+        return next(filter(None, map(self._decode, filter(None, map(self.get, keys)))), "")
+
+    def texts(self, key: Key) -> list[str]:
+        """Return the values of a multi-valued string property."""
+        return [self._decode(value) for value in self._elements(key)]
 
     def subject(self) -> str:
         """Return the subject without the two characters in which a PST file stores the length of its prefix."""
@@ -74,6 +115,13 @@ class Properties:
             if "\ufffd" not in text and "<" in text:
                 return text.rstrip("\0")
         return decode(value.data, (page, UTF8, *self._pages()), self.problems).rstrip("\0")
+
+    def _elements(self, key: Key) -> list[Value]:
+        value = self.get(key)
+        return value.elements() if value else []
+
+    def _decode(self, value: Value) -> str:
+        return decode(value.data, (_UTF16,) if value.type == UNICODE else self._pages(), self.problems).rstrip("\0")
 
     def _pages(self) -> tuple[int, ...]:
         if (page := self.integer(Tag.MESSAGE_CODE_PAGE)) not in (0, _UTF16):
