@@ -42,6 +42,8 @@ def read(spark: SparkSession, sources: Iterable[Source], *, batch_bytes: int = R
         identity: The hash of the message without client flags and mbox quoting.
         deleted: Whether the client flagged the message as deleted.
         problem: Why the message is unreadable, or what is missing from it.
+        received, flags, keywords: The item properties of these names (`delivery.Delivery`).
+        fingerprint, original_subject: The values that recognize an earlier conversion of an Outlook item, or null.
 
     The files are parsed each time the DataFrame is evaluated. Both mbox ranges and row batches have about `batch_bytes`. A
     malformed message never fails the job. However, Parquet buffers 100 rows before it checks their size, so use `read_batches` to

@@ -39,6 +39,8 @@ MAIL_SCHEMA = pa.schema(
         ("deleted", pa.bool_()),
         ("problem", pa.string()),
         *((name, pa.string()) for name in delivery.PROPERTIES),
+        ("fingerprint", pa.string()),
+        ("original_subject", pa.string()),
     ]
 )
 RANGE_SCHEMA = pa.schema([
@@ -104,18 +106,26 @@ def parse(batches: Iterable[pa.RecordBatch], batch_bytes: int) -> Iterator[pa.Re
     for each, (position, envelope, raw, size, reason, problem, deleted, delivered, identity) in _raw_messages(batches):
         source = each.path.decode("utf-8", "backslashreplace")
         sha256, flagged = None, False
+        converted = _describe_converted(raw) if identity and raw is not None else (None, None)
         if raw is not None:
             message, flagged = canonical(raw, envelope)
             sha256 = hashlib.sha256(raw).hexdigest()
             identity = identity or (sha256 if message == raw else hashlib.sha256(message).hexdigest())
         state = identity, each.deleted or deleted or flagged, problem and problem.encode(errors="backslashreplace").decode()
         headers = ParsedHeaders(reason=reason) if raw is None else parse_headers(raw)
-        rows.append((each.no, source, position, raw, envelope, sha256, size, *headers, *state, *delivered.encoded()))
+        rows.append((each.no, source, position, raw, envelope, sha256, size, *headers, *state, *delivered.encoded(), *converted))
         buffered_bytes += len(raw or b"")
         if buffered_bytes >= batch_bytes or len(rows) >= BATCH_ROWS:
             yield as_arrow(rows, MAIL_SCHEMA)
             rows, buffered_bytes = [], 0
     yield as_arrow(rows, MAIL_SCHEMA)
+
+
+def _describe_converted(raw: bytes) -> tuple[str | None, str | None]:
+    """Return the `fingerprint` and `original_subject` of a converted Outlook item."""
+    from pfspark.mail.outlook.fingerprint import describe  # parser processes start faster without it
+
+    return describe(raw)
 
 
 def _raw_messages(batches: Iterable[pa.RecordBatch]) -> Iterator[tuple[Range, RawMessage]]:
