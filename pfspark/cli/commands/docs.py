@@ -20,9 +20,9 @@ from pfspark.model.table import Column
 from pfspark.model.units import did_you_mean
 
 TOPICS = (
-    "concepts", "tutorial", "python-api", "dataframes", "import-export", "outlook", "mail-export", "search", "documents",
-    "troubleshooting", "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment", "operations",
-    "backups", "performance", "architecture",
+    "concepts", "tutorial", "python-api", "dataframes", "import-export", "outlook", "outlook-items", "mail-export", "search",
+    "documents", "troubleshooting", "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
+    "operations", "backups", "performance", "architecture",
 )  # fmt: skip
 """The pages in `pfspark/docs`, in reading order."""
 TOPIC_LIST = f"Manual topics: {', '.join(TOPICS)}."
