@@ -65,7 +65,7 @@ restarted.stop()
 """
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_backfill_on_two_executors_survives_a_killed_executor(directory, expected, spark, tmp_path):
     events = tmp_path / "events"
     run_script(ON_CLUSTER, directory, events)

@@ -100,6 +100,7 @@ def build_archive(directory: Path) -> Path:
     return path
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("spark")  # downloads the Delta jars
 def test_archive_ships_package_and_dependencies_to_workers(tmp_path: Path) -> None:
     """The recipe of the manual, on an executor process whose Python has no packages."""

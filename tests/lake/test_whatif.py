@@ -59,7 +59,7 @@ def real_rows(lake: Lake, since: datetime) -> Mapping[str, list[str]]:
     return {name: normalized(rows.filter(pc.greater(rows["at"], pa.scalar(since)))) for name, rows in tables.items()}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_simulation_matches_real_run(gap_lake_path: Path, histories: list[whatif.History], spark: SparkSession) -> None:
     """The baseline matches the real run row by row, and a variant matches a run in which its steps are real edits."""
     with Lake.open(gap_lake_path, spark) as lake:  # changes that no round has read yet

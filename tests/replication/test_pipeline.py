@@ -41,7 +41,6 @@ from pfspark.spark.scheduler import MAX_CONCURRENT_STEPS, Execution
 from pfspark.spark.spill import FILE_MATERIALIZER
 from pfspark.spark.traversal import steps
 from tests.sim.oracle_comparison import without_org
-from tests.support.selection import only
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -283,8 +282,8 @@ def differences(actual: Mapping[str, pa.Table], expected: Mapping[str, pa.Table]
     return diffs
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("partitions", only(2, among=[1, 2, 8]))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("partitions", [1, 2, 8])
 def test_order_and_partitions_do_not_matter(spark: SparkSession, run: Run, partitions: int) -> None:
     """Shuffle and repartition every input and intermediate result. No step is skipped, so every rule is planned."""
     rng = random.Random(partitions)
