@@ -42,6 +42,7 @@ class Message:
     recipients: list[dict] = field(default_factory=list)
     attachments: list[dict | Message] = field(default_factory=list)
     attached_as: dict = field(default_factory=dict)
+    pst_id: int | None = None
 
 
 @dataclass
@@ -254,7 +255,7 @@ class _Pst:
     def attachment(self, attachment: dict | Message) -> tuple[int, int]:
         if isinstance(attachment, dict):
             return self.properties(attachment, [])
-        inner = next(self.ids) | 4
+        inner = attachment.pst_id or next(self.ids) | 4
         properties = {Tag.ATTACHMENT_METHOD: 5, Tag.ATTACHMENT_DATA: Value(OBJECT, pack("<II", inner, 0))}
         return self.properties({**properties, **attachment.attached_as}, [(inner, *self.message(attachment))])
 
@@ -270,7 +271,7 @@ class _Pst:
         properties = {Tag.DISPLAY_NAME: folder.name, Tag.CONTENT_COUNT: len(folder.messages)}
         self.nodes.append((node, *self.properties(properties, []), parent))
         children = {next(self.ids) | 2: child for child in folder.folders}
-        messages = {next(self.ids) | 4: message for message in folder.messages}
+        messages = {message.pst_id or next(self.ids) | 4: message for message in folder.messages}
         for child_id, child in children.items():
             self.folder(child, child_id, node)
         self.nodes += [(message_id, *self.message(message), node) for message_id, message in messages.items()]

@@ -1,4 +1,4 @@
-"""Convert Outlook PST and MSG files to MIME. The same item always gives the same bytes, so a second import adds nothing."""
+"""Convert Outlook PST and MSG files to MIME."""
 
 from __future__ import annotations
 

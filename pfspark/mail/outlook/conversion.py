@@ -5,41 +5,53 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
 from pfspark.mail.mime import LEVELS, PARTS
-from pfspark.mail.outlook import headers, parts, rtf
+from pfspark.mail.outlook import flags, headers, media_types, parts, pim, rtf
 from pfspark.mail.outlook.items import CONTENT_BYTES, ConversionError, Converted, Item, Tag, check_size
+from pfspark.mail.outlook.pim.classes import kind_of
 from pfspark.mail.outlook.properties import Properties, declare_utf8
 
-_MAIL = re.compile(r"(ipm)?$|(report|ipm\.(note|post|document|outlook\.recall|recall|conflict))(\.|$)", re.I)
-# These are sent as mail, but have fields that MIME cannot express.
-_REQUEST = re.compile(r"ipm\.(schedule\.meeting|taskrequest|sharing)(\.|$)", re.I)
-_MEDIA_TYPE = re.compile(r"(?!multipart/|message/)[\w.+-]{1,127}/[\w.+-]{1,127}", re.A)  # composite types forbid base64
+_MAIL = re.compile(
+    r"(ipm)?$|(report|ipm\.(note|post|document|outlook\.recall|recall|conflict|schedule\.meeting|taskrequest|sharing))(\.|$)",
+    re.I,
+)
+_NAMES = Tag.FILENAME, Tag.SHORT_FILENAME, Tag.DISPLAY_NAME
 _LINKED, _EMBEDDED = (2, 3, 4, 7), 5
 _MAX_DEPTH = LEVELS // 4
 _LISTED_PROBLEMS = 20
 _NAME_LENGTH = 100
 
 
-def is_mail(item: Item) -> bool:
-    """Return whether the item's message class is one that is converted."""
-    kind = Properties(item.get, []).text(Tag.MESSAGE_CLASS)
-    return bool(_MAIL.match(kind) or _REQUEST.match(kind))
+def is_user_item(item: Item) -> bool:
+    """Return whether an item is mail, a contact or the like, rather than possibly Outlook's own data."""
+    properties = Properties(item.get, [])
+    return _is_mail(properties) or kind_of(properties) is not None
+
+
+def _is_mail(properties: Properties) -> bool:
+    return bool(_MAIL.match(properties.text(Tag.MESSAGE_CLASS)))
 
 
 def convert(item: Item, position: int) -> Converted:
-    """Convert an item, or raise ConversionError if its basic properties cannot be read."""
+    """Convert an item of any class, or raise ConversionError if none of its properties can be read."""
     conversion = _Conversion()
     properties = Properties(item.get, conversion.problems)
-    label = f"item {properties.subject()[:_NAME_LENGTH]!r}"
-    if not is_mail(item):
-        kind = properties.text(Tag.MESSAGE_CLASS)[:_NAME_LENGTH]
-        return Converted(position, None, f"{label} is not mail (class {kind!r}); export it from Outlook separately")
     raw = conversion.message(item, properties, 0)
+    fields = properties.lenient()
+    label = f"item {headers.subject(fields)[:_NAME_LENGTH]!r}"
+    delivery = flags.delivery(fields, is_mail=_is_mail(fields))
     problems = list(dict.fromkeys(conversion.problems))
     if len(problems) > _LISTED_PROBLEMS:
         problems[_LISTED_PROBLEMS:] = [f"{len(problems) - _LISTED_PROBLEMS} more problems"]
-    return Converted(position, raw, f"{label}: {'; '.join(problems)}" if problems else None)
+    return Converted(position, raw, f"{label}: {'; '.join(problems)}" if problems else None, delivery)
+
+
+class _Part(NamedTuple):
+    entity: bytes
+    media_type: str
+    inline: bool = False
 
 
 class _Conversion:
@@ -53,18 +65,30 @@ class _Conversion:
     def message(self, item: Item, properties: Properties, depth: int) -> bytes:
         if depth > _MAX_DEPTH:
             raise ConversionError(f"messages are nested more than {_MAX_DEPTH} deep")
-        kind = properties.text(Tag.MESSAGE_CLASS)
-        if not _MAIL.match(kind):
-            self.problems.append(f"only the headers, body and attachments of class {kind[:_NAME_LENGTH]!r} were converted")
-        head = self._charge(headers.build(item, properties))
+        item.get(Tag.MESSAGE_FLAGS)  # fails only if no property can be read
+        fields = properties.lenient()
+        kind = fields.text(Tag.MESSAGE_CLASS)
+        head = self._charge(headers.build(item, fields))
+        added: list[bytes] = []
+        with self._optional("fields"):
+            added = [self._charge(entity) for entity in pim.entities(item, properties)]
         if ".smime" in kind.lower():
             with self._optional("S/MIME content"):
-                if entity := self._smime(item, properties):
-                    return head + entity
+                if entity := self._smime(item, fields):
+                    return head + parts.multipart("mixed", [entity, *added])
         bodies, html = self._bodies(properties)
-        related, attached = self._attachments(item, properties, html, depth)
+        attachments = self._attachments(item, properties, html, depth, has_fields=bool(added))
+        related = [part.entity for part in attachments if part.inline]
+        attached = [part for part in attachments if not part.inline]
         body = parts.multipart("related", [parts.multipart("alternative", bodies), *related])
-        return head + parts.multipart("mixed", [body, *attached])
+        if kind.lower().startswith("report.") or media_types.bare(headers.content_type(fields)) == "multipart/report":
+            # RFC 6522: the explanation, the report and optionally the returned message.
+            reports = [part for part in attached if part.media_type in media_types.REPORTS]
+            if len(reports) == 1 and len(attached) <= 2 and not added:
+                returned = [part.entity for part in attached if part is not reports[0]]
+                subtype = f"report; report-type={reports[0].media_type.removeprefix('message/')}"
+                return head + parts.multipart(subtype, [body, reports[0].entity, *returned])
+        return head + parts.multipart("mixed", [body, *added, *(part.entity for part in attached)])
 
     @contextmanager
     def _optional(self, part: str) -> Iterator[None]:
@@ -83,11 +107,13 @@ class _Conversion:
         if item.attachment_count() != 1:
             return None
         with item.attachment(0) as attachment:
-            media_type = properties.child(attachment.get).text(Tag.MIME_TYPE).lower()
+            declared = properties.child(attachment.get).text(Tag.MIME_TYPE)
+            media_type = media_types.bare(declared)
             if media_type.startswith("multipart/signed"):
                 return self._charge(attachment.content(self._bytes_left))
             if "pkcs7-mime" in media_type:
-                return parts.binary("application/pkcs7-mime; name=smime.p7m", self._charge(attachment.content(self._bytes_left)))
+                content = self._charge(attachment.content(self._bytes_left))
+                return parts.binary(media_types.of_smime(content, declared, headers.content_type(properties)), content)
         return None
 
     def _bodies(self, properties: Properties) -> tuple[list[bytes], str]:
@@ -95,7 +121,7 @@ class _Conversion:
         plain = html = ""
         bodies = []
         with self._optional("text body"):
-            plain = properties.text(Tag.BODY, Tag.REPORT_TEXT)
+            plain = properties.body()
         with self._optional("HTML body"):
             html = properties.html()
         with self._optional("RTF body"):
@@ -116,10 +142,9 @@ class _Conversion:
                 bodies.append(self._charge(parts.text("html", declare_utf8(html))))
         return bodies or [parts.text("plain", "")], html
 
-    def _attachments(self, item: Item, parent: Properties, html: str, depth: int) -> tuple[list[bytes], list[bytes]]:
-        """Return the attachments that the HTML body refers to, and the others."""
-        related: list[bytes] = []
-        attached: list[bytes] = []
+    def _attachments(self, item: Item, parent: Properties, html: str, depth: int, *, has_fields: bool) -> list[_Part]:
+        """Convert the attachments. With `has_fields`, those that the vCard or iCalendar entity represents are left out."""
+        converted: list[_Part] = []
         with self._optional("attachments"):
             for index in range(item.attachment_count()):
                 if not self._attachments_left:
@@ -127,27 +152,44 @@ class _Conversion:
                 self._attachments_left -= 1
                 with self._optional(f"attachment {index + 1}"), item.attachment(index) as attachment:
                     properties = parent.child(attachment.get)
-                    name = properties.text(Tag.FILENAME, Tag.SHORT_FILENAME, Tag.DISPLAY_NAME)
-                    content_id = properties.text(Tag.CONTENT_ID).strip("<>")
-                    inline = content_id and f"cid:{content_id}" in html
-                    head = self._charge(
-                        parts.disposition("inline" if inline else "attachment", name)
-                        + parts.header("Content-ID", content_id and f"<{content_id}>")
-                        + parts.header("Content-Location", properties.text(Tag.CONTENT_LOCATION))
-                    )
+                    if has_fields and pim.is_consumed(properties):
+                        continue
+                    name = properties.lenient().text(*_NAMES)
                     with self._optional(f"attachment {index + 1} ({name[:_NAME_LENGTH]!r})"):
-                        (related if inline else attached).append(head + self._entity(attachment, properties, depth))
-        return related, attached
+                        converted.append(self._attachment(attachment, properties, name, html, depth))
+        return converted
 
-    def _entity(self, attachment: Item, properties: Properties, depth: int) -> bytes:
+    def _attachment(self, attachment: Item, properties: Properties, name: str, html: str, depth: int) -> _Part:
+        fields = properties.lenient()
         method = properties.integer(Tag.ATTACHMENT_METHOD)
         if method in _LINKED:
             raise ConversionError("it is a link to a file that is stored elsewhere")
+        content_id, declared = fields.text(Tag.CONTENT_ID).strip("<>"), fields.text(Tag.MIME_TYPE)
+        inline = bool(content_id) and f"cid:{content_id}" in html
+        # Earlier releases left out a file with a damaged description. Without `filename`, it stays out of the fingerprint.
+        filename, type_name = (name, "") if method == _EMBEDDED or _is_described(properties) else ("", name)
+        head = self._charge(
+            parts.disposition("inline" if inline else "attachment", filename)
+            + parts.header("Content-ID", content_id and f"<{content_id}>")
+            + parts.header("Content-Location", fields.text(Tag.CONTENT_LOCATION))
+        )
         if method == _EMBEDDED:
             with attachment.embedded() as inner:
-                return parts.message(self.message(inner, properties.child(inner.get), depth + 1))
+                content = self.message(inner, properties.child(inner.get), depth + 1)
+            return _Part(head + parts.message(content), "message/rfc822", inline)
         content = self._charge(attachment.content(self._bytes_left))
-        media_type = properties.text(Tag.MIME_TYPE).partition(";")[0].strip().lower()
-        if media_type == "message/rfc822" and b"\0" not in content:
-            return parts.message(content)
-        return parts.binary(media_type if _MEDIA_TYPE.fullmatch(media_type) else "application/octet-stream", content)
+        if media_types.is_message(declared, content):
+            media_type = media_types.bare(declared)
+            return _Part(head + parts.message(content, media_type), media_type, inline)
+        media_type = media_types.of_file(declared)
+        return _Part(head + parts.binary(media_type + parts.parameter("name", type_name), content), media_type, inline)
+
+
+def _is_described(attachment: Properties) -> bool:
+    """Return whether an attachment's name and the other properties of its headers can be read."""
+    try:
+        for tags in _NAMES, (Tag.CONTENT_ID,), (Tag.CONTENT_LOCATION,), (Tag.MIME_TYPE,):
+            attachment.text(*tags)
+    except ConversionError:
+        return False
+    return True

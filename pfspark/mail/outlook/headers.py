@@ -2,68 +2,105 @@
 
 from __future__ import annotations
 
+import base64
 import re
 from email.utils import format_datetime
 
-from pfspark.mail.outlook.items import ConversionError, Item, Tag
+from pfspark.mail.mime import header_text
+from pfspark.mail.outlook.addresses import People, Person
+from pfspark.mail.outlook.items import Item, Tag
 from pfspark.mail.outlook.parts import header, words
+from pfspark.mail.outlook.pim.classes import Kind, kind_of
 from pfspark.mail.outlook.properties import Properties
 
-_FIELD = re.compile(r"^([!-9;-~]+):.*(?:\n[ \t].*)*", re.M)
-_SMTP_ADDRESS = re.compile(r'[^\s<>@,;:"()\\]+@[^\s<>@,;:"()\\]+')
+_FIELD = re.compile(r"^([!-9;-~]+):(.*(?:\n[ \t].*)*)", re.M)
 # These describe the original encoding of the body, which Outlook does not keep.
 _REPLACED = {"content-disposition", "content-length", "content-md5", "content-transfer-encoding", "content-type", "mime-version"}
 _RECIPIENT_TYPES = {2: "Cc", 3: "Bcc"}
+_SENSITIVITY = {1: "Personal", 2: "Private", 3: "Company-Confidential"}
+_TRUNCATED_SUBJECT = 250  # Exchange cuts a subject to 255 characters, including an ellipsis
+_INDEX_BYTES = 600  # per line, which may have 998 characters
 
 
 def build(item: Item, properties: Properties) -> bytes:
     """Return the transport headers, followed by synthesized headers for the fields that they lack."""
+    kept = [(name, value) for name, value in _stored(properties) if name.lower() not in _REPLACED]
+    subjects = [value for name, value in kept if name.lower() == "subject"]
+    if subjects and _is_edited(subjects[0], properties):
+        originals = [("X-Original-Subject", value) for value in subjects]
+        kept = originals + [(name, value) for name, value in kept if name.lower() != "subject"]
+    present = {name.lower() for name, _ in kept}
+    added = (header(name, value) for name, value in _synthesize(item, properties).items() if name.lower() not in present)
+    return "".join(f"{name}:{value}\n" for name, value in kept).encode() + b"".join(added)
+
+
+def content_type(properties: Properties) -> str:
+    """Return the Content-Type with which the message arrived, if it was stored."""
+    return next((value.strip() for name, value in _stored(properties) if name.lower() == "content-type"), "")
+
+
+def subject(properties: Properties) -> str:
+    """Return the subject that Outlook shows. That of a contact defaults to its name."""
+    is_contact = kind_of(properties) in (Kind.CONTACT, Kind.DISTRIBUTION_LIST)
+    return properties.subject() or (properties.text(Tag.DISPLAY_NAME) if is_contact else "")
+
+
+def _stored(properties: Properties) -> list[tuple[str, str]]:
     # Exchange 2003 puts a title line before the headers, and the headers of the MIME parts after an empty line.
     block = re.sub(r"\r\n?", "\n", properties.text(Tag.TRANSPORT_HEADERS)).replace("\0", "").lstrip().partition("\n\n")[0]
-    kept = [field for field in _FIELD.finditer(block) if field[1].lower() not in _REPLACED]
-    present = {field[1].lower() for field in kept}
-    added = (header(name, value) for name, value in _synthesize(item, properties).items() if name.lower() not in present)
-    return "".join(f"{field[0]}\n" for field in kept).encode() + b"".join(added)
+    return _FIELD.findall(block)
+
+
+def _is_edited(stored: str, properties: Properties) -> bool:
+    """Return whether the subject property differs from the header by more than Outlook loses when it stores a subject."""
+    if properties.get(Tag.SUBJECT) is None:
+        return False
+    text = properties.subject()
+    shown, original = "".join(text.split()), "".join((header_text(stored.encode()) or "").split())
+    if len(text) >= _TRUNCATED_SUBJECT:
+        shown = shown.removesuffix("...")
+        original = original[: len(shown)]
+    # An 8-bit string has a question mark for each character that its code page lacks.
+    return len(shown) != len(original) or any(
+        new != old and (new not in "?\ufffd" or old.isascii()) for new, old in zip(shown, original, strict=True)
+    )
 
 
 def _synthesize(item: Item, properties: Properties) -> dict[str, str]:
-    text = properties.text
-    author = _mailbox(text(Tag.AUTHOR_NAME), text(Tag.AUTHOR_SMTP_ADDRESS, Tag.AUTHOR_ADDRESS))
-    sender = _mailbox(text(Tag.SENDER_NAME), text(Tag.SENDER_SMTP_ADDRESS, Tag.SENDER_ADDRESS))
+    text, people = properties.text, People(item, properties)
+    author, sender = people.author().mailbox(), people.sender().mailbox()
     date = properties.time(Tag.SUBMIT_TIME) or properties.time(Tag.DELIVERY_TIME) or properties.time(Tag.CREATION_TIME)
+    index = properties.binary(Tag.CONVERSATION_INDEX)
     return {
         "From": author or sender,
         "Sender": sender if author and author != sender else "",
-        **_recipients(item, properties),
-        "Subject": words(properties.subject()),
+        "Reply-To": _mailboxes(people.reply_recipients()),
+        **_recipients(people, properties),
+        "Subject": words(subject(properties)),
         "Date": format_datetime(date) if date else "",
         "Message-ID": text(Tag.MESSAGE_ID),
         "In-Reply-To": text(Tag.IN_REPLY_TO),
         "References": text(Tag.REFERENCES),
+        "Thread-Topic": words(text(Tag.CONVERSATION_TOPIC)),
+        "Thread-Index": " ".join(
+            base64.b64encode(index[at : at + _INDEX_BYTES]).decode() for at in range(0, len(index), _INDEX_BYTES)
+        ),
         "Importance": {0: "low", 2: "high"}.get(properties.integer(Tag.IMPORTANCE, 1), ""),
+        "Sensitivity": _SENSITIVITY.get(properties.integer(Tag.SENSITIVITY), ""),
         "X-Outlook-Message-Class": words(text(Tag.MESSAGE_CLASS)),
         "MIME-Version": "1.0",
     }
 
 
-def _recipients(item: Item, properties: Properties) -> dict[str, str]:
-    fields: dict[str, list[str]] = {"To": [], "Cc": [], "Bcc": []}
-    try:
-        for recipient in map(properties.child, item.recipients()):
-            # The high bits are delivery flags. Type 0 is the originator.
-            if kind := recipient.integer(Tag.RECIPIENT_TYPE, 1) & 0xF:
-                mailbox = _mailbox(recipient.text(Tag.DISPLAY_NAME), recipient.text(Tag.SMTP_ADDRESS, Tag.ADDRESS))
-                fields[_RECIPIENT_TYPES.get(kind, "To")].append(mailbox)
-    except ConversionError as error:
-        properties.problems.append(f"recipients omitted: {error}")
+def _recipients(people: People, properties: Properties) -> dict[str, str]:
+    fields: dict[str, list[Person]] = {"To": [], "Cc": [], "Bcc": []}
+    for kind, person in people.recipients():
+        if kind:
+            fields[_RECIPIENT_TYPES.get(kind, "To")].append(person)
     for field, tag in ("To", Tag.DISPLAY_TO), ("Cc", Tag.DISPLAY_CC), ("Bcc", Tag.DISPLAY_BCC):
-        fields[field] = fields[field] or [_mailbox(name.strip(), "") for name in properties.text(tag).split(";")]
-    return {field: ", ".join(filter(None, mailboxes)) for field, mailboxes in fields.items()}
+        fields[field] = fields[field] or [Person(name.strip()) for name in properties.text(tag).split(";")]
+    return {field: _mailboxes(listed) for field, listed in fields.items()}
 
 
-def _mailbox(name: str, address: str) -> str:
-    """Format a mailbox. An Exchange address or a bare name is escaped and given a reserved domain, to be valid syntax."""
-    address = address or name
-    if address and not _SMTP_ADDRESS.fullmatch(address):
-        address = re.sub(rb"[^\w/=-]", lambda match: b"+%02X" % match[0][0], address.encode()).decode() + "@outlook.invalid"
-    return f"{words(name, quoted=True)} <{address}>" if name and name != address else address
+def _mailboxes(people: list[Person]) -> str:
+    return ", ".join(filter(None, map(Person.mailbox, people)))

@@ -157,5 +157,13 @@ class Node(Handle):
         return buffer.raw
 
     def embedded(self) -> AbstractContextManager[Node]:
-        """Open the message in this attachment."""
-        return self.open("attachment_get_item")
+        """Open the message in this attachment.
+
+        Its ID is unique only within the attachment, but libpff returns any item of the file that has the same one. Only the
+        right message becomes a child of the attachment.
+        """
+        if not self.number("item_get_number_of_sub_items"):
+            with self.open("attachment_get_item"):
+                if not self.number("item_get_number_of_sub_items"):
+                    raise ConversionError("the attached item has the ID of another item in the file; save it from Outlook")
+        return self.open("item_get_sub_item", 0)

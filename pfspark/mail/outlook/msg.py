@@ -147,8 +147,14 @@ class _Storage:
         return [self._names.key(tag) for tag in sorted({*self._table, *self._stream_types})]
 
     def recipients(self) -> Iterator[Lookup]:
+        damage = None
         for name in self._streams.starting_with("__recip_version1.0_#"):
-            yield self._child(name, _CHILD_HEADER).get
+            try:
+                yield self._child(name, _CHILD_HEADER).get
+            except ConversionError as error:
+                damage = error
+        if damage:  # raised last, so that the other recipients are kept
+            raise damage
 
     def attachment_count(self) -> int:
         return max(len(self._attachments), self._declared_attachments)

@@ -31,13 +31,18 @@ def words(text: str, *, quoted: bool = False) -> str:
 
 def disposition(kind: str, filename: str) -> bytes:
     """Return a Content-Disposition header."""
-    if not filename:
-        return header("Content-Disposition", kind)
-    if filename.isascii() and len(filename) <= 60:
-        return header("Content-Disposition", f"{kind}; filename={words(filename, quoted=True)}")
-    sections = [quote(filename[start : start + 60], safe="") for start in range(0, len(filename), 60)]
+    return header("Content-Disposition", kind + parameter("filename", filename))
+
+
+def parameter(name: str, value: str) -> str:
+    """Return a parameter to append to a header, or nothing for an empty value."""
+    if not value:
+        return ""
+    if value.isascii() and len(value) <= 60:
+        return f"; {name}={words(value, quoted=True)}"
+    sections = [quote(value[start : start + 60], safe="") for start in range(0, len(value), 60)]
     sections[0] = f"utf-8''{sections[0]}"
-    return header("Content-Disposition", "; ".join([kind, *(f"filename*{n}*={text}" for n, text in enumerate(sections))]))
+    return "".join(f"; {name}*{n}*={text}" for n, text in enumerate(sections))
 
 
 def text(subtype: str, content: str) -> bytes:
@@ -50,12 +55,13 @@ def text(subtype: str, content: str) -> bytes:
 
 def binary(media_type: str, content: bytes) -> bytes:
     """Return a base64 entity."""
-    return f"Content-Type: {media_type}\nContent-Transfer-Encoding: base64\n\n".encode() + base64.encodebytes(content)
+    return header("Content-Type", media_type) + b"Content-Transfer-Encoding: base64\n\n" + base64.encodebytes(content)
 
 
-def message(content: bytes) -> bytes:
-    """Return an entity that contains a message."""
-    return b"Content-Type: message/rfc822\nContent-Transfer-Encoding: 8bit\n\n" + content
+def message(content: bytes, media_type: str = "message/rfc822") -> bytes:
+    """Return an entity that contains a message or a report."""
+    encoding = "7bit" if media_type != "message/rfc822" and content.isascii() else "8bit"
+    return f"Content-Type: {media_type}\nContent-Transfer-Encoding: {encoding}\n\n".encode() + content
 
 
 def multipart(subtype: str, entities: Sequence[bytes]) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import re
 import struct
 from dataclasses import dataclass
@@ -9,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 import webencodings
 
-from pfspark.mail.outlook.code_pages import UTF8, ansi_page, decode
+from pfspark.mail.outlook.code_pages import DOUBLE_BYTE, HTML_CODECS, UTF8, ansi_page, codec, decode, decode_body
 from pfspark.mail.outlook.items import (
     BINARY,
     CURRENCY,
@@ -21,6 +22,7 @@ from pfspark.mail.outlook.items import (
     LONG,
     SHORT,
     UNICODE,
+    ConversionError,
     Key,
     Lookup,
     Tag,
@@ -39,6 +41,18 @@ def declare_utf8(html: str) -> str:
     return _META_CHARSET.sub(r"\1utf-8", html)
 
 
+def _declared_codec(html: bytes) -> str | None:
+    if html.startswith(codecs.BOM_UTF8):
+        return "utf-8-sig"
+    declared = _META_CHARSET.search(html[:4096].decode("latin-1"))
+    encoding = declared and webencodings.lookup(declared[2])
+    # A declaration that can be read as ASCII is not in UTF-16.
+    if not encoding or encoding.name.startswith(("utf-16", "replacement", "x-user-defined")):
+        return None
+    name: str = HTML_CODECS.get(encoding.name, encoding.codec_info.name)
+    return name
+
+
 def _integer(value: Value) -> int:
     return int.from_bytes(value.data[: FIXED_SIZES.get(value.type, 4)], "little")
 
@@ -54,6 +68,19 @@ class Properties:
     def child(self, get: Lookup) -> Properties:
         """Return the properties of a recipient, attachment or embedded message."""
         return Properties(get, self.problems, self)
+
+    def lenient(self) -> Properties:
+        """Return a view in which a property that cannot be read is reported and counts as not set."""
+
+        def get(key: Key) -> Value | None:
+            try:
+                return self.get(key)
+            except ConversionError as error:
+                name = key if isinstance(key, int) else key.name
+                self.problems.append(f"property {f'0x{name:04X}' if isinstance(name, int) else repr(name)} omitted: {error}")
+                return None
+
+        return Properties(get, self.problems, self.parent)
 
     def binary(self, key: Key) -> bytes:
         """Return a property's bytes, which are empty if it is not set."""
@@ -92,35 +119,50 @@ class Properties:
 
     def text(self, *keys: Key) -> str:
         """Return the first of these string properties that is not empty."""
-        return next(filter(None, map(self._decode, filter(None, map(self.get, keys)))), "")
+        return next(filter(None, map(self.decode, filter(None, map(self.get, keys)))), "")
 
     def texts(self, key: Key) -> list[str]:
         """Return the values of a multi-valued string property."""
-        return [self._decode(value) for value in self._elements(key)]
+        return [self.decode(value) for value in self._elements(key)]
 
     def subject(self) -> str:
         """Return the subject without the two characters in which a PST file stores the length of its prefix."""
         text = self.text(Tag.SUBJECT)
         return text[2:] if text.startswith("\x01") else text
 
+    def body(self) -> str:
+        """Return the plain text body."""
+        return self._body_text(Tag.BODY) or self._body_text(Tag.REPORT_TEXT)
+
     def html(self) -> str:
         """Return the HTML body. In binary form it uses the Internet code page, unlike string properties."""
         value = self.get(Tag.HTML)
         if value is None or value.type != BINARY:
-            return self.text(Tag.HTML)
+            return self._body_text(Tag.HTML)
         page = self.integer(Tag.INTERNET_CODE_PAGE)
-        declared = _META_CHARSET.search(value.data[:4096].decode("latin-1"))
-        if not page and declared and (encoding := webencodings.lookup(declared[2])):
-            text: str = webencodings.decode(value.data, encoding)[0]
-            if "\ufffd" not in text and "<" in text:
-                return text.rstrip("\0")
-        return decode(value.data, (page, UTF8, *self._pages()), self.problems).rstrip("\0")
+        declared = (codec(page) if page else None) or _declared_codec(value.data)
+        if page == _UTF16 and len(value.data) % 2 and b"\0" not in value.data[:-1]:
+            declared = None
+        if page and not codec(page) and not declared and not value.data.isascii():
+            self.problems.append(f"the HTML body has the unknown code page {page}, so some characters may be wrong")
+        return decode_body(value.data, declared, self._pages(), self.problems).rstrip("\0")
+
+    def _body_text(self, tag: Tag) -> str:
+        value = self.get(tag)
+        if value is None:
+            return ""
+        pages = self._pages()
+        # A double-byte page can consume ASCII letters, so choosing UTF-8 instead would change the item's fingerprint.
+        if value.type == UNICODE or pages[0] != UTF8 or pages[-1] in DOUBLE_BYTE or len(pages) == 1:
+            return self.decode(value)
+        return decode_body(value.data, None, pages, self.problems).rstrip("\0")
 
     def _elements(self, key: Key) -> list[Value]:
         value = self.get(key)
         return value.elements() if value else []
 
-    def _decode(self, value: Value) -> str:
+    def decode(self, value: Value) -> str:
+        """Decode a string with this item's code page."""
         return decode(value.data, (_UTF16,) if value.type == UNICODE else self._pages(), self.problems).rstrip("\0")
 
     def _pages(self) -> tuple[int, ...]:

@@ -10,7 +10,7 @@ from functools import lru_cache
 
 from pfspark.errors import MailError
 from pfspark.mail.outlook.checksums import has_wrong_checksum
-from pfspark.mail.outlook.conversion import convert, is_mail
+from pfspark.mail.outlook.conversion import convert, is_user_item
 from pfspark.mail.outlook.items import ConversionError, Converted, Tag
 from pfspark.mail.outlook.libpff import DAMAGED, File, Handle, Node
 from pfspark.mail.outlook.properties import Properties
@@ -104,7 +104,7 @@ class Archive:
         self._visited.add(identifier)
         if identifier == self._top:
             path, visible = (), True
-        if visible or _may_contain_mail(node):
+        if visible or _may_contain_user_items(node):
             self._add(path).identifiers.append(identifier)
         for index in range(node.number("folder_get_number_of_sub_folders")):
             problems: list[str] = []
@@ -135,12 +135,12 @@ def _messages(folder: Handle) -> Iterator[AbstractContextManager[Node]]:
         yield folder.open("folder_get_sub_message", index)
 
 
-def _may_contain_mail(folder: Node) -> bool:
-    """Return whether a hidden folder may contain mail, as Recoverable Items does, rather than only Outlook's own data."""
+def _may_contain_user_items(folder: Node) -> bool:
+    """Return whether a hidden folder may contain users' items, as Recoverable Items does, rather than only Outlook's own data."""
     try:
         for message in _messages(folder):
             with message as item:
-                if is_mail(item):
+                if is_user_item(item):
                     return True
     except ConversionError:
         return True  # reading the folder reports the damage

@@ -1,6 +1,6 @@
 """Decompress RTF bodies (MS-OXRTFCP) and extract their text or encapsulated HTML (MS-OXRTFEX).
 
-This is not left to a library because the output is part of a message's identity and must not change with an upgrade.
+This is not left to a library because the output is part of an item's fingerprint and must not change with an upgrade.
 """
 
 from __future__ import annotations
