@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from pfspark.errors import MailError, UsageError
 from pfspark.mail import outlook
-from pfspark.mail.detection import AS_FILES, UnknownFormatError, detect
+from pfspark.mail.detection import AS_FILES, EMPTY, UnknownFormatError, detect, has_mailbox_name
 from pfspark.mail.files import Kind, Source
 from pfspark.mail.folder_names import ALIAS_FILE, decode_imap, from_file_name, from_maildir_name
 
@@ -37,6 +37,9 @@ _APPLE_BUNDLE = re.compile(r"(.+)\.(?:imap)?mbox", re.I | re.S)
 _APPLE_STORAGE = re.compile(r"Data|Messages|\d|[0-9A-F]{8}(-[0-9A-F]{4}){3}-[0-9A-F]{12}")
 _SUBFOLDERS = re.compile(r"(.+)\.sbd|\.(.+)\.directory", re.S)
 _MAILBOX_SUFFIX = re.compile(r"(?<=.)(\.(mbox|mbx|mbs|txt|pst|ost))?(\.gz)?\Z", re.I)
+# The indexes and subfolder directories that Thunderbird, Evolution, KMail and Dovecot keep beside a mailbox.
+_MAILBOX_COMPANIONS = ("{}.msf", "{}.sbd", "{}.cmeta", "{}.ev-summary", ".{}.index", ".{}.directory", ".imap/{}")
+_STANDARD_MAILBOX = re.compile(r"inbox|outbox|drafts|sent([ -](mail|items|messages))?|trash|junk|spam|unsent messages", re.I)
 # Windows forbids colons in file names, so Maildir tools use other separators there.
 _TRASHED = re.compile(r"[:;!\uf022\uf03a]2,[A-Za-z]*T[A-Za-z]*(\.eml|\.gz)?\Z")
 
@@ -114,7 +117,12 @@ def _search(path: str) -> _Search:
         if stat.S_ISDIR(mode):
             search.walk(path)
         elif stat.S_ISREG(mode):
-            search.add(detect(path), ())
+            source = detect(path, is_mailbox=_has_companion(path))
+            # A mail spool has no suffix, and is empty when there is no mail.
+            if source.size or source.kind != Kind.MBOX or not os.path.splitext(path)[1] or _is_mailbox(path):
+                search.add(source, ())
+            else:
+                search.unreadable.append((path, EMPTY))
         else:
             raise MailError(f"Path {path!r} is {_LINK if stat.S_ISLNK(mode) else 'not a regular file'}. {EXPECTED}")
     except UnknownFormatError as error:
@@ -180,14 +188,23 @@ class _Search:
         elif _is_maildir(directory.path):
             directory = directory._replace(role=_Role.IMAP_NAMES)
             nested = self._visit_maildir(directory, [children.pop(name) for name in ("cur", "new", "tmp") if name in children])
-        problems = len(self.unreadable)
+        problems, first, is_new = len(self.unreadable), len(self.sources), directory.folder not in self.folders
         for entry in files.values():
             self._visit_file(directory, entry, files)
+        if is_new and directory.folder:
+            self._reject_empty_messages(directory.folder, first)
         # A directory of other documents is not a mail folder, but an empty one is.
         is_mail_folder = not children and len(self.unreadable) == problems and not directory.hidden
         if is_mail_folder and directory.folder and directory.role not in (_Role.CLIENT_DATA, _Role.ATTACHMENTS):
             self.folders.add(directory.folder)
         return nested + [_subdirectory(directory, entry) for entry in children.values()]
+
+    def _reject_empty_messages(self, folder: Folder, first: int) -> None:
+        """List the sources from index `first` on if all are empty messages, which would otherwise create the folder."""
+        if all(source.kind == Kind.EML and not source.size for source in self.sources[first:]):
+            self.unreadable += [(source.path, "not a mail file: it is empty") for source in self.sources[first:]]
+            del self.sources[first:]
+            self.folders.discard(folder)
 
     def _visit_maildir(self, directory: _Directory, parts: list[os.DirEntry[str]]) -> list[_Directory]:
         self.folders.add(directory.folder)
@@ -231,7 +248,7 @@ class _Search:
             self.unreadable.append((entry.path, _LINK if entry.is_symlink() else "not a regular file"))
             return None
         try:
-            source = detect(entry.path, is_message=is_message and not is_unusual)
+            source = detect(entry.path, is_message=is_message and not is_unusual, is_mailbox=has_index)
         except OSError as error:
             self.unreadable.append((entry.path, f"unreadable: {error.strerror}"))
             return None
@@ -240,9 +257,9 @@ class _Search:
         else:
             if source.size or has_index:
                 return source
-            if not is_unusual and (is_message or os.path.splitext(entry.name)[1].lower() in ("", ".mbox", ".mbx")):
+            if not is_unusual and (is_message or _is_mailbox(entry.path)):
                 return source
-            reason = f"not a mail file: it is empty. {AS_FILES}"
+            reason = EMPTY
         if is_index:
             self.ignored.append(entry.path)
         else:
@@ -265,6 +282,16 @@ class _Search:
 def _entries(path: str) -> list[os.DirEntry[str]]:
     with os.scandir(path) as entries:
         return sorted(entries, key=lambda entry: os.fsencode(entry.name))
+
+
+def _is_mailbox(path: str) -> bool:
+    """Return whether the name or the neighbors of a file show that it is an mbox. An empty file has no other evidence."""
+    return has_mailbox_name(path) or bool(_STANDARD_MAILBOX.fullmatch(os.path.basename(path))) or _has_companion(path)
+
+
+def _has_companion(path: str) -> bool:
+    directory, name = os.path.split(path)
+    return any(os.path.lexists(os.path.join(directory, companion.format(name))) for companion in _MAILBOX_COMPANIONS)
 
 
 def _is_maildir(path: str) -> bool:
