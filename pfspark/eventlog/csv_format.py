@@ -13,8 +13,8 @@ from pfspark.eventlog.records import Record, field_name
 
 # Column titles are localized or absent, so the standard layouts are also recognized by their values.
 _LAYOUTS = (
-    ["date", "time", "source", "unused", "unused", "id", "unused", "computer", "description"],  # up to Windows Server 2003
-    ["unused", "date", "source", "id", "unused", "description"],  # Windows Server 2008 and later
+    ["date", "time", "source", "level", "category", "id", "unused", "computer", "description"],  # up to Windows Server 2003
+    ["level", "date", "source", "id", "category", "description"],  # Windows Server 2008 and later
 )
 _PREAMBLE = re.compile(r'"?(?:#TYPE |sep=)', re.IGNORECASE)
 _SNIFFED_LINES = 10

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import accumulate
 from typing import Any
@@ -55,6 +56,7 @@ _NAME_TO_FIRST_TIME = _pattern(rf"{_ITEM_NAME}(?P<name>(?:(?!\s{_ENTRY})[\s\S])*
 _FIELD_START = _pattern(rf"[, ]*(?:{_LABEL}|{_ENTRY}|{_REF},|{_ROOT}|\{{0\}}|--- :)")
 _LINE_END = _pattern(rf"\n|\Z|,? \({_REF}\) {_ROOT}")
 _FIELD_END = _pattern(rf"\n|\Z|,?\s(?:{_LABEL}|{_ENTRY})")
+_NEXT_FIELD = _pattern(rf"\b(?:{_LABEL}|\d++\)~FID:)")
 _GAP = _pattern(r"[\s,.]*")
 _BEFORE_PATH = _pattern(rf"~(?={_ROOT})")
 _SERVER_NAME = _pattern(r"~/(?:[^\n]*\n){0,4}?[^\n]*?M~D~B\b")
@@ -84,7 +86,7 @@ class Description:
         # A name may end in a space, so trailing spaces count as padding only if most lines have them.
         self._padded = 2 * sum(text.endswith((" ", "\t")) for _, text in lines) > sum(bool(text) for _, text in lines)
         self._position = 0
-        self._opened = self._incoming = self._flattened = False
+        self._opened = self._incoming = self._flattened = self._lenient = False
         self._values: dict[str, Any] = {}
         self._subjects: list[tuple[str, str]] = []
         self._folders: list[FolderEntry] = []
@@ -103,6 +105,18 @@ class Description:
             if not recognized:
                 self.unrecognized.append((number, self._rest()))
         return self._events() if self._opened else []
+
+    def extract(self, number: int) -> Event:
+        """Return an event with the valid fields that occur anywhere in free text, and the first folder that it names."""
+        self._flattened, self._lenient = len(self._lines) == 1, True
+        while label := _NEXT_FIELD.search(self._text, self._position):
+            self._position = label.start()
+            with suppress(CnSetError, ValueError):  # The value remains visible in the description.
+                self._field()
+            self._position = max(self._position, label.end())
+        id, path = [*self._subjects, *((folder.id, folder.path) for folder in self._folders), ("", "")][0]
+        event = Event(number, id=id, folder=path, **self._values)
+        return replace(event, type=event.type.rstrip(".") if event.type.startswith("0x") else "")
 
     def _events(self) -> list[Event]:
         number = self._values.pop("event", 0)
@@ -222,6 +236,8 @@ class Description:
             return HIERARCHY
         replid, counter = (int(digits, 16) for digits in text.split("-"))
         if replid not in self._origins:
+            if self._lenient:
+                return ""
             known = ", ".join(f"{each:X}" for each in sorted(map(int, self._origins))) or "none"
             raise ValueError(f"Unknown REPLID {replid:X} in {text!r}. Map it with --replid. Known REPLIDs: {known}")
         if not 1 <= counter <= cntext.MAX_CN:

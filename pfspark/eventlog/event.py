@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import asdict, dataclass
 from datetime import datetime
+from enum import StrEnum
 from typing import Any
 
 from pfspark.model.constants import HIERARCHY, MessageType
@@ -44,12 +45,25 @@ They differ between Exchange versions (F63): 3016, 3020, 3026, 3029 and 3031 are
 HIERARCHY_EVENT_IDS = {3016: 3014, 3026: 3024}
 """The separate event IDs of backfill requests for the hierarchy, by the ID for content (KB 10042)."""
 LAST_OUTGOING = 3021
+ROUTINE_IDS = {*INCOMING.values(), *OUTGOING.values(), *HIERARCHY_EVENT_IDS.values(), REMOVED, 3030}
+"""The IDs of the events that have a fixed description. Exchange 2003 and later log incoming content as 3030."""
+INCOMING_ERROR = 3089
+"""The event ID for a failure to process an incoming message (Q177673)."""
 
 ROOT_NAME = "IPM_SUBTREE"
 EMPTY_SET = "{0}"
 MDB = "MICROSOFT PUBLIC MDB"
 ISSUED = "An outgoing replication message was issued."
 PROCESSED = "An incoming replication message was processed."
+
+
+class Level(StrEnum):
+    """The level at which Exchange logged a replication error or warning."""
+
+    ERROR = "error"
+    WARNING = "warning"
+    INFORMATION = "information"
+    UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True)
@@ -111,10 +125,19 @@ class Event:
     deleted: tuple[DeletionEntry, ...] = ()
     server: str = ""
     """The sender or, for an outgoing backfill request, the requested source."""
+    level: str = ""
+    """A `Level` for an error or warning. This field and the following ones are empty for all other events."""
+    category: str = ""
+    error_code: str = ""
+    """The code as logged, such as `0x80040115` or `1129`."""
+    description: str = ""
+    """The whole description, without blank lines and indentation."""
 
     @property
     def incoming(self) -> bool:
         """Whether the recipient of the message logged this event."""
+        if self.level:
+            return self.event == INCOMING_ERROR or bool(re.search(r"(?i)incoming\s+replication", self.description))
         return self.event > LAST_OUTGOING
 
     @property

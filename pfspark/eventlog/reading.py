@@ -12,14 +12,14 @@ from pfspark.eventlog.csv_format import csv_records
 from pfspark.eventlog.dates import DateParser, proven_orders
 from pfspark.eventlog.decoding import EXPORT_HINT
 from pfspark.eventlog.description import ITEM_TIME, OPENING, Description, parse_count
-from pfspark.eventlog.event import HIERARCHY_EVENT_IDS, INCOMING, OUTGOING, REMOVED, Event
+from pfspark.eventlog.event import ROUTINE_IDS, Event
 from pfspark.eventlog.powershell_format import powershell_records
+from pfspark.eventlog.problems import problem_id, read_problem
 from pfspark.eventlog.records import Line, Record
 from pfspark.eventlog.text_format import text_records
 from pfspark.eventlog.xml_format import xml_records
 
-# Exchange 2003 and later log incoming content as 3030.
-_REPLICATION_IDS = {str(id) for id in (*INCOMING.values(), *OUTGOING.values(), *HIERARCHY_EVENT_IDS.values(), REMOVED, 3030)}
+_REPLICATION_IDS = {str(id) for id in ROUTINE_IDS}
 _LISTED_LINES = 5
 
 
@@ -28,7 +28,7 @@ class ParsedLog:
     """The result of reading a log.
 
     Attributes:
-        events: The replication events, in file order.
+        events: The replication events, in file order. Errors and warnings are those with a `level`.
         unrelated: The first line of each record that is not a replication event.
         unreadable: The first line of each replication record whose description is missing or not recognized.
         undated: The first line of each event whose date and time are incomplete or in an unknown format.
@@ -58,7 +58,7 @@ class ParsedLog:
 
 
 def read(text: str, origins: Mapping[str | int, str]) -> Iterator[Event]:
-    r"""Yield the replication events of a log. Use `parse` to also learn what was skipped or assumed.
+    r"""Yield the replication events and errors of a log. Use `parse` to also learn what was skipped or assumed.
 
     >>> [event] = read("Outgoing message type 0x20\nFolders: (2-1A) IPM_SUBTREE\\Sales", {2: "PFS1"})
     >>> event.event, event.type, event.id, event.folder
@@ -94,7 +94,7 @@ def parse(text: str, origins: Mapping[str | int, str], *, day_first: bool | None
     log = ParsedLog()
     for record in records:
         try:
-            _add(log, record, Description(record.body, table, item_dates), header_dates)
+            _add(log, record, Description(record.body, table, item_dates), header_dates, table)
         except ValueError as error:
             raise EventLogError(f"line {record.line} of the log: {error}") from error
     if not log.events and log.unreadable:
@@ -106,12 +106,20 @@ def parse(text: str, origins: Mapping[str | int, str], *, day_first: bool | None
     return log
 
 
-def _add(log: ParsedLog, record: Record, description: Description, dates: DateParser) -> None:
+def _add(log: ParsedLog, record: Record, description: Description, dates: DateParser, origins: Mapping[str | int, str]) -> None:
+    store = record.header.get("computer", "")
     if events := description.parse():
         number, at = parse_count(record.event_id), dates.parse(record.timestamp)
-        store = record.header.get("computer", "")
         log.events.extend(replace(event, event=number or event.event, at=at, store=store) for event in events)
         log.unrecognized.extend(description.unrecognized)
+        if record.timestamp and at is None:
+            log.undated.append(record.line)
+    elif number := problem_id(record):
+        try:
+            at = dates.parse(record.timestamp)
+        except ValueError:  # An error is worth showing without its time.
+            at = None
+        log.events.append(replace(read_problem(record, number, origins), at=at, store=store))
         if record.timestamp and at is None:
             log.undated.append(record.line)
     elif record.event_id.isdigit():

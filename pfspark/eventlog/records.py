@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 
+from pfspark.eventlog.event import Level
+
 Line = tuple[int, str]
 """A line number and the text of that line."""
 
@@ -17,10 +19,18 @@ _ALIASES = {
     "computer": "computer computername machinename",
     "source": "source src eventsource sourcename providername quelle ereignisquelle",
     "description": "description message beschreibung",
-    "unused": "logname eventtype type level category eventcategory task taskcategory opcode keyword keywords user username "
-    "protokollname ereignistyp ereigniskategorie aufgabenkategorie ebene schlüsselwörter benutzer",
+    "level": "eventtype type level leveldisplayname entrytype ereignistyp typ ebene",
+    "category": "category eventcategory task taskcategory taskdisplayname ereigniskategorie aufgabenkategorie kategorie",
+    "unused": "logname opcode keyword keywords user username protokollname schlüsselwörter benutzer",
 }
 _FIELDS = {alias: name for name, aliases in _ALIASES.items() for alias in aliases.split()}
+# CSV exports of any language are read by position. XML and PowerShell give the level as a number.
+_LEVELS = {
+    Level.ERROR: re.compile(r"[12]$|err|[ck]riti|fehler|fout|ошибка|エラー|错误", re.IGNORECASE),
+    Level.WARNING: re.compile(r"3$|warn|a[dv]?vert|avviso|aviso|waarsch|предупр|警告", re.IGNORECASE),
+    Level.INFORMATION: re.compile(r"[45]$|info|succ|verbose|сведения|уведомл|情報|信息", re.IGNORECASE),
+}
+_NO_CATEGORY = re.compile(r"\(?\d*\)?|None|N/A|Keine", re.IGNORECASE)
 # Windows puts direction marks into formatted dates.
 _INVISIBLE = str.maketrans("", "", "\u200e\u200f")
 
@@ -37,13 +47,22 @@ class Record:
     line: int
     header: dict[str, str] = field(default_factory=dict)
     body: list[Line] = field(default_factory=list)
+    data: list[str] = field(default_factory=list)
+    """The values that Windows inserts into the description, which an XML export has even if it lacks the description."""
 
     def set(self, name: str, value: str, line: int) -> None:
         """Store a field whose value starts at `line`."""
         if name == "description":
             self.body.extend(enumerate(value.split("\n"), line))
-        else:
-            self.header[name] = " ".join(value.translate(_INVISIBLE).split())
+            return
+        value = " ".join(value.translate(_INVISIBLE).split())
+        if name == "data":
+            self.data.extend([value] if value else [])
+        elif name == "level":
+            if level := next((level for level, pattern in _LEVELS.items() if pattern.match(value)), None):
+                self.header[name] = level.value
+        elif name != "category" or not _NO_CATEGORY.fullmatch(value):
+            self.header[name] = value
 
     @property
     def timestamp(self) -> str:

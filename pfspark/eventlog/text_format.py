@@ -3,23 +3,30 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from pfspark.eventlog.description import OPENING
+from pfspark.eventlog.problems import id_by_wording, problem_id
 from pfspark.eventlog.records import Line, Record, field_name
 
 _SEPARATOR = re.compile(r"Event\[\d+\]:?\s*$", re.IGNORECASE)
 _LABELLED = re.compile(r"([^\W\d][\w -]{0,30})[:\t](.*)")
 _FIRST_LABEL = re.compile(r"Log Name|Event Type|Event ID", re.IGNORECASE)
-_LEVEL = re.compile(r"\s*(?:Info|Warn|Err|Succ|Fail)", re.IGNORECASE)
+_LEVEL = re.compile(r"\s*(?:Info|Warn|Err|Succ|Fail|Fehl)", re.IGNORECASE)
+_HEADER_LINES = 15
 
 
 def text_records(text: str) -> Iterator[Record]:
     """Yield the records of a text. A description without a header is also a record."""
     record, first_label, in_body, opened = Record(1), "", False, False
-    for number, line in _content_lines(text):
+    lines = list(_content_lines(text))
+    for index, (number, line) in enumerate(lines):
         label, name, value = _header(line)
-        separator, opening = bool(_SEPARATOR.match(line)), bool(OPENING.match(value))
+        # The description of an error is free text, in which a line can look like a header field.
+        if in_body and name and problem_id(record) and not _starts_record(lines[index : index + _HEADER_LINES], first_label):
+            label, name, value = "", None, line
+        separator = bool(_SEPARATOR.match(line))
+        opening = bool(OPENING.match(value) or ((opened or not record.body) and id_by_wording(value)))
         repeated = label == first_label and _FIRST_LABEL.match(label)
         if separator or repeated or (in_body and name) or (opening and in_body and (opened or record.body)):
             yield record
@@ -34,13 +41,26 @@ def text_records(text: str) -> Iterator[Record]:
     yield record
 
 
+def _starts_record(lines: Sequence[Line], first_label: str) -> bool:
+    """Return whether the first of these lines begins a header, given the label that began the previous one."""
+    for index, (_, line) in enumerate(lines):
+        label, name, _ = _header(line)
+        if _SEPARATOR.match(line) or (name and (label == first_label or _FIRST_LABEL.match(label))):
+            return index == 0 or (label != first_label and name == "id")
+        if name == "id" or (name == "description" and label != "message") or OPENING.match(line) or id_by_wording(line):
+            return index > 0 or name == "id"
+        if not _LABELLED.match(line):
+            break
+    return False
+
+
 def _header(line: str) -> tuple[str, str | None, str]:
     """Return the label, field name and value of a header line. For any other line, the value is the whole line."""
     if match := _LABELLED.match(line):
         label = match[1].strip().lower()
         name = field_name(label)
         # Descriptions have a "Type:" too, and "ID:" is the end of a wrapped "Message ID:".
-        if name and label != "id" and (label != "type" or _LEVEL.match(match[2])):
+        if name and label != "id" and (label not in ("type", "typ") or _LEVEL.match(match[2])):
             return label, name, match[2].lstrip()
     return "", None, line
 

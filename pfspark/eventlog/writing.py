@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from pfspark import cntext
-from pfspark.eventlog.event import EMPTY_SET, ISSUED, MDB, PROCESSED, REPLICA_EVENTS, Event, one_line, to_log_path
+from pfspark.eventlog.event import EMPTY_SET, ISSUED, MDB, PROCESSED, REPLICA_EVENTS, Event, Level, one_line, to_log_path
 from pfspark.model.constants import HIERARCHY, MessageType
 
 
@@ -16,11 +16,12 @@ def write(event: Event, replids: Mapping[str, int], org: str = "") -> str:
 
     `replids` maps each origin to its REPLID. A missing origin raises KeyError.
     """
-    category = "Incoming Messages" if event.incoming else "DS Updates" if event.event in REPLICA_EVENTS else "Outgoing Messages"
+    routine = "Incoming Messages" if event.incoming else "DS Updates" if event.event in REPLICA_EVENTS else "Outgoing Messages"
+    category = event.category if event.level else f"Replication {routine}"
     head = [
-        "Event Type: Information",
+        f"Event Type: {(event.level or Level.INFORMATION).capitalize()}",
         "Event Source: MSExchangeIS Public Store",
-        f"Event Category: Replication {category}",
+        *([f"Event Category: {category}"] if category else []),
         f"Event ID: {event.event}",
         *([f"Date: {_date(event.at)}", f"Time: {_time(event.at)}"] if event.at else []),
         *([f"Computer: {event.store}"] if event.store else []),
@@ -66,6 +67,9 @@ class _Formatter:
 
 
 def _description(event: Event, formatter: _Formatter) -> Iterator[str]:
+    if event.level:
+        yield from [event.description] if event.description else []
+        return
     if event.event in REPLICA_EVENTS:
         yield f"A replica of public folder ({formatter.id(event.id)}) {REPLICA_EVENTS[event.event]}."
         return

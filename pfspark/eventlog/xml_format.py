@@ -12,7 +12,10 @@ from pfspark.eventlog.records import Record
 _START = re.compile(r"\s*<(?:[?!]|(?:\w+:)?Events?\b)", re.IGNORECASE)
 # Windows writes control characters of event data verbatim, although XML forbids them.
 _REMOVED = re.compile(r"<\?xml\s[^<>]*>|[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]", re.IGNORECASE)
-_ELEMENTS = {("system", "eventid"): "id", ("system", "computer"): "computer", ("renderinginfo", "message"): "description"}
+_ELEMENTS = {
+    ("system", "eventid"): "id", ("system", "computer"): "computer", ("system", "level"): "level", ("eventdata", "data"): "data",
+    ("renderinginfo", "message"): "description", ("renderinginfo", "level"): "level", ("renderinginfo", "task"): "category",
+}  # fmt: skip
 _ATTRIBUTES = {("system", "provider", "name"): "source", ("system", "timecreated", "systemtime"): "date"}
 
 

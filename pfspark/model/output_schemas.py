@@ -390,7 +390,7 @@ cheapest | bigint | number of stores at the start of the list among which reader
             "event", "a replication event in the format of the Exchange event log", "log events", """
 org | string | organization name; empty for a log from an Exchange server
 at | time? | time of the event
-event | bigint | event ID: 3005, 3014 or 3016 to 3031; 3006 is specific to pfspark
+event | bigint | event ID: 3005, 3014 or 3016 to 3031, or that of an error; 3006 is specific to pfspark
 type | string | message type; empty if the event has no message
 store | string | store that logged the event
 message_id | string | message ID
@@ -407,6 +407,10 @@ message_ids | bigint? | item count stated in the event
 items | array<struct<id:string,cn:string,name:string,at:time?>> | listed items, each with the change number of the version sent
 deleted | array<struct<id:string,cn:string>> | deleted folders or items, each with the change number of the deletion
 server | string | sending server or, for an outgoing request, the target server
+level | string | error, warning, information or unknown for an error or warning in a server's log; empty for other events
+category | string | event category of an error or warning
+error_code | string | error code as logged, such as 0x80040115
+description | string | whole description of an error or warning
 """),
         _record(
             "store", "the configuration of a store", "store list", f"""

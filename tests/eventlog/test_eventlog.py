@@ -186,7 +186,7 @@ FReplAgent
 """
 
 
-def test_log_yields_replication_events_and_skips_others() -> None:
+def test_log_yields_replication_events_and_errors() -> None:
     parts = [HEADER.format(id=3018) + V38, HEADER.format(id=3079) + ERROR, "Event ID: 3005", "Type: Information", REMOVAL, V39]
     parts += [HEADER.format(id=3030) + V43]
     found = list(read("\n".join(parts), ORIGINS))
@@ -194,11 +194,15 @@ def test_log_yields_replication_events_and_skips_others() -> None:
     header = {"at": at, "store": "EX1"}
     assert found == [
         replace(SAMPLE_EVENTS[V38], **header),
+        Event(
+            3079, level="information", category="Replication Outgoing Messages", error_code="0x3f0",
+            description="Unexpected replication thread error 0x3f0.\nEcGetReplMsg\nFReplAgent", **header,
+        ),
         SAMPLE_EVENTS[REMOVAL],
         SAMPLE_EVENTS[V39],
         replace(SAMPLE_EVENTS[V43], event=3030, **header),
-    ]
-    assert list(read(HEADER.format(id=3079) + ERROR, ORIGINS)) == list(read("", ORIGINS)) == []
+    ]  # fmt: skip
+    assert list(read(HEADER.format(id=1221) + "The database has free space.", ORIGINS)) == list(read("", ORIGINS)) == []
 
 
 @pytest.mark.parametrize(

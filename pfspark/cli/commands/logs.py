@@ -70,7 +70,10 @@ def log_events(
     date_order: DateOrder = None, encoding: Encoding = None,
     lake: options.LakeName = None, org: options.Org = None, as_of: options.AsOf = None, json: options.Json = False,
 ) -> None:  # fmt: skip
-    """Show replication events in the Exchange event log format."""
+    """Show replication events in the Exchange event log format.
+
+    With --read, the replication errors and warnings of the server are included.
+    """
     if bool(read) != bool(replid):
         raise UsageError("--read and --replid must be used together. Map each REPLID in the log, such as --replid 1=PFS1.")
     if not read and (date_order or encoding):
