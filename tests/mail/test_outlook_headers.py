@@ -116,6 +116,19 @@ def test_smtp_address_of_a_recipient(convert, properties):
     assert parse(convert(message))["To"] == "Tom <tom@example.org>"
 
 
+def test_stored_mailboxes_without_an_address_are_completed(convert):
+    people = [("Vale, Tom", "tom"), ("Sales", "north"), ("Sales", "south"), ("Desk", "desk")]
+    message = note(
+        recipients=[tags(display_name=name, smtp_address=f"{local}@example.org") for name, local in people],
+        transport_headers=f'From: Ida <{IDA}>\r\nTO: "Vale, Tom",\r\n\tSales, Desk <old@example.org>\r\n',
+        sender_name="Ida",
+        sender_address=IDA,
+        sender_smtp_address="ida@example.org",
+    )
+    expected = b'From: "Ida" <ida@example.org>\nTO: "Vale, Tom" <tom@example.org>,\n\tSales, Desk <old@example.org>\n'
+    assert convert(message).raw.startswith(expected)
+
+
 @pytest.mark.parametrize(
     ("properties", "flags"),
     [

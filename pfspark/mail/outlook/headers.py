@@ -16,6 +16,7 @@ from pfspark.mail.outlook.properties import Properties
 _FIELD = re.compile(r"^([!-9;-~]+):(.*(?:\n[ \t].*)*)", re.M)
 # These describe the original encoding of the body, which Outlook does not keep.
 _REPLACED = {"content-disposition", "content-length", "content-md5", "content-transfer-encoding", "content-type", "mime-version"}
+_MAILBOX = re.compile(r'(?:"[^"]*+"|[^,])++')
 _RECIPIENT_TYPES = {2: "Cc", 3: "Bcc"}
 _SENSITIVITY = {1: "Personal", 2: "Private", 3: "Company-Confidential"}
 _TRUNCATED_SUBJECT = 250  # Exchange cuts a subject to 255 characters, including an ellipsis
@@ -24,13 +25,18 @@ _INDEX_BYTES = 600  # per line, which may have 998 characters
 
 def build(item: Item, properties: Properties) -> bytes:
     """Return the transport headers, followed by synthesized headers for the fields that they lack."""
-    kept = [(name, value) for name, value in _stored(properties) if name.lower() not in _REPLACED]
+    people = _address_fields(item, properties)
+    kept = [
+        (name, _with_addresses(value, people.get(name.title(), [])))
+        for name, value in _stored(properties)
+        if name.lower() not in _REPLACED
+    ]
     subjects = [value for name, value in kept if name.lower() == "subject"]
     if subjects and _is_edited(subjects[0], properties):
         originals = [("X-Original-Subject", value) for value in subjects]
         kept = originals + [(name, value) for name, value in kept if name.lower() != "subject"]
     present = {name.lower() for name, _ in kept}
-    added = (header(name, value) for name, value in _synthesize(item, properties).items() if name.lower() not in present)
+    added = (header(name, value) for name, value in _synthesize(people, properties).items() if name.lower() not in present)
     return "".join(f"{name}:{value}\n" for name, value in kept).encode() + b"".join(added)
 
 
@@ -66,16 +72,30 @@ def _is_edited(stored: str, properties: Properties) -> bool:
     )
 
 
-def _synthesize(item: Item, properties: Properties) -> dict[str, str]:
-    text, people = properties.text, People(item, properties)
-    author, sender = people.author().mailbox(), people.sender().mailbox()
+def _with_addresses(stored: str, people: list[Person]) -> str:
+    """Complete the mailboxes of a stored header that have only a name or an Exchange address."""
+    known: dict[str, set[Person]] = {}
+    for person in people:
+        for label in person.name, person.native:
+            known.setdefault(label.lower(), set()).add(person)
+
+    def complete(mailbox: re.Match[str]) -> str:
+        name, _, address = mailbox[0].partition("<")
+        label = address.strip(" \t\n>") or header_text(name.strip(' \t\n"').encode()) or ""
+        person, *others = known.get(label.lower()) or [Person()]
+        if "@" in mailbox[0] or not label or not person.smtp or others:
+            return mailbox[0]
+        return header("", person.mailbox()).decode().removeprefix(":").rstrip()
+
+    return _MAILBOX.sub(complete, stored) if people else stored
+
+
+def _synthesize(people: dict[str, list[Person]], properties: Properties) -> dict[str, str]:
+    text = properties.text
     date = properties.time(Tag.SUBMIT_TIME) or properties.time(Tag.DELIVERY_TIME) or properties.time(Tag.CREATION_TIME)
     index = properties.binary(Tag.CONVERSATION_INDEX)
     return {
-        "From": author or sender,
-        "Sender": sender if author and author != sender else "",
-        "Reply-To": _mailboxes(people.reply_recipients()),
-        **_recipients(people, properties),
+        **{name: ", ".join(filter(None, map(Person.mailbox, listed))) for name, listed in people.items()},
         "Subject": words(subject(properties)),
         "Date": format_datetime(date) if date else "",
         "Message-ID": text(Tag.MESSAGE_ID),
@@ -92,15 +112,18 @@ def _synthesize(item: Item, properties: Properties) -> dict[str, str]:
     }
 
 
-def _recipients(people: People, properties: Properties) -> dict[str, str]:
-    fields: dict[str, list[Person]] = {"To": [], "Cc": [], "Bcc": []}
+def _address_fields(item: Item, properties: Properties) -> dict[str, list[Person]]:
+    people = People(item, properties)
+    author, sender = people.author(), people.sender()
+    fields: dict[str, list[Person]] = {
+        "From": [author if any(author) else sender],
+        "Sender": [sender] if any(author) and author.mailbox() != sender.mailbox() else [],
+        "Reply-To": people.reply_recipients(),
+        **{field: [] for field in ("To", "Cc", "Bcc")},
+    }
     for kind, person in people.recipients():
         if kind:
             fields[_RECIPIENT_TYPES.get(kind, "To")].append(person)
     for field, tag in ("To", Tag.DISPLAY_TO), ("Cc", Tag.DISPLAY_CC), ("Bcc", Tag.DISPLAY_BCC):
         fields[field] = fields[field] or [Person(name.strip()) for name in properties.text(tag).split(";")]
-    return {field: _mailboxes(listed) for field, listed in fields.items()}
-
-
-def _mailboxes(people: list[Person]) -> str:
-    return ", ".join(filter(None, map(Person.mailbox, people)))
+    return fields
