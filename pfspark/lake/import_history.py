@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Collection, Iterator, Sequence
+import operator
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import reduce
 from typing import Any
 
 import pyarrow as pa
@@ -17,6 +18,8 @@ from pfspark.model.constants import HIERARCHY, Action
 from pfspark.spark.runtime.tuning import local_iterator
 
 CHUNK_ROWS = 10_000
+Wanted = Mapping[str, Collection[str | None]]
+"""Selects the rows that have one of the given values in any of the given columns."""
 
 
 def stable_names(context: LakeContext, org: str, folders: Collection[str]) -> dict[str, str]:
@@ -27,60 +30,63 @@ def stable_names(context: LakeContext, org: str, folders: Collection[str]) -> di
     """
     numbered = {folder for folder in folders if not folder.startswith("@")}
     created = _lookup(
-        context, "changes", "object", numbered, ["edit_id"], org=org, folder=HIERARCHY, action=str(Action.CREATE_FOLDER)
+        context, "changes", {"object": numbered}, ["edit_id"], org=org, folder=HIERARCHY, action=str(Action.CREATE_FOLDER)
     )
     names = {row["object"]: f"@{edit_ids.strip_reingested(row['edit_id'])}" for row in created if row["edit_id"]}
     return {folder: names.get(folder, folder) for folder in folders}
 
 
-def legacy_identities(
-    context: LakeContext, org: str, headers: Collection[tuple[str | None, str | None]]
-) -> Iterator[tuple[str, str]]:
-    """Yield `(edit ID, identity)` for messages that an older release imported.
+def earlier_keys(context: LakeContext, org: str, new: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
+    """Yield `(edit ID, key)` for the imported messages that may be one of the `new` ones. See `mail.register` on aliases.
 
-    A message's identity is its hash without client flags and mbox quoting. Older releases put the hash of the stored bytes in
-    the edit ID instead. Only the bodies of messages with one of the given (subject, Message-ID) pairs are read.
+    A message with the bytes of a new one has its `key`. Other bodies are read only if the subject and Message-ID agree.
     """
-    from pfspark.mail.identity import canonical
+    from pfspark.mail.identity import match_keys
 
-    candidates: dict[str, list[tuple[str, bytes | None]]] = {}
-    for edit, properties in _named(context, org, {subject for subject, _ in headers}):
-        if f":{edit['hash']}:" in (edit["edit_id"] or "") and (edit["name"], properties.get("message-id")) in headers:
-            candidates.setdefault(edit["hash"], []).append((edit["edit_id"], b"" if mail.ENVELOPE in properties else None))
-    for content in _lookup(context, "content", "hash", set(candidates), ["body"]):
-        for edit_id, envelope in candidates.pop(content["hash"], ()):
-            identity = hashlib.sha256(canonical(bytes(content["body"] or b""), envelope)[0]).hexdigest()
-            if identity != content["hash"]:
-                yield edit_id, identity
+    keys: dict[str, set[str]] = {}
+    headers: set[tuple[str | None, str | None]] = set()
+    for each in new:
+        keys.setdefault(each["sha256"], set()).add(each["key"])
+        headers |= {(subject, each["message_id"]) for subject in (each["subject"], each["original_subject"] or each["subject"])}
+    unread: dict[str, list[tuple[str, bool]]] = {}
+    for edit, properties in _edits(context, org, {"name": {subject for subject, _ in headers}, "hash": keys}):
+        if not edit_ids.original_id(edit["edit_id"] or "").startswith("mail:"):
+            continue
+        if edit["hash"] in keys:
+            yield from ((edit["edit_id"], key) for key in keys[edit["hash"]])
+        elif (edit["name"], properties.get("message-id")) in headers:
+            unread.setdefault(edit["hash"], []).append((edit["edit_id"], mail.ENVELOPE in properties))
+    for content in _lookup(context, "content", {"hash": set(unread)}, ["body"]):
+        for edit_id, is_from_mbox in unread.pop(content["hash"], ()):
+            yield from ((edit_id, key) for key in match_keys(bytes(content["body"] or b""), is_from_mbox=is_from_mbox))
 
 
-def _named(context: LakeContext, org: str, names: Collection[str | None]) -> Iterator[tuple[dict[str, Any], dict[str, str]]]:
-    """Yield the edits with these item names and their properties, and at a host also the changes that it has pulled."""
-    columns, submitted = ["edit_id", "hash", "properties"], set()
-    for edit in _lookup(context, "edits", "name", names, columns, org=org):
+def _edits(context: LakeContext, org: str, wanted: Wanted) -> Iterator[tuple[dict[str, Any], dict[str, str]]]:
+    """Yield the wanted edits and their properties, and at a host also the changes that it has pulled."""
+    columns, submitted = ["edit_id", "properties"], set()
+    for edit in _lookup(context, "edits", wanted, columns, org=org):
         submitted.add(edit["edit_id"])
         yield edit, dict(edit["properties"] or ())
-    for change in _lookup(context, "changes", "name", names if context.hosts(org) else (), columns, org=org):
+    for change in _lookup(context, "changes", wanted if context.hosts(org) else {}, columns, org=org):
         if change["edit_id"] not in submitted:
             yield change, {each["name"]: each["value"] for each in change["properties"] or ()}
 
 
-def _lookup(
-    context: LakeContext, table: str, key: str, values: Collection[str | None], columns: Sequence[str], **equal: str
-) -> Iterator[dict[str, Any]]:
-    """Yield the rows whose `key` is among `values` and whose other columns match `equal`."""
-    if not values:
+def _lookup(context: LakeContext, table: str, wanted: Wanted, columns: Sequence[str], **equal: str) -> Iterator[dict[str, Any]]:
+    """Yield the wanted rows whose other columns match `equal`. A row may be yielded once for each column that selects it."""
+    if not any(wanted.values()):
         return
-    snapshot, key_values = context.tables.snapshot(), pa.array(values, pa.string())
-    condition = pc.field(key).isin(key_values)
+    snapshot, arrays = context.tables.snapshot(), {key: pa.array(list(values), pa.string()) for key, values in wanted.items()}
+    condition = reduce(operator.or_, (pc.field(key).isin(values) for key, values in arrays.items()))
     for name, value in equal.items():
         condition &= pc.field(name) == value
-    if (rows := snapshot.arrow(table, condition, [key, *columns])) is not None:
+    if (rows := snapshot.arrow(table, condition, [*wanted, *columns])) is not None:
         for chunk in rows.to_batches(CHUNK_ROWS):
             yield from chunk.to_pylist()
         return
-    keys = F.broadcast(context.tables.spark.createDataFrame(pa.table({"wanted": key_values})))
-    matching = snapshot.read(table).join(keys, F.col(key).eqNullSafe(F.col("wanted")), "left_semi")
-    for name, value in equal.items():
-        matching = matching.where(F.col(name) == value)
-    yield from (row.asDict() for row in local_iterator(matching.select(key, *columns)))
+    for key, values in arrays.items():
+        keys = F.broadcast(context.tables.spark.createDataFrame(pa.table({"wanted": values})))
+        matching = snapshot.read(table).join(keys, F.col(key).eqNullSafe(F.col("wanted")), "left_semi")
+        for name, value in equal.items():
+            matching = matching.where(F.col(name) == value)
+        yield from (row.asDict() for row in local_iterator(matching.select(*wanted, *columns)))

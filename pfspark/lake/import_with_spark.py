@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial, reduce
 
 import pyarrow as pa
-from pyspark.sql import Column, DataFrame, Window
+from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import mail
 from pfspark.lake.context import LakeContext
 from pfspark.lake.submission import bulk, duplicates
-from pfspark.mail.identity import canonical
+from pfspark.mail.identity import OUTLOOK_PREFIX, match_keys
+from pfspark.mail.mime import Reason
 from pfspark.mail.posts import EDIT_COLUMNS
-from pfspark.mail.rows import BATCH_BYTES
+from pfspark.mail.rows import BATCH_BYTES, as_arrow
 from pfspark.mail.selection import Counts, Request
 from pfspark.replication import resubmission
 from pfspark.replication.loading import scan
@@ -29,11 +29,12 @@ MAX_BATCHES = 20
 ROW_BITS = 40
 """A message's `row` has its position in this many bits, and the number of its source above them."""
 
+_IS_READ = "skipped_as is null and hash is not null"
 _SOURCES = "no bigint, org string, folder_name string, include_deleted boolean"
 _MESSAGE = (
     "row bigint, no bigint, position bigint, org string, folder_name string, hash string, identity string, reason string, "
     "problem string, size bigint, envelope binary, subject string, sender string, sent_at timestamp, message_id string, "
-    "in_reply_to string, received string, flags string, keywords string"
+    "in_reply_to string, received string, flags string, keywords string, key string, original_subject string"
 )
 
 
@@ -77,24 +78,25 @@ def _parse(context: LakeContext, request: Request, progress: Callable[[int, int]
     return reduce(Relation.union, batches)
 
 
-@rule(f"{_MESSAGE}, is_skipped boolean", inline=True)
+@rule(f"{_MESSAGE}, skipped_as string", inline=True)
 def _classified(parsed: DataFrame, *, sources: DataFrame) -> DataFrame:
-    return parsed.join(F.broadcast(sources), "no").withColumn("is_skipped", F.col("deleted") & ~F.col("include_deleted"))
+    skipped_as = F.when(F.col("deleted") & ~F.col("include_deleted"), "deleted").when(
+        F.col("reason") == Reason.PLACEHOLDER, "placeholders"
+    )
+    return parsed.join(F.broadcast(sources), "no").withColumns(
+        {"skipped_as": skipped_as, "key": F.coalesce("fingerprint", "identity")}
+    )
 
 
 @rule("no bigint, position bigint, reason string, problem string")
 def _with_problems(messages: DataFrame) -> DataFrame:
-    reported = messages.where("not is_skipped and (hash is null or problem != '')")
+    reported = messages.where("skipped_as is null and (hash is null or problem != '')")
     return reported.withColumn("reason", F.when(F.col("hash").isNull(), F.col("reason")).otherwise("incomplete"))
 
 
-def _edit_id(digest: str, occurrence: str) -> Column:
-    return F.concat_ws(":", F.lit("mail"), "folder_name", digest, occurrence)
-
-
-@rule(f"{_MESSAGE}, occurrence int, edit_id string, id_by_bytes string")
+@rule(f"{_MESSAGE}, edit_id string")
 def _numbered(messages: DataFrame) -> DataFrame:
-    """Add the edit ID of each message, and the ID that an older release gave it if that differs.
+    """Add the edit ID of each message.
 
     A message is dropped if it only repeats one from another file with different client flags.
     """
@@ -102,54 +104,45 @@ def _numbered(messages: DataFrame) -> DataFrame:
     exact, in_source = (F.row_number().over(Window.partitionBy(*same, each).orderBy("row")) for each in ("hash", "no"))
     earlier = Window.partitionBy(*same).orderBy("row").rowsBetween(Window.unboundedPreceding, -1)
     return (
-        messages.where("not is_skipped and hash is not null")
+        messages.where(_IS_READ)
         .repartition(*same)  # one shuffle for all three windows
         .withColumns({"exact": exact, "in_source": in_source})
         .withColumn("occurrence", F.greatest("exact", "in_source"))
         .withColumn("highest", F.coalesce(F.max("occurrence").over(earlier), F.lit(0)))
         .where("occurrence > highest")
-        .withColumn("edit_id", _edit_id("identity", "occurrence"))
-        .withColumn("id_by_bytes", F.when(F.col("hash") != F.col("identity"), _edit_id("hash", "exact")))
+        .withColumn("edit_id", F.concat_ws(":", F.lit("mail"), *same, "occurrence"))
     )
 
 
 def _new_messages(context: LakeContext, org: str, numbered: DataFrame) -> Relation:
     """Drop the messages that an earlier import has posted, unless they were refused or lost."""
     evaluator = context.current().evaluator
-    attempts = evaluator.run(duplicates.attempts(context, org, evaluator.run(_all_ids(numbered)).node)).node
-    new = evaluator.run(duplicates.resubmitted(_without_known_bytes(numbered, attempts=attempts), attempts=attempts))
-    aliases = None if new.is_empty else _legacy_identities(context, org, new)
-    return new if aliases is None else evaluator.run(_without_aliases(new.node, aliases=aliases.node))
+    attempts = evaluator.run(duplicates.attempts(context, org, evaluator.view(_ids(numbered)).node)).node
+    new = evaluator.run(duplicates.resubmitted(numbered, attempts=attempts))
+    keys = None if new.is_empty else _earlier_keys(context, org, new)
+    return new if keys is None else evaluator.run(_without_aliased(new.node, keys=keys.node))
 
 
 @rule("original_id string")
-def _all_ids(numbered: DataFrame) -> DataFrame:
-    return numbered.select(F.explode(F.array_compact(F.array("edit_id", "id_by_bytes"))).alias("original_id"))
+def _ids(numbered: DataFrame) -> DataFrame:
+    return numbered.select(F.col("edit_id").alias("original_id"))
 
 
-@rule(amends="numbered", needs=("numbered", "attempts"), inline=True)
-def _without_known_bytes(numbered: DataFrame, *, attempts: DataFrame) -> DataFrame:
-    effective = attempts.where("is_effective").select(F.col("original_id").alias("id_by_bytes"))
-    return numbered.join(effective, "id_by_bytes", "left_anti").select(*numbered.columns)
-
-
-def _legacy_identities(context: LakeContext, org: str, new: Relation) -> Relation | None:
-    """Return the effective edits of an older release that may be one of the `new` messages, with their `identity`.
-
-    See `import_history.legacy_identities`. Only the bodies of edits with the subject and Message-ID of a new message are read.
-    """
+def _earlier_keys(context: LakeContext, org: str, new: Relation) -> Relation | None:
+    """Return the effective edits that may be one of the `new` messages, with their `key`. See `import_history.earlier_keys`."""
     lookup, columns = context.current(), ("edit_id", "name", "hash", "properties")
     evaluator, snapshot = lookup.evaluator, context.tables.snapshot()
     earlier = lookup.where(scan(snapshot, "edits"), *columns, org=org)
     if context.hosts(org):
         earlier = earlier.union(evaluator.view(_with_property_map(lookup.where("changes", *columns, org=org).node)))
-    similar = evaluator.run(_with_same_headers(earlier.node, new=new.node))
+    similar = evaluator.run(_similar(earlier.node, new=new.node))
     if similar.is_empty:
         return None
     attempts = evaluator.run(duplicates.attempts(context, org, similar.node))
     effective = evaluator.frame(similar).join(evaluator.frame(attempts).where("is_effective"), "original_id", "left_semi")
-    bodies = effective.join(snapshot.read("content"), "hash").select("original_id", "hash", "body", "is_from_mbox")
-    return evaluator.run(Relation.lazy(bodies.mapInArrow(_identify, "original_id string, identity string")).node)
+    bodies = effective.where("key is null").join(snapshot.read("content"), "hash").select("original_id", "body", "is_from_mbox")
+    from_bodies = bodies.mapInArrow(_match_keys, "original_id string, key string")
+    return evaluator.run(Relation.lazy(effective.where("key is not null").select("original_id", "key").union(from_bodies)).node)
 
 
 @rule("edit_id string, name string, hash string, properties map<string,string>", inline=True)
@@ -159,50 +152,59 @@ def _with_property_map(changes: DataFrame) -> DataFrame:
     return changes.withColumns({"name": name, "properties": F.map_from_arrays("properties.name", "properties.value")})
 
 
-@rule("original_id string, hash string, is_from_mbox boolean", needs=("earlier", "new"))
-def _with_same_headers(earlier: DataFrame, *, new: DataFrame) -> DataFrame:
-    by_bytes = earlier.where("startswith(edit_id, 'mail:') or contains(edit_id, ':mail:')").where(
-        F.contains("edit_id", F.concat(F.lit(":"), "hash", F.lit(":")))
-    )
+@rule("original_id string, hash string, is_from_mbox boolean, key string", needs=("earlier", "new"))
+def _similar(earlier: DataFrame, *, new: DataFrame) -> DataFrame:
+    """Select the imports with the bytes of a new message, with its `key`, and those with only its subject and Message-ID."""
+    imported = earlier.withColumn("original_id", resubmission.original_id("edit_id")).where("startswith(original_id, 'mail:')")
+    subject = F.explode(F.array("subject", F.coalesce("original_subject", "subject")))
+    headers = new.select(subject.alias("subject"), "message_id", F.lit(True).alias("has_same_headers")).distinct()
     is_same = F.col("name").eqNullSafe(F.col("subject")) & F.try_element_at("properties", F.lit("message-id")).eqNullSafe(
         F.col("message_id")
     )
     return (
-        by_bytes.join(new.select("subject", "message_id"), is_same, "left_semi")
-        .select(
-            resubmission.original_id("edit_id").alias("original_id"),
-            "hash",
-            F.map_contains_key("properties", mail.ENVELOPE).alias("is_from_mbox"),
-        )
+        imported.join(new.select("hash", "key").distinct(), "hash", "left")
+        .join(headers, is_same, "left")
+        .where("key is not null or has_same_headers")
+        .select("original_id", "hash", F.map_contains_key("properties", mail.ENVELOPE).alias("is_from_mbox"), "key")
         .distinct()
     )
 
 
-def _identify(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-    """Yield the identity of each body for which it is not the hash of the stored bytes."""
+def _match_keys(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    schema = pa.schema([("original_id", pa.string()), ("key", pa.string())])
     for batch in batches:
-        ids, identities = [], []
-        for row in batch.to_pylist():
-            identity = hashlib.sha256(canonical(row["body"] or b"", b"" if row["is_from_mbox"] else None)[0]).hexdigest()
-            if identity != row["hash"]:
-                ids.append(row["original_id"])
-                identities.append(identity)
-        yield pa.record_batch({"original_id": pa.array(ids, pa.string()), "identity": pa.array(identities, pa.string())})
+        rows = (
+            (row["original_id"], key)
+            for row in batch.to_pylist()
+            for key in match_keys(row["body"] or b"", is_from_mbox=row["is_from_mbox"])
+        )
+        yield as_arrow(rows, schema)
 
 
 @rule(like="new")
-def _without_aliases(new: DataFrame, *, aliases: DataFrame) -> DataFrame:
-    folder_name = F.regexp_extract("original_id", r"(?s)\Amail:(.*):[^:]+:[^:]+\z", 1).alias("folder_name")
-    copies = aliases.groupBy(folder_name, "identity").agg(F.count_distinct("original_id").alias("copies"))
-    return new.join(copies, ["folder_name", "identity"], "left").where("occurrence > coalesce(copies, 0)").select(*new.columns)
+def _without_aliased(new: DataFrame, *, keys: DataFrame) -> DataFrame:
+    """Drop one message for each alias with its key. See `Register.add_alias`."""
+    folder_name, identity = (F.regexp_extract("original_id", r"(?s)\Amail:(.*):([^:]+):[^:]+\z", group) for group in (1, 2))
+    are_outlook = F.col("key").startswith(OUTLOOK_PREFIX) & identity.startswith(OUTLOOK_PREFIX)
+    aliases = keys.where((F.col("key") != identity) & ~are_outlook).groupBy(folder_name.alias("folder_name"), "key")
+    copy = F.row_number().over(Window.partitionBy("folder_name", "key").orderBy("row"))
+    return (
+        new.join(aliases.agg(F.count_distinct("original_id").alias("aliases")), ["folder_name", "key"], "left")
+        .withColumn("copy", copy)
+        .where("copy > coalesce(aliases, 0)")
+        .select(*new.columns)
+    )
 
 
-@rule("no bigint, deleted bigint, unkept bigint, incomplete bigint, posted bigint, known bigint, largest bigint")
+@rule(
+    "no bigint, deleted bigint, placeholders bigint, unkept bigint, incomplete bigint, posted bigint, known bigint, "
+    "largest bigint"
+)
 def _counts(messages: DataFrame, *, new: DataFrame) -> DataFrame:
-    is_read = ~F.col("is_skipped") & F.col("hash").isNotNull()
+    is_read = F.expr(_IS_READ)
     totals = messages.groupBy("no").agg(
-        F.count_if("is_skipped").alias("deleted"),
-        F.count_if(~F.col("is_skipped") & F.col("hash").isNull()).alias("unkept"),
+        *(F.count_if(F.col("skipped_as") == name).alias(name) for name in ("deleted", "placeholders")),
+        F.count_if(F.expr("skipped_as is null and hash is null")).alias("unkept"),
         F.count_if(is_read & (F.col("problem") != "")).alias("incomplete"),
         F.count_if(is_read).alias("read"),
         F.max(F.when(is_read, F.col("size"))).alias("largest"),

@@ -20,7 +20,7 @@ from pfspark.errors import MailError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
-from pfspark.lake.import_history import legacy_identities, stable_names
+from pfspark.lake.import_history import earlier_keys, stable_names
 from pfspark.model.constants import Action
 from pfspark.model.paths import escape_name, slash_path
 
@@ -71,7 +71,8 @@ class Imports:
 
         Returns:
             Message counts under the keys `posted`, `known` (already imported) and `unkept` (too large or unreadable).
-            The keys `deleted` (skipped) and `incomplete` (read with a reported loss) are present only if nonzero.
+            The keys `deleted` (skipped), `placeholders` (records of an IMAP server, skipped) and `incomplete` (read with a
+            reported loss) are present only if nonzero.
 
         Raises:
             UsageError: If the organization, store or folder is unknown, or a path cannot be read.
@@ -144,7 +145,7 @@ def _import_locally(context: LakeContext, org: str, request: Request, posting: m
     try:
         with closing(Register(names)) as register:
             register.load(submissions(context, org, f"mail:{names[0]}:" if len(names) == 1 else "mail:"))
-            selection = Selection(request, register, partial(legacy_identities, context, org))
+            selection = Selection(request, register, partial(earlier_keys, context, org))
             for mails in mail.read_locally(request.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
                 new = selection.select(mails)
                 if posting and new.num_rows:  # bodies first, so that no edit refers to a missing body

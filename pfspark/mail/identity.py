@@ -27,8 +27,9 @@ def canonical(raw: bytes, envelope: bytes | None) -> tuple[bytes, bool]:
     message = message_bytes(raw, envelope).removeprefix(BOM_UTF8)
     if not message.endswith(b"\n"):
         message += b"\n"  # an mbox export has to add it
-    if b"\r" in message and b"\r\n" in (message := message.replace(b"\r\n", b"\n")):
-        message = LINE_END.sub(b"\n", message)  # line ends that were converted repeatedly
+    if b"\r" in message and b"\r" in (message := message.replace(b"\r\n", b"\n")):
+        # Line ends may have been converted repeatedly, and some IMAP clients take a bare CR for one.
+        message = LINE_END.sub(b"\n", message).replace(b"\r", b"\n")
     message = message.replace(b"\0", b"\x80")  # as Dovecot returns it, because IMAP cannot carry NUL
     length = header_length(message)
     head = b"\n" + message[:length]

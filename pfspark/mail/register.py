@@ -5,13 +5,14 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 
+from pfspark.mail.identity import OUTLOOK_PREFIX
 from pfspark.model import edit_ids
 
 SCHEMA = """
 pragma journal_mode = off;
 pragma cache_size = -32000;
 create table earlier (id text primary key, submissions int, is_effective int) without rowid;
-create table aliases (message text, id text, primary key (message, id)) without rowid;
+create table aliases (folder text, key text, id text, is_claimed int, primary key (folder, key, id)) without rowid;
 create table seen (key blob primary key, variant text, source int, highest int) without rowid;
 create table copies (key blob, scope, number int, primary key (key, scope)) without rowid;
 """
@@ -20,9 +21,11 @@ create table copies (key blob, scope, number int, primary key (key, scope)) with
 class Register:
     """An index of the messages in this import and earlier ones, kept in a temporary SQLite database to bound memory.
 
-    An edit ID is `mail:<folder>:<identity>:<occurrence>`. The identity is the message's hash without client flags and mbox
-    quoting, and the occurrence numbers its copies. Importing a file again therefore adds nothing, and a file that has grown adds
-    only its new messages. Older lakes have the hash of the stored bytes in place of the identity.
+    An edit ID is `mail:<folder>:<identity>:<occurrence>`, where the occurrence numbers the copies with one identity
+    (`mail.identity`). Importing a file again therefore adds nothing, and a file that has grown adds only its new messages.
+
+    A stored message can have another identity in its ID: an earlier release computed it differently, or it is an Outlook item and
+    the import has its export. Such an edit is an alias, and stands for one copy that has no edit of its own.
     """
 
     def __init__(self, folders: Iterable[str]) -> None:
@@ -52,56 +55,51 @@ class Register:
 
     def admit(self, folder: str, source: int, sha256: str, identity: str) -> str | None:
         """Return the edit ID for the next message in import order, or None if it was already imported."""
-        occurrences = self._occurrences(folder, source, sha256, identity)
-        if occurrences is None:
+        occurrence = self._occurrence(folder, source, sha256, identity)
+        if occurrence is None:
             return None
-        by_identity, by_bytes = occurrences
-        original_id = f"mail:{folder}:{identity}:{by_identity}"
+        original_id = f"mail:{folder}:{identity}:{occurrence}"
         if folder not in self.used_folders:
             return original_id
         submissions, is_effective = self._history(original_id)
-        if is_effective or (sha256 != identity and self._is_effective(f"mail:{folder}:{sha256}:{by_bytes}")):
-            return None
-        return edit_ids.next_id(original_id, submissions)
+        return None if is_effective else edit_ids.next_id(original_id, submissions)
 
-    def alias(self, edit_id: str, identity: str) -> None:
-        """Record the identity of a message that was imported under the hash of its stored bytes."""
+    def add_alias(self, edit_id: str, key: str) -> None:
+        """Record one of the `identity.match_keys` of the message that an earlier edit posted."""
         original_id = edit_ids.original_id(edit_id)
-        if self._is_effective(original_id):
-            message = f"{original_id.rsplit(':', 2)[0]}:{identity}"
-            self._execute("insert or ignore into aliases values (?, ?)", (message, original_id))
+        if self._history(original_id)[1]:
+            folder, identity, _ = original_id.removeprefix("mail:").rsplit(":", 2)
+            if key != identity and not (key.startswith(OUTLOOK_PREFIX) and identity.startswith(OUTLOOK_PREFIX)):
+                self._execute("insert or ignore into aliases values (?, ?, ?, 0)", (folder, key, original_id))
 
-    def has_alias(self, edit_id: str) -> bool:
-        """Return whether an older release already imported the message to which `admit` gave this ID."""
-        message, _, occurrence = edit_id.rpartition(":")
-        copies: int = self._execute("select count(*) from aliases where message = ?", (message,)).fetchone()[0]
-        return int(occurrence.partition("~")[0]) <= copies
+    def claim_alias(self, folder: str, key: str) -> bool:
+        """Return whether an alias with this key is left for a message that `admit` took for new, and use it up."""
+        unclaimed = "select min(id) from aliases where folder = ?1 and key = ?2 and not is_claimed"
+        claim = f"update aliases set is_claimed = 1 where folder = ?1 and key = ?2 and id = ({unclaimed})"
+        return bool(self._execute(claim, (folder, key)).rowcount)
 
     def _history(self, original_id: str) -> tuple[int, bool]:
         """Return how often earlier imports submitted an edit, and whether it is effective."""
         row = self._execute("select submissions, is_effective from earlier where id = ?", (original_id,)).fetchone()
         return row or edit_ids.NOT_SUBMITTED
 
-    def _is_effective(self, original_id: str) -> bool:
-        return self._history(original_id)[1]
-
-    def _occurrences(self, folder: str, source: int, sha256: str, identity: str) -> tuple[int, int] | None:
-        """Return a message's occurrence numbers: among copies with its identity, and among copies with its exact bytes.
+    def _occurrence(self, folder: str, source: int, sha256: str, identity: str) -> int | None:
+        """Return a message's number among the copies with its identity.
 
         Return None if it only repeats a message from another file with different client flags. Copies within one file are
         separate items whatever their flags, so that an export reproduces the file.
         """
-        key = self._folders[folder] + bytes.fromhex(identity[:40])
+        key = self._folders[folder] + bytes.fromhex(identity[-40:])
         variant = "" if sha256 == identity else sha256[:32]
         if self._execute("insert or ignore into seen values (?, ?, ?, 1)", (key, variant, source)).rowcount:
-            return 1, 1
+            return 1
         _, first_variant, first_source, highest = self._execute("select * from seen where key = ?", (key,)).fetchone()
         exact = self._count_copy(key, variant) + (variant == first_variant)
-        occurrence = max(exact, self._count_copy(key, source) + (source == first_source))
+        occurrence: int = max(exact, self._count_copy(key, source) + (source == first_source))
         if occurrence <= highest:
             return None
         self._execute("update seen set highest = ? where key = ?", (occurrence, key))
-        return occurrence, exact
+        return occurrence
 
     def _count_copy(self, key: bytes, scope: str | int) -> int:
         self._execute(

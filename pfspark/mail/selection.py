@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from pfspark.mail.files import Kind, Source
+from pfspark.mail.mime import Reason
 from pfspark.mail.register import Register
 
 COLUMNS = ("no", "position", "sha256", "identity", "deleted", "reason", "problem")
-HEADERS = ("subject", "message_id")
 Counts = defaultdict[tuple[str, ...], Counter[str]]
 """The counts of `Lake.import_mail` for each destination folder, by relative path."""
 
@@ -43,7 +45,8 @@ class Selection:
 
     request: Request
     register: Register
-    legacy_identities: Callable[[Collection[tuple[str | None, str | None]]], Iterable[tuple[str, str]]]
+    earlier_keys: Callable[[Iterable[Mapping[str, Any]]], Iterable[tuple[str, str]]]
+    """See `import_history.earlier_keys`."""
     counts: Counts = field(default_factory=lambda: defaultdict(Counter))
 
     def select(self, mails: pa.Table) -> pa.Table:
@@ -57,7 +60,7 @@ class Selection:
             for row in zip(*(batch[name].to_pylist() for name in COLUMNS), strict=True)
         ]
         if self.register.used_folders and any(ids):
-            self._drop_legacy(mails, ids)
+            self._drop_aliased(mails, ids)
         column = pa.array(ids, pa.string())
         new = mails.append_column("edit_id", column)
         if column.null_count:
@@ -74,6 +77,9 @@ class Selection:
         if deleted and not self.request.include_deleted:
             counts["deleted"] += 1
             return None
+        if reason == Reason.PLACEHOLDER:
+            counts["placeholders"] += 1
+            return None
         if sha256 is None:
             counts["unkept"] += 1
             self.request.report(no, position, reason, problem)
@@ -85,12 +91,15 @@ class Selection:
         counts["posted" if edit_id else "known"] += 1
         return edit_id
 
-    def _drop_legacy(self, mails: pa.Table, ids: list[str | None]) -> None:
-        """Clear the IDs of messages that an older release imported with other flags or quoting."""
-        headers = zip(ids, *(mails[name].to_pylist() for name in HEADERS), strict=True)
-        for alias in self.legacy_identities({(subject, message_id) for new, subject, message_id in headers if new}):
-            self.register.alias(*alias)
-        for row, no in enumerate(mails["no"].to_pylist()):
-            if (edit_id := ids[row]) and self.register.has_alias(edit_id):
+    def _drop_aliased(self, mails: pa.Table, ids: list[str | None]) -> None:
+        """Clear the IDs of messages that were imported under another identity."""
+        rows = [row for row, edit_id in enumerate(ids) if edit_id]
+        keyed = mails.append_column("key", pc.coalesce(mails["fingerprint"], mails["identity"]))
+        new = keyed.select(["no", "key", "sha256", "subject", "original_subject", "message_id"]).take(rows).to_pylist()
+        for edit_id, key in self.earlier_keys(new):
+            self.register.add_alias(edit_id, key)
+        for row, message in zip(rows, new, strict=True):
+            folder = self.request.sources[message["no"]].folder
+            if self.register.claim_alias(self.request.names[folder], message["key"]):
                 ids[row] = None
-                self.counts[self.request.sources[no].folder].update(posted=-1, known=1)
+                self.counts[folder].update(posted=-1, known=1)

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from pfspark import Lake
 from pfspark.lake import imports
 from pfspark.mail import Kind, Source, files, mbox, rows, split_mbox, write_eml, write_mbox
+from tests.mail.test_identity import GOLDEN, ITEMS, msg_files
 
 LINE = b"From a@example.com Mon Jan  5 08:00:00 2026\n"
 MAIL = b"Subject: x\nMessage-ID: <1@example.com>\n\n>From June\n"
@@ -89,6 +90,8 @@ def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake,
         "tree/1": labelled("a") + labelled("b") + labelled("a") + LINE + b"X-Status: D\n" + MAIL,
         "tree/2": labelled("c") * 4 + labelled("b", b"old") * 3 + labelled("a", b"same bytes"),
         "tree/sub/1.eml": MAIL,
+        "tree/sub/3": LINE + b"X-IMAP: 1 2\nSubject: DON'T DELETE THIS MESSAGE -- FOLDER INTERNAL DATA\n\n" + LINE + MAIL,
+        **{f"tree/sub/{name}": content for name, content in msg_files(ITEMS).items()},
         "tree/sub/2.gz": gzip.compress(LINE + MAIL + b"\n" + LINE + MAIL + b"other\n")[:-12],
     }
     for name, content in inputs.items():
@@ -98,6 +101,7 @@ def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake,
         patch.setattr(rows, "canonical", lambda raw, envelope: (raw, False))
         lake.import_mail(tmp_path / "old", "A", "/F", at="2026-01-05")
     lake.folder_create("A", "/F/sub", ["A"])
+    lake.import_mail([GOLDEN / "edited.eml", GOLDEN / "post.eml"], "A", "/F/sub", at="2026-01-05")
 
     def outcome(path):
         copy, reported = Lake.open(shutil.copytree(tmp_path / "lake", path), spark), []
@@ -116,3 +120,4 @@ def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake,
     monkeypatch.setattr(imports, "_import_locally", imports._import_with_spark)
     assert outcome(tmp_path / "spark") == local
     assert local[0][1] == {"posted": 5, "known": 6, "unkept": 0, "deleted": 1} and local[1]
+    assert local[0][2] == {"posted": 5, "known": 2, "unkept": 1, "placeholders": 1}

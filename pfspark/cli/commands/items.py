@@ -194,6 +194,8 @@ def _import_summary(counts: dict[str, int], folders: list[str], ignored: int, *,
         sentences.append(f"{skipped} {counted(duplicates, 'email')} already imported.")
     if deleted := counts.get("deleted"):
         sentences.append(f"{skipped} {counted(deleted, 'email')} flagged as deleted (use --include-deleted to keep such mail).")
+    if placeholders := counts.get("placeholders"):
+        sentences.append(f"{skipped} {counted(placeholders, 'placeholder message')} of an IMAP server.")
     if ignored:
         sentences.append(f"{skipped} {counted(ignored, 'client index file')}.")
     if incomplete := counts.get("incomplete"):

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from pfspark.mail.mime import LEVELS, PARTS
 from pfspark.mail.outlook import flags, headers, media_types, parts, pim, rtf
+from pfspark.mail.outlook.identity import identify
 from pfspark.mail.outlook.items import CONTENT_BYTES, ConversionError, Converted, Item, Tag, check_size
 from pfspark.mail.outlook.pim.classes import kind_of
 from pfspark.mail.outlook.properties import Properties, declare_utf8
@@ -45,7 +46,7 @@ def convert(item: Item, position: int) -> Converted:
     problems = list(dict.fromkeys(conversion.problems))
     if len(problems) > _LISTED_PROBLEMS:
         problems[_LISTED_PROBLEMS:] = [f"{len(problems) - _LISTED_PROBLEMS} more problems"]
-    return Converted(position, raw, f"{label}: {'; '.join(problems)}" if problems else None, delivery)
+    return Converted(position, raw, f"{label}: {'; '.join(problems)}" if problems else None, delivery, identify(item))
 
 
 class _Part(NamedTuple):
