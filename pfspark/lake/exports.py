@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Callable, Container, Generator, Iterator
 from contextlib import closing
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING
 
@@ -31,7 +32,7 @@ from pfspark.spark.relation import Relation
 
 if TYPE_CHECKING:
     from pfspark.documents.writing import Document
-    from pfspark.mail.writing import Item
+    from pfspark.mail.writing import Message
 
 LeftOut = Callable[[str, str], object]
 
@@ -64,8 +65,9 @@ class Exports:
             form: `"mbox"`, `"eml"` or `"maildir"`.
             org: Organization name. Optional if the lake has only one.
             as_of: Round number or time to query. Defaults to the current state.
-            left_out: Called with the item ID and reason when an item has no body or its losing conflict versions are
-                skipped, and with the path and reason for each folder of a tree that has no active replica at the store.
+            left_out: Called with the item ID and reason when an item has no body, its losing conflict versions are
+                skipped or its keywords do not fit into a Maildir, and with the path and reason for each folder of a tree that
+                has no active replica at the store.
             recursive: Include all subfolders.
 
         Returns:
@@ -174,12 +176,16 @@ class _Source:
         self._content = context.tables.read("content", round_or_time(as_of), org)
         self._at_host = context.hosts(org) is not None
 
-    def messages(self) -> Generator[tuple[str, Item]]:
+    def messages(self) -> Generator[tuple[str, Message]]:
         """Yield the folder and the winning version of each item, in ID order within each folder."""
+        from pfspark.mail.delivery import PROPERTIES, Delivery
+        from pfspark.mail.writing import Message
+
         for row, body in self._with_bodies(self._items, id_order("item"), exports_losers=False):
             envelope = _property(row, mail.ENVELOPE)  # the separator lines of an item that came from an mbox
             separators = None if envelope is None else envelope.encode("latin-1", "replace")
-            yield row["folder"], (row["name"] or row["item"], separators, body)
+            delivery = Delivery.of({name: _property(row, name) for name in PROPERTIES})
+            yield row["folder"], Message(row["name"] or row["item"], separators, body, delivery, partial(self._report, row))
 
     def documents(self) -> Generator[Document]:
         """Yield the winning and losing versions. Those with the better claim to a file name come first."""
@@ -211,21 +217,24 @@ class _Source:
         with closing(stream_bodies(versions, self._content, [F.col("folder"), *order])) as rows:
             for row, body, is_intact in rows:
                 item, version = row["item"], row["version"]
-                # Item IDs repeat across folders, so the reports of a tree export include the path.
-                location = f", in {path}" if (path := self._paths.get(row["folder"])) else ""
                 if row["conflict"] and not exports_losers:
-                    self._left_out(item, f"conflicting versions other than the winner, {version}{location}")
+                    self._report(row, f"conflicting versions other than the winner, {version}")
                 if body is None and row["is_loser"]:
                     cause = ", which may not have been transferred from its host" if self._at_host else ""
-                    self._left_out(item, f"this lake lacks the body of the conflicting version {version}{location}{cause}")
+                    self._report(row, f"this lake lacks the body of the conflicting version {version}", cause)
                 elif row["hash"] is None:
-                    self._left_out(item, f"it has no body{location}")
+                    self._report(row, "it has no body")
                 elif body is None:
                     raise missing_body(item, at_host=self._at_host)
                 elif not is_intact:
                     raise LakeError(CORRUPT % item)
                 else:
                     yield row, body
+
+    def _report(self, row: Row, reason: str, cause: str = "") -> None:
+        # Item IDs repeat across folders, so the reports of a tree export include the path.
+        location = f", in {path}" if (path := self._paths.get(row["folder"])) else ""
+        self._left_out(row["item"], f"{reason}{location}{cause}")
 
 
 def _property(row: Row, name: str) -> str | None:

@@ -8,7 +8,8 @@
 An mbox export joins the two and reproduces the file byte for byte. Other exports remove the quoting.
 
 **Every message produces a row.** A message that exceeds a parsing limit or cannot be parsed is stored whole, with a reason
-(`mime.Reason`) and any headers that could be extracted. `raw` is null only if the message is unreadable or too large for a row.
+(`mime.Reason`) and any headers that could be extracted. `raw` is null only if the message is unreadable, empty or too large
+for a row, or if it is the placeholder that an IMAP server keeps in an mbox.
 """
 
 from importlib import import_module

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from pfspark.mail import mime
 from pfspark.mail.addresses import addresses, sender
 from pfspark.mail.charsets import decode_body, decode_raw
+from pfspark.mail.dates import parse_date
 from pfspark.mail.html_text import html_text
 from pfspark.mail.mime import Outline, Part, Reason
 
@@ -99,7 +100,7 @@ def _parse_contents(mail: Outline) -> Contents:
         recipients(b"to"),
         recipients(b"cc"),
         recipients(b"bcc"),
-        mime.header_time(headers.get(b"date", b"")),
+        parse_date(headers.get(b"date", b"")),
         *_text_and_attachments(mail),
     )
 

@@ -29,7 +29,7 @@ class Delivery(NamedTuple):
     def encoded(self) -> tuple[str | None, str | None, str | None]:
         """Return the values of `PROPERTIES`. Keywords are a JSON array, because they can contain any separator."""
         return (
-            self.received_at and self.received_at.astimezone(UTC).strftime(TIME_FORMAT),
+            self.received_at.astimezone(UTC).strftime(TIME_FORMAT) if self.received_at else None,
             " ".join(sorted(self.flags)) or None,
             json.dumps(self.keywords, ensure_ascii=False) if self.keywords else None,
         )

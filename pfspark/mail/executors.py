@@ -33,7 +33,7 @@ def read(spark: SparkSession, sources: Iterable[Source], *, batch_bytes: int = R
         no: The zero-based index of the source.
         source: The file path, with invalid UTF-8 bytes shown as \xff.
         position: The byte offset of the message in the file.
-        raw: The message bytes, or null if they are unreadable or too large for a row.
+        raw: The message bytes, or null if they are unreadable, empty, too large for a row or an IMAP server's placeholder.
         envelope: The mbox framing around the message, or null for other formats.
         sha256: The hex digest of `raw`.
         size: The length of `raw` in bytes, or null if the message is unreadable.

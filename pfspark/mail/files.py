@@ -14,7 +14,9 @@ from enum import StrEnum
 from typing import BinaryIO, NamedTuple
 
 from pfspark.mail import mbox
+from pfspark.mail.arrival import from_seconds
 from pfspark.mail.delivery import Delivery
+from pfspark.mail.flag_headers import FORWARDED, flags_of_bits
 from pfspark.mail.mime import MIB, Reason
 from pfspark.model.constants import MAX_BODY_BYTES
 
@@ -25,7 +27,11 @@ PST_POSITIONS = 2**22
 EMLX_LENGTH = re.compile(rb"(?:\xef\xbb\xbf)?[ \t]*(\d{1,12})[ \t\r]*\n")
 EMLX_TRAILER = re.compile(rb"\s*(?:<\?xml|<!DOCTYPE plist|<plist|\Z)")
 EMLX_FLAGS = re.compile(rb"<key>flags</key>\s*<integer>\s*(-?\d{1,20})")
+EMLX_RECEIVED = re.compile(rb"<key>date-received</key>\s*<(?:integer|real)>\s*(\d{1,20})(?:\.\d*)?\s*<")
 EMLX_DELETED = 0x2
+EMLX_FORWARDED = 0x100
+EMLX_FLAG_BITS = {0x1: "seen", 0x4: "answered", 0x10: "flagged", 0x40: "draft"}
+BLANK = re.compile(rb"(?:\xef\xbb\xbf)?\s*+|\xff\xfe(?:\s\0)*+|\xfe\xff(?:\0\s)*+")
 
 Path = str | os.PathLike[str]
 
@@ -159,11 +165,13 @@ def read_eml(path: bytes, *, gzipped: bool = False) -> RawMessage:
             raw += block
             if len(raw) > KEPT_BYTES:
                 return RawMessage(0, None, None, None if gzipped else size, Reason.TOO_LARGE_TO_KEEP)
+    if BLANK.fullmatch(raw):
+        return extracted_message(0, None, "The file is empty")
     return RawMessage(0, None, bytes(raw), len(raw))
 
 
 def read_emlx(path: bytes, *, gzipped: bool = False) -> RawMessage:
-    """Read an Apple Mail file: a line with the length, the message, and a property list with the flags."""
+    """Read an Apple Mail file: a line with the length, the message, and a property list with its state."""
     file = read_eml(path, gzipped=gzipped)
     if file.raw is None:
         return file
@@ -176,11 +184,19 @@ def read_emlx(path: bytes, *, gzipped: bool = False) -> RawMessage:
         end = file.raw.rfind(b"<?xml")
         if end < 0 or not file.raw.rstrip().endswith(b"</plist>"):
             return extracted_message(0, None, "The .emlx file is truncated or states a wrong length")
-    flags = EMLX_FLAGS.search(file.raw, end)
+    if BLANK.fullmatch(file.raw, length.end(), end):
+        return extracted_message(0, None, "The message in the .emlx file is empty")
+    flags, received = EMLX_FLAGS.search(file.raw, end), EMLX_RECEIVED.search(file.raw, end)
+    bits = int(flags[1]) if flags else 0
+    delivery = Delivery(
+        from_seconds(int(received[1])) if received else None,
+        flags_of_bits(bits, EMLX_FLAG_BITS),
+        (FORWARDED,) if bits & EMLX_FORWARDED else (),
+    )
     partial = b".partial.emlx" in os.path.basename(path).lower()
     problem = "Apple Mail stores its attachments separately. Use Mailbox > Export Mailbox to include them" if partial else None
     return extracted_message(0, file.raw[length.end() : end], problem)._replace(
-        deleted=bool(flags and int(flags[1]) & EMLX_DELETED)
+        deleted=bool(bits & EMLX_DELETED), delivery=delivery
     )
 
 

@@ -2,40 +2,53 @@
 
 from __future__ import annotations
 
-import hashlib
+import logging
 import os
 from collections.abc import Iterable
-from contextlib import suppress
-from email.parser import BytesHeaderParser
-from email.utils import mktime_tz, parsedate_tz
 from pathlib import Path
 
+from pfspark.mail.delivery import Delivery
+from pfspark.mail.flag_headers import header_flags
+from pfspark.mail.maildir_names import KEYWORDS_FILE, FileNames
 from pfspark.mail.mbox import message_bytes
+from pfspark.mail.mime import read_headers
 from pfspark.mail.staging import write_errors, write_private
-from pfspark.mail.writing import Item
+from pfspark.mail.writing import Item, Message, as_messages
 
-_HEADER_BYTES = 100 * 1024
+logger = logging.getLogger(__name__)
 
 
 def write_maildir(items: Iterable[Item], directory: Path) -> int:
-    """Write messages as a Maildir in an empty directory and return their number. File names sort in item order."""
+    """Write messages as a Maildir in an empty directory and return their number.
+
+    File names sort by arrival time, and then in item order. They include the flags and up to 26 different keywords.
+    """
     with write_errors(directory):
         for part in ("cur", "new", "tmp"):
             (directory / part).mkdir(mode=0o700)
-    count = 0
-    for count, (_, envelope, raw) in enumerate(items, 1):
-        message = message_bytes(raw, envelope)
-        # The hash keeps names unique when several exports are merged.
-        path = directory / "cur" / f"{count:010d}.{hashlib.sha256(message).hexdigest()[:16]}.pfspark,S={len(message)}:2,"
+    count, names = 0, FileNames()
+    for count, message in enumerate(as_messages(items), 1):
+        content, delivery = message_bytes(message.raw, message.envelope), _delivery(message)
+        name, dropped = names.name(count, content, delivery)
+        path = directory / "cur" / name
         with write_errors(directory):
-            write_private(path, message)
-            _set_received_time(path, message)
+            write_private(path, content)
+            if delivery.received_at:  # IMAP servers report the modification time as the arrival time
+                os.utime(path, (delivery.received_at.timestamp(),) * 2)
+        if dropped:
+            loss = f"its keywords {', '.join(map(repr, dropped))}, because a Maildir folder can have only 26"
+            if message.left_out:
+                message.left_out(loss)
+            else:
+                logger.warning("Exported the message %r without %s.", message.name, loss)
+    if keywords := names.keywords_file():
+        with write_errors(directory):
+            write_private(directory / KEYWORDS_FILE, keywords)
     return count
 
 
-def _set_received_time(path: Path, message: bytes) -> None:
-    """Set the file's modification time from the Date header, if valid. IMAP servers report it as the arrival time."""
-    date = BytesHeaderParser().parsebytes(message[:_HEADER_BYTES].partition(b"\n\n")[0]).get("Date", "")
-    with suppress(ValueError, OverflowError, IndexError):
-        if (parsed := parsedate_tz(str(date))) and (seconds := mktime_tz(parsed)) > 0:
-            os.utime(path, (seconds, seconds))
+def _delivery(message: Message) -> Delivery:
+    if message.envelope is not None and message.delivery == Delivery():
+        # Earlier releases stored no such properties, but an mbox keeps the flags in the message.
+        return Delivery(message.arrival(), *header_flags(read_headers(message.raw)[1]))
+    return message.delivery._replace(received_at=message.arrival())

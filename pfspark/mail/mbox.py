@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import io
 import re
+import time
 from codecs import BOM_UTF8 as BOM
 from collections.abc import Callable, Iterator
+from datetime import datetime
 
+from pfspark.mail.arrival import export_time
 from pfspark.mail.mime import HEADER_BYTES, KIB
 
 BLOCK_BYTES = 256 * KIB
@@ -36,8 +39,6 @@ CONTENT_LENGTH = re.compile(rb"\n(?i:content-length):[ \t]*(\d{1,12})[ \t\r]*\n"
 QUOTED = re.compile(rb"^>(>*From )", re.M)
 QUOTABLE = re.compile(rb"^(>*From )", re.M)
 LINE_STARTS = (b"\n", b"\n" + BOM)
-DEFAULT_OPENING = b"From MAILER-DAEMON Thu Jan  1 00:00:00 1970\n"
-"""The `From ` line for messages without one. Its time is fixed so that the same messages always give the same file."""
 
 
 def looks_like_mbox(head: bytes) -> bool:
@@ -76,11 +77,19 @@ def unwrap(entry: bytes) -> tuple[bytes, bytes, bytes]:
     return opening, rest, mark
 
 
-def wrap(envelope: bytes | None, raw: bytes, *, first: bool = True) -> tuple[bytes, bytes, bytes]:
-    """Reverse `unwrap`. A message that would not be read back as one entry gets a default envelope and mboxrd quoting.
+def wrap(
+    envelope: bytes | None, raw: bytes, *, first: bool = True, received_at: datetime | None = None
+) -> tuple[bytes, bytes, bytes]:
+    """Reverse `unwrap`. A message that would not be read back as one entry gets a new envelope and mboxrd quoting.
 
     Only the `first` entry of a file may have a preamble, or a `From ` line that is not a valid separator.
     """
+
+    def new_opening(line_end: bytes) -> bytes:
+        # The format requires a time. The last resort is fixed, so that the same messages always give the same file.
+        at = received_at or export_time(raw, envelope)
+        return b"From MAILER-DAEMON " + time.asctime(at.utctimetuple() if at else time.gmtime(0)).encode() + line_end
+
     if envelope is not None:
         found = OPENING.match(envelope)
         opening = found[0] if found else b""
@@ -88,12 +97,12 @@ def wrap(envelope: bytes | None, raw: bytes, *, first: bool = True) -> tuple[byt
         if not first:
             opening = opening[opening.find(b"From ") :]
             if not SEPARATOR.match(opening + raw[:LOOKAHEAD_BYTES]):
-                opening = DEFAULT_OPENING.replace(b"\n", b"\r\n") if opening.endswith(b"\r\n") else DEFAULT_OPENING
+                opening = new_opening(b"\r\n" if opening.endswith(b"\r\n") else b"\n")
         entry = opening + raw + closing
         if CLOSING.fullmatch(closing) and unwrap(entry)[0] == opening and (b"From " not in raw or _is_single(entry)):
             return opening, raw, closing
     quoted = QUOTABLE.sub(rb">\1", message_bytes(raw, envelope))
-    return DEFAULT_OPENING, quoted if quoted.endswith(b"\n") else quoted + b"\n", b"\n"
+    return new_opening(b"\n"), quoted if quoted.endswith(b"\n") else quoted + b"\n", b"\n"
 
 
 def _is_single(entry: bytes) -> bool:

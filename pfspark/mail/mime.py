@@ -10,14 +10,14 @@ import codecs
 import logging
 import re
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from email.message import Message
 from email.policy import compat32  # policy.default fails on `Message-ID: <[..@example.com]>` and on `To: (c):`
-from email.utils import parsedate_to_datetime
 from enum import StrEnum
 from typing import NamedTuple
 
 from pfspark.mail.charsets import decode_raw, decode_words
+from pfspark.mail.dates import parse_date
 
 logger = logging.getLogger(__name__)
 
@@ -33,8 +33,6 @@ LEVELS = 100
 TEXT_CHARS = 4096
 # The text part comes first, so the search for its charset need not scan the attachments.
 CHARSET_BYTES = 32 * KIB
-# Earlier dates predate e-mail, and later ones approach the limit of pandas' nanosecond timestamps.
-YEARS = range(1970, 2200)
 
 
 class Reason(StrEnum):
@@ -49,7 +47,7 @@ class Reason(StrEnum):
     TOO_LARGE_TO_KEEP = "too_large_to_keep"
     """The message exceeds `KEPT_BYTES`, the limit for one row, so `raw` is null."""
     UNREADABLE = "unreadable"
-    """The file is a link, not a regular file, missing or not readable, so `raw` is null."""
+    """The file is a link, not a regular file, missing, empty or not readable, so `raw` is null."""
     NO_BODY = "no_body"
     """The item has no body, like the items of a scenario."""
     PLACEHOLDER = "placeholder"
@@ -125,19 +123,25 @@ def parse_headers(raw: bytes) -> ParsedHeaders:
     >>> parse_headers(b"Subject: =?utf-8?q?Lancement_=C3=A0_Paris?=\r\nMessage-ID: <1@example.com>\r\n\r\nBonjour")[:4]
     ('Lancement à Paris', None, None, '<1@example.com>')
     """
+    return read_headers(raw)[0]
+
+
+def read_headers(raw: bytes) -> tuple[ParsedHeaders, dict[bytes, bytes]]:
+    """Return the result of `parse_headers`, and the first value of each header by lower-case name. Never raises."""
     try:
         _, _, headers, charset, _, reason = outline(raw)
-        return ParsedHeaders(
+        parsed = ParsedHeaders(
             header_text(headers.get(b"subject"), charset),
             header_text(headers.get(b"from"), charset),
-            header_time(headers.get(b"date", b"")),
+            parse_date(headers.get(b"date", b"")),
             header_id(headers.get(b"message-id")),
             header_id(headers.get(b"in-reply-to")),
             reason,
         )
     except Exception as error:  # the email package raises arbitrary types on malformed input; one mail must not fail the job
         logger.info("Could not parse the message headers: %r", error)
-        return ParsedHeaders(reason=Reason.UNPARSABLE)
+        return ParsedHeaders(reason=Reason.UNPARSABLE), {}
+    return parsed, headers
 
 
 def outline(raw: bytes) -> Outline:
@@ -262,16 +266,6 @@ def header_text(value: bytes | None, charset: str = "") -> str | None:
     if "=?" in text:
         text = decode_words(text, charset)
     return text.encode("utf-8", "replace").decode("utf-8")
-
-
-def header_time(value: bytes) -> datetime | None:
-    """Parse a date header into UTC, or return None if it is invalid or outside `YEARS`."""
-    try:
-        parsed = parsedate_to_datetime(value[:TEXT_CHARS].decode("ascii", "replace"))
-        time = parsed.replace(tzinfo=parsed.tzinfo or UTC).astimezone(UTC)
-    except (ValueError, OverflowError):
-        return None
-    return time if time.year in YEARS else None
 
 
 def header_id(value: bytes | None) -> str | None:

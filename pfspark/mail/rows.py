@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -12,13 +13,19 @@ import pyarrow as pa
 
 from pfspark.errors import MailError
 from pfspark.mail import delivery
+from pfspark.mail.arrival import stated_arrival
+from pfspark.mail.delivery import Delivery
 from pfspark.mail.files import Kind, RawMessage, Source, extracted_message, read_eml, read_emlx, split_mbox, split_offsets
+from pfspark.mail.flag_headers import header_flags
 from pfspark.mail.identity import canonical
-from pfspark.mail.mime import MIB, ParsedHeaders, parse_headers
+from pfspark.mail.maildir_names import with_file_name
+from pfspark.mail.mime import MIB, ParsedHeaders, Reason, read_headers
 
 RANGE_BYTES = 8 * MIB
 BATCH_BYTES = 128 * MIB
 BATCH_ROWS = 1000
+FOLDER_STATE = re.compile(rb"\s*\d+\s+\d+")
+"""The start of the `X-IMAP` header, in which UW-IMAP, Pine and Dovecot keep the UID validity and last UID of an mbox."""
 
 MAIL_SCHEMA = pa.schema(
     [
@@ -106,19 +113,31 @@ def parse(batches: Iterable[pa.RecordBatch], batch_bytes: int) -> Iterator[pa.Re
     for each, (position, envelope, raw, size, reason, problem, deleted, delivered, identity) in _raw_messages(batches):
         source = each.path.decode("utf-8", "backslashreplace")
         sha256, flagged = None, False
+        headers, fields = (ParsedHeaders(reason=reason), {}) if raw is None else read_headers(raw)
+        if each.kind == Kind.MBOX and position == 0 and FOLDER_STATE.match(fields.get(b"x-imap", b"")):
+            raw, headers = None, ParsedHeaders(reason=Reason.PLACEHOLDER)
         converted = _describe_converted(raw) if identity and raw is not None else (None, None)
         if raw is not None:
+            delivered = _delivery(each, delivered, fields, envelope or raw)
             message, flagged = canonical(raw, envelope)
             sha256 = hashlib.sha256(raw).hexdigest()
             identity = identity or (sha256 if message == raw else hashlib.sha256(message).hexdigest())
         state = identity, each.deleted or deleted or flagged, problem and problem.encode(errors="backslashreplace").decode()
-        headers = ParsedHeaders(reason=reason) if raw is None else parse_headers(raw)
         rows.append((each.no, source, position, raw, envelope, sha256, size, *headers, *state, *delivered.encoded(), *converted))
         buffered_bytes += len(raw or b"")
         if buffered_bytes >= batch_bytes or len(rows) >= BATCH_ROWS:
             yield as_arrow(rows, MAIL_SCHEMA)
             rows, buffered_bytes = [], 0
     yield as_arrow(rows, MAIL_SCHEMA)
+
+
+def _delivery(part: Range, stored: Delivery, fields: Mapping[bytes, bytes], start: bytes) -> Delivery:
+    """Complete the state that a file stores beside a message from its headers, its `From ` line and the file's name."""
+    received_at = stored.received_at or stated_arrival(fields, start)
+    if part.kind not in (Kind.MBOX, Kind.EML):  # Outlook and Apple Mail do not update the flags in headers
+        return stored._replace(received_at=received_at)
+    stated = Delivery(received_at, *header_flags(fields))
+    return with_file_name(part.path, stated) if part.kind == Kind.EML else stated
 
 
 def _describe_converted(raw: bytes) -> tuple[str | None, str | None]:

@@ -57,6 +57,11 @@ def write_tree(
                     if form == "maildir":
                         write_private(part / "maildirfolder", b"")
                     part.rename(stage / paths[folder])
+        if form == "maildir":
+            # Clients that list only subscribed folders need this file. Dovecot reads this format and upgrades it.
+            subscriptions = "".join(f"{path.removeprefix('.') or 'INBOX'}\n" for path in paths.values())
+            with write_errors(Path(target)):
+                write_private(stage / "subscriptions", subscriptions.encode())
         if aliases:
             with write_errors(Path(target)):
                 write_private(stage / ALIAS_FILE, json.dumps(aliases, indent=2).encode())

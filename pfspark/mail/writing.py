@@ -9,25 +9,58 @@ import secrets
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime
+from typing import NamedTuple
 from urllib.parse import quote
 
 from pfspark.errors import MailError
 from pfspark.mail import mbox
+from pfspark.mail.arrival import export_time
+from pfspark.mail.delivery import Delivery
 from pfspark.mail.files import Path
 
 NAME_CHARS = 180
 DIRECTORY_FLAG = getattr(os, "O_PATH", os.O_RDONLY)
 """The flag for opening the target's directory. Where `O_PATH` exists, the directory need not be readable."""
 
-Item = tuple[str, bytes | None, bytes]
-"""A message to export: the name for its file, its envelope (or None) and its bytes."""
+
+class Message(NamedTuple):
+    """A message to export.
+
+    Attributes:
+        name: The name for its file.
+        envelope: Its mbox framing, if it came from an mbox.
+        raw: Its bytes.
+        delivery: Its arrival time, flags and keywords, as far as they are stored.
+        left_out: Called with a description of any state that does not fit into the target. The default logs a warning.
+    """
+
+    name: str
+    envelope: bytes | None
+    raw: bytes
+    delivery: Delivery = Delivery()
+    left_out: Callable[[str], object] | None = None
+
+    def arrival(self) -> datetime | None:
+        """Return the stored arrival time, or else the best time in the message."""
+        return self.delivery.received_at or export_time(self.raw, self.envelope)
+
+
+Item = Message | tuple[str, bytes | None, bytes]
+"""A `Message`, or its first three fields."""
+
+
+def as_messages(items: Iterable[Item]) -> Iterator[Message]:
+    """Yield each item as a `Message`."""
+    return (item if isinstance(item, Message) else Message(*item) for item in items)
 
 
 def write_mbox(items: Iterable[Item], target: Path) -> int:
     """Write the messages in order to a new mbox file that only its owner can read, and return their number.
 
-    Writing the messages of an mbox in their original order reproduces it byte for byte. A message without an envelope gets a
-    fixed one, a final newline if it lacks one, and mboxrd quoting: `>` before lines that start with `From ` or `>From `.
+    Writing the messages of an mbox in their original order reproduces it byte for byte. A message without an envelope gets
+    one with its arrival time, a final newline if it lacks one, and mboxrd quoting: `>` before lines that start with `From ` or
+    `>From `.
 
     The file appears atomically under its name. A killed process may leave a hidden partial file.
 
@@ -40,8 +73,8 @@ def write_mbox(items: Iterable[Item], target: Path) -> int:
         _open_directory(folder or os.curdir, DIRECTORY_FLAG, target=target) as dir_fd,
         _new_file(name, dir_fd, target=target) as write,
     ):
-        for _, envelope, raw in items:
-            data = b"".join(mbox.wrap(envelope, raw, first=not count))
+        for _, envelope, raw, delivery, _ in as_messages(items):
+            data = b"".join(mbox.wrap(envelope, raw, first=not count, received_at=delivery.received_at))
             write(data if last.endswith(mbox.LINE_STARTS) else b"\n" + data)
             count, last = count + 1, data[-4:] or last
     return count
@@ -51,7 +84,8 @@ def write_eml(items: Iterable[Item], folder: Path) -> int:
     """Write each message to `<name>.eml` in a new or empty directory, and return their number.
 
     In names, all characters except letters, digits and `_ . - ~` are percent-encoded, as is a leading dot or dash. A long name is
-    truncated and ends in its hash. A name that repeats, ignoring case, gets the suffix `~2`, `~3` and so on.
+    truncated and ends in its hash. A name that repeats, ignoring case, gets the suffix `~2`, `~3` and so on. A file's
+    modification time is the arrival time of its message.
 
     Raises:
         MailError: If the directory is a link or not empty, or a file cannot be written. Completed files are kept.
@@ -64,9 +98,10 @@ def write_eml(items: Iterable[Item], folder: Path) -> int:
         with _write_errors(folder):
             if os.listdir(dir_fd):
                 raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY))
-        for name, envelope, raw in items:
-            with _new_file(f"{_unique_name(_file_name(name), used)}.eml", dir_fd, target=folder) as write:
-                write(mbox.message_bytes(raw, envelope))
+        for message in as_messages(items):
+            name = f"{_unique_name(_file_name(message.name), used)}.eml"
+            with _new_file(name, dir_fd, target=folder, modified_at=message.arrival()) as write:
+                write(mbox.message_bytes(message.raw, message.envelope))
             count += 1
     return count
 
@@ -100,7 +135,7 @@ def _open_directory(folder: Path, flags: int, *, target: Path) -> Iterator[int]:
 
 
 @contextmanager
-def _new_file(name: str, dir_fd: int, *, target: Path) -> Iterator[Callable[[bytes], None]]:
+def _new_file(name: str, dir_fd: int, *, target: Path, modified_at: datetime | None = None) -> Iterator[Callable[[bytes], None]]:
     """Yield a function that writes to a new file, which gets its name only when it is complete.
 
     Raises:
@@ -120,6 +155,8 @@ def _new_file(name: str, dir_fd: int, *, target: Path) -> Iterator[Callable[[byt
         yield write
         with _write_errors(target):
             file.close()
+            if modified_at:
+                os.utime(temp_name, (modified_at.timestamp(),) * 2, dir_fd=dir_fd, follow_symlinks=False)
             _publish(temp_name, name, dir_fd)
     finally:
         with suppress(OSError):  # after a failure, the data is discarded anyway

@@ -6,14 +6,17 @@ import random
 import shutil
 import subprocess
 import tempfile
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from pfspark import Lake
 from pfspark.errors import LakeError, MailError, RefusedError
+from pfspark.mail.delivery import Delivery
 from pfspark.mail.discovery import discover
 from pfspark.mail.trees import TreeFolder, write_tree
+from pfspark.mail.writing import Message
 
 FORMS = ("mbox", "eml", "maildir")
 NAMES = [
@@ -73,31 +76,61 @@ def test_occupied_target_is_refused(tmp_path, target, cause):
     assert sorted(path.name for path in tmp_path.rglob("*")) == ["empty", "file", "link"]
 
 
-@pytest.mark.skipif(not shutil.which("doveadm"), reason="needs doveadm from the dovecot-core package")
-def test_dovecot_reads_exported_maildir():
-    paths = [(), ("Büro",), ("Büro", "2009"), *((name,) for name in NAMES if name != "Büro")]
-    # Dovecot refuses to read mail as root, and other users cannot enter pytest's directories.
-    uid, gid = (os.getuid(), os.getgid()) if os.getuid() else (65534, 65534)
+@pytest.fixture
+def home():
+    """A directory for Dovecot, which refuses to read mail as root. Other users cannot enter pytest's directories."""
+    if not shutil.which("doveadm"):
+        pytest.skip("needs doveadm from the dovecot-core package")
     with tempfile.TemporaryDirectory() as directory:
-        home = Path(directory)
-        export(paths, home / "mail", "maildir")
-        (home / "dovecot.conf").write_text(
-            f"base_dir = {home}/run\nstate_dir = {home}/state\nmail_location = maildir:{home}/mail\nlog_path = /dev/stderr\n"
-            f"mail_uid = {uid}\nmail_gid = {gid}\nfirst_valid_uid = 1\nssl = no\nstats_writer_socket_path =\n"
-        )
-        for path in (home, *home.rglob("*")):
-            os.chown(path, uid, gid)
-        result = subprocess.run(
-            [shutil.which("doveadm"), "-c", home / "dovecot.conf", "-f", "json", "fetch", "mailbox date.received text", "all"],
-            env={"HOME": directory, "USER": "test", "TZ": "UTC"}, cwd=home, capture_output=True, text=True, check=False,
-        )  # fmt: skip
-        assert (result.returncode, result.stderr) == (0, "")
-        rows = json.loads(result.stdout)
-        assert sorted(row["text"].encode() for row in rows) == sorted(map(message, range(len(paths))))
-        assert {"INBOX", "Büro.2009", "會議", "R&D", "v1%2E2", "24%2F7"} <= {row["mailbox"] for row in rows}
-        assert {row["date.received"] for row in rows} == {"2009-03-02 10:15:00"}
-        found = discover([home / "mail"])
-        assert (sorted(source.folder for source in found.sources), found.unreadable) == (sorted(paths), [])
+        yield Path(directory)
+
+
+def doveadm(home, *command):
+    uid, gid = (os.getuid(), os.getgid()) if os.getuid() else (65534, 65534)
+    (home / "dovecot.conf").write_text(
+        f"base_dir = {home}/run\nstate_dir = {home}/state\nmail_location = maildir:{home}/mail\nlog_path = /dev/stderr\n"
+        f"mail_uid = {uid}\nmail_gid = {gid}\nfirst_valid_uid = 1\nssl = no\nstats_writer_socket_path =\n"
+    )
+    for path in (home, *home.rglob("*")):
+        os.chown(path, uid, gid)
+    result = subprocess.run(
+        [shutil.which("doveadm"), "-c", home / "dovecot.conf", "-f", "json", *command],
+        env={"HOME": str(home), "USER": "test", "TZ": "UTC"}, cwd=home, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert (result.returncode, result.stderr) == (0, "")
+    return json.loads(result.stdout)
+
+
+def test_dovecot_reads_exported_maildir(home):
+    paths = [(), ("Büro",), ("Büro", "2009"), *((name,) for name in NAMES if name != "Büro")]
+    export(paths, home / "mail", "maildir")
+    rows = doveadm(home, "fetch", "mailbox date.received text", "all")
+    assert sorted(row["text"].encode() for row in rows) == sorted(map(message, range(len(paths))))
+    mailboxes = {row["mailbox"] for row in rows}
+    assert {"INBOX", "Büro.2009", "會議", "R&D", "v1%2E2", "24%2F7"} <= mailboxes
+    assert {row["mailbox"] for row in doveadm(home, "mailbox", "list", "-s")} == mailboxes
+    assert {row["date.received"] for row in rows} == {"2009-03-02 10:15:00"}
+    found = discover([home / "mail"])
+    assert (sorted(source.folder for source in found.sources), found.unreadable) == (sorted(paths), [])
+
+
+def test_dovecot_reads_exported_flags_and_arrival_times(home):
+    numbered = [f"k{number:02}" for number in range(30)]
+    deliveries = [
+        Delivery(datetime(2010, 1, 2, tzinfo=UTC), frozenset({"seen", "answered", "flagged"}), ("Paid", "Red (ü)\n", "x" * 80)),
+        Delivery(datetime(1999, 1, 2, tzinfo=UTC), frozenset({"draft"}), ("PAID", "\\Deleted")),
+        Delivery(keywords=tuple(numbered)),
+    ]
+    losses = []
+    items = [Message("", None, message(number), each, losses.append) for number, each in enumerate(deliveries)]
+    write_tree({"root": TreeFolder(None, ""), "sub": TreeFolder("root", "Sub")}, [("sub", items)], home / "mail", "maildir")
+    rows = doveadm(home, "fetch", "date.received flags", "all")
+    assert {row["date.received"]: set(row["flags"].split()) - {"\\Recent"} for row in rows} == {
+        "2010-01-02 00:00:00": {"\\Seen", "\\Answered", "\\Flagged", "Paid", "Red=20=28=C3=BC=29=0A", "x" * 80},
+        "1999-01-02 00:00:00": {"\\Draft", "Paid", "=5CDeleted"},
+        "2009-03-02 10:15:00": set(numbered[:22]),
+    }
+    assert losses == [f"its keywords {str(numbered[22:])[1:-1]}, because a Maildir folder can have only 26"]
 
 
 @pytest.mark.integration
