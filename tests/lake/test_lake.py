@@ -84,7 +84,7 @@ def test_mail_headers_become_item_properties(lake: Lake) -> None:
         row["name"]: {each["name"]: each["value"] for each in row["properties"]} for row in lake.items("PFS2").collect()
     }
     assert properties["two"] == {
-        "subject": "two", "from": "b@example.com", "date": "2026-01-05T08:01:00Z",
+        "subject": "two", "from": "b@example.com", "date": "2026-01-05T08:01:00Z", "received": "2026-01-05T08:01:00Z",
         "envelope": "From b@example.com Mon Jan  5 08:01:00 2026\n\n",
     }  # fmt: skip
 

@@ -24,8 +24,8 @@ def digests(bodies: list[bytes]) -> Counter[str]:
 
 
 def test_imported_mail_replicates_unchanged_after_outage(spark: SparkSession, tmp_path: Path) -> None:
-    # An import ignores a missing final newline, so a lone newline would count as a copy of the empty message.
-    raws = [sample.raw for sample in mail_generator.sample_mails(COUNT) if sample.raw != b"\n"]
+    # An import lists a blank file instead of posting it.
+    raws = [sample.raw for sample in mail_generator.sample_mails(COUNT) if sample.raw.strip()]
     halves = {"PFS1": raws[: COUNT // 2], "PFS3": raws[COUNT // 2 :]}
     notes = {store: f"after the outage, {store}".encode() for store in STORES}
     timeouts = ["10m", "10m", "10m"]
