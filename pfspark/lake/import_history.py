@@ -41,7 +41,7 @@ def earlier_keys(context: LakeContext, org: str, new: Iterable[Mapping[str, Any]
 
     A message with the bytes of a new one has its `key`. Other bodies are read only if the subject and Message-ID agree.
     """
-    from pfspark.mail.identity import match_keys
+    from pfspark.mail.register import match_keys
 
     keys: dict[str, set[str]] = {}
     headers: set[tuple[str | None, str | None]] = set()

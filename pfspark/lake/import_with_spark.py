@@ -13,9 +13,10 @@ from pyspark.sql import functions as F
 from pfspark import mail
 from pfspark.lake.context import LakeContext
 from pfspark.lake.submission import bulk, duplicates
-from pfspark.mail.identity import OUTLOOK_PREFIX, match_keys
+from pfspark.mail.identity import OUTLOOK_PREFIX
 from pfspark.mail.mime import Reason
 from pfspark.mail.posts import EDIT_COLUMNS
+from pfspark.mail.register import match_keys
 from pfspark.mail.rows import BATCH_BYTES, as_arrow
 from pfspark.mail.selection import Counts, Request
 from pfspark.replication import resubmission

@@ -43,14 +43,6 @@ def identify(raw: bytes, envelope: bytes | None = None) -> str:
     return hashlib.sha256(canonical(raw, envelope)[0]).hexdigest()
 
 
-def match_keys(body: bytes, *, is_from_mbox: bool) -> list[str]:
-    """Return the keys by which an import recognizes a stored message: its identity and, if it has one, its fingerprint."""
-    from pfspark.mail.outlook import fingerprint
-
-    identity = identify(body, b"" if is_from_mbox else None)
-    return [identity, fingerprint.describe(body)[0]] if fingerprint.is_conversion(body) else [identity]
-
-
 def _marks_deleted(header: bytes) -> bool:
     if mozilla := MOZILLA_STATUS.fullmatch(header):
         return bool(int(mozilla[2], 16) & MOZILLA_DELETED[mozilla[1]])

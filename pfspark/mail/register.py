@@ -5,7 +5,8 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 
-from pfspark.mail.identity import OUTLOOK_PREFIX
+from pfspark.mail.identity import OUTLOOK_PREFIX, identify
+from pfspark.mail.outlook import fingerprint
 from pfspark.model import edit_ids
 
 SCHEMA = """
@@ -16,6 +17,12 @@ create table aliases (folder text, key text, id text, is_claimed int, primary ke
 create table seen (key blob primary key, variant text, source int, highest int) without rowid;
 create table copies (key blob, scope, number int, primary key (key, scope)) without rowid;
 """
+
+
+def match_keys(body: bytes, *, is_from_mbox: bool) -> list[str]:
+    """Return the keys by which an import recognizes a stored message: its identity and, if it has one, its fingerprint."""
+    identity = identify(body, b"" if is_from_mbox else None)
+    return [identity, fingerprint.describe(body)[0]] if fingerprint.is_conversion(body) else [identity]
 
 
 class Register:
@@ -65,7 +72,7 @@ class Register:
         return None if is_effective else edit_ids.next_id(original_id, submissions)
 
     def add_alias(self, edit_id: str, key: str) -> None:
-        """Record one of the `identity.match_keys` of the message that an earlier edit posted."""
+        """Record one of the `match_keys` of the message that an earlier edit posted."""
         original_id = edit_ids.original_id(edit_id)
         if self._history(original_id)[1]:
             folder, identity, _ = original_id.removeprefix("mail:").rsplit(":", 2)
