@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from importlib.util import find_spec
 
 from pfspark.errors import MailError
-from pfspark.mail.outlook.items import ConversionError, Item, Key, Value
-from pfspark.mail.outlook.pim import custom_fields, occurrences
-from pfspark.mail.outlook.pim.classes import Kind, has_custom_fields, kind_of
+from pfspark.mail.outlook.items import Item
+from pfspark.mail.outlook.pim import custom_fields
+from pfspark.mail.outlook.pim.classes import has_custom_fields, kind_of
+from pfspark.mail.outlook.pim.occurrences import is_consumed
 from pfspark.mail.outlook.pim.values import optional
 from pfspark.mail.outlook.properties import Properties
 
@@ -33,31 +33,8 @@ def entities(item: Item, properties: Properties) -> list[bytes]:
         from pfspark.mail.outlook.pim.documents import entity
 
         with optional(properties, f"{kind.value} fields"):
-            result.append(entity(kind, item, _tolerant(properties)))
+            result.append(entity(kind, item, properties.lenient()))
     if has_custom_fields(properties):
         with optional(properties, "user-defined fields"):
             result += custom_fields.entities(item, properties)
     return result
-
-
-def is_consumed(attachment: Properties) -> bool:
-    """Return whether an attachment is a modified occurrence that the iCalendar entity of its parent represents completely."""
-    series = attachment.parent
-    try:
-        # Attachment names identify mail that an earlier release imported, so mail keeps all attachments at every depth.
-        if series is None or series.parent or kind_of(series) is not Kind.APPOINTMENT:
-            return False
-        return occurrences.is_represented(attachment, replace(series, problems=[]))
-    except ConversionError:
-        return False  # the attachment is kept, and `entities` reports the damage
-
-
-def _tolerant(properties: Properties) -> Properties:
-    """Report a damaged property and treat it as absent, so that the other fields are converted."""
-
-    def get(key: Key) -> Value | None:
-        with optional(properties, "a field"):
-            return properties.get(key)
-        return None
-
-    return replace(properties, get=get)

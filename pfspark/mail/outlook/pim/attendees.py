@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from icalendar import Component
 
-from pfspark.mail.outlook.items import Item, Tag
+from pfspark.mail.outlook.addresses import People, Person
+from pfspark.mail.outlook.items import Item
+from pfspark.mail.outlook.pim.classes import Kind, kind_of
 from pfspark.mail.outlook.pim.keys import appointment
-from pfspark.mail.outlook.pim.people import Person, author, recipient
+from pfspark.mail.outlook.pim.people import add_person
 from pfspark.mail.outlook.pim.values import optional
 from pfspark.mail.outlook.properties import Properties
 
@@ -18,33 +20,34 @@ _UNSENDABLE, _NAMES = appointment(0x825D), {1: appointment(0x823B), 2: appointme
 
 
 def add_invited(component: Component, item: Item, properties: Properties) -> None:
-    """Add the recipients as attendees. If there are any, also add the organizer."""
-    organizer, names = None, set()
+    """Add the recipients as attendees. Also add the organizer, unless the item involves nobody else."""
+    people = People(item, properties)
+    organizer, recipients = _author(people), people.recipients()
     rsvp = "TRUE" if properties.boolean(_RESPONSE_REQUESTED) else ""
     with optional(properties, "attendees"):
-        for row in map(properties.child, item.recipients()):
-            person, flags, kind = recipient(row), row.integer(_FLAGS), row.integer(Tag.RECIPIENT_TYPE, 1) & 0xF
-            names.add(person.name)
-            if flags & _ORGANIZER or not kind:
+        for (kind, person), get in zip(recipients, item.recipients(), strict=False):  # `People` stops at a damaged row
+            row = properties.child(get).lenient()
+            if row.integer(_FLAGS) & _ORGANIZER or not kind:
                 organizer = person
-            elif not flags & _REMOVED:
+            elif not row.integer(_FLAGS) & _REMOVED:
                 status = _STATUSES.get(row.integer(_TRACK_STATUS), "")
-                person.add_to(component, "ATTENDEE", **_ROLES.get(kind, {}), PARTSTAT=status, RSVP=rsvp)
-    if any(properties.binary(_UNSENDABLE)[:4]):  # a request lists only by name the attendees that it was not sent to
-        names.add(author(properties).name)
+                add_person(component, "ATTENDEE", person, **_ROLES.get(kind, {}), PARTSTAT=status, RSVP=rsvp)
+    if any(properties.binary(_UNSENDABLE)[:4]):  # the attendees that a request was not sent to are not among its recipients
+        names = {organizer.name, *(person.name for _, person in recipients)}
         for kind, key in _NAMES.items():
             for name in map(str.strip, properties.text(key).split(";")):
                 if name not in names:
-                    Person(name, name if "@" in name else "").add_to(component, "ATTENDEE", **_ROLES[kind])
-    if "ATTENDEE" in component:
-        (organizer or author(properties)).add_to(component, "ORGANIZER")
+                    add_person(component, "ATTENDEE", Person.of(name, name)._replace(native=""), **_ROLES[kind])
+    if "ATTENDEE" in component or kind_of(properties) in (Kind.MEETING, Kind.TASK_REQUEST):
+        add_person(component, "ORGANIZER", organizer)
 
 
 def add_response(component: Component, item: Item, properties: Properties, status: str) -> None:
     """Add the author of a response as the attendee, and its first recipient as the organizer."""
-    author(properties).add_to(component, "ATTENDEE", PARTSTAT=status)
-    with optional(properties, "organizer"):
-        for row in map(properties.child, item.recipients()):
-            if row.integer(Tag.RECIPIENT_TYPE, 1) & 0xF == 1:
-                recipient(row).add_to(component, "ORGANIZER")
-                break
+    people = People(item, properties)
+    add_person(component, "ATTENDEE", _author(people), PARTSTAT=status)
+    add_person(component, "ORGANIZER", next((person for kind, person in people.recipients() if kind == 1), Person()))
+
+
+def _author(people: People) -> Person:
+    return author if any(author := people.author()) else people.sender()

@@ -19,7 +19,7 @@ from pfspark.mail.outlook.properties import Properties
 PRODUCT = "-//pfspark//Outlook import//EN"
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")
 _LINE_BREAK = re.compile(r"\r\n|[\r\x0b\x0c]")
-_SENSITIVITY, _PRIVATE, _SEARCH_KEY = 0x0036, common(0x8506), 0x300B
+_PRIVATE, _SEARCH_KEY = common(0x8506), 0x300B
 _CLASSES = {0: "PUBLIC", 1: "PRIVATE", 2: "PRIVATE", 3: "CONFIDENTIAL"}
 _TEXTS: dict[Key, str] = {common(0x8534): "X-OUTLOOK-MILEAGE", common(0x8535): "X-OUTLOOK-BILLING"}
 _LISTS: dict[Key, str] = {CATEGORIES: "CATEGORIES", common(0x8539): "X-OUTLOOK-COMPANIES", common(0x853A): "X-OUTLOOK-CONTACTS"}
@@ -58,7 +58,7 @@ def add_body(component: Component, name: str, properties: Properties) -> None:
 
 def add_labels(component: Component, properties: Properties) -> None:
     """Add the sensitivity, the categories and the other fields that every Outlook form has."""
-    sensitivity = properties.integer(_SENSITIVITY) or (2 if properties.boolean(_PRIVATE) else 0)
+    sensitivity = properties.integer(Tag.SENSITIVITY) or (2 if properties.boolean(_PRIVATE) else 0)
     add_text(component, "CLASS", _CLASSES.get(sensitivity, "PRIVATE"))
     for key, name in _LISTS.items():
         add_text(component, name, *filter(None, properties.texts(key)), separator=",")

@@ -30,7 +30,7 @@ from pfspark.mail.outlook.items import (
 )
 from pfspark.mail.outlook.names import PUBLIC_STRINGS
 from pfspark.mail.outlook.pim.keys import CATEGORIES, common
-from pfspark.mail.outlook.pim.values import HELD, DamagedError, Reader, holding, optional
+from pfspark.mail.outlook.pim.values import DamagedError, Reader, optional
 from pfspark.mail.outlook.properties import Properties
 
 _NUMBERS = {SHORT: "h", INTEGER: "i", LONG: "q", FLOAT: "f", DOUBLE: "d"}
@@ -57,17 +57,17 @@ def _values(properties: Properties, key: Named) -> list[str]:
     value = properties.get(key)
     if value is None:
         raise ConversionError(_UNSUPPORTED)
-    return [_format(holding(properties, element), element) for element in value.elements()]
+    return [_format(properties, element) for element in value.elements()]
 
 
-def _format(holder: Properties, value: Value) -> str:
+def _format(properties: Properties, value: Value) -> str:
     if value.type in (UNICODE, STRING8):
-        return holder.text(HELD)
+        return properties.decode(value)
     if value.type == BINARY:
         return base64.b64encode(value.data).decode()
     reader = Reader(value.data)
     if value.type == BOOLEAN:
-        return "Yes" if holder.boolean(HELD) else "No"
+        return "Yes" if any(value.data[:1]) else "No"
     if value.type in _NUMBERS:
         return str(reader.unpack(_NUMBERS[value.type])[0])
     if value.type == CURRENCY:
@@ -75,7 +75,7 @@ def _format(holder: Properties, value: Value) -> str:
     if value.type == GUID:
         return str(UUID(bytes_le=reader.take(16)))
     if value.type == TIME:
-        return moment.isoformat() if (moment := holder.time(HELD)) else ""
+        return moment.isoformat() if (moment := properties.child(lambda _: value).time(0)) else ""
     if value.type != FLOATING_TIME:
         raise ConversionError(_UNSUPPORTED)
     try:

@@ -19,7 +19,7 @@ def entity(kind: Kind, item: Item, properties: Properties) -> bytes:
     match kind:
         case Kind.CONTACT | Kind.DISTRIBUTION_LIST:
             card = contact(item, properties) if kind is Kind.CONTACT else distribution_list(properties)
-            # Attachment names identify mail that an earlier release imported, so an attached contact must not add one.
+            # Named attachments help to recognize mail that an earlier release imported, so an attached contact adds none.
             head = parts.disposition("attachment", "" if properties.parent else f"{name}.vcf")
             return head + parts.binary("text/vcard; charset=utf-8", card.to_ical(sorted=False))
         case Kind.APPOINTMENT | Kind.MEETING:

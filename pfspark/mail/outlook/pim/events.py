@@ -23,6 +23,7 @@ from pfspark.mail.outlook.pim.occurrences import (
     STATE,
     Occurrence,
     Series,
+    is_consumed,
     is_occurrence,
     read_series,
     stored_in,
@@ -209,7 +210,7 @@ class _Events:
         """Return the event of a modified occurrence with the details in its attachment, if that can be read."""
         if index is not None:
             with optional(self._properties, _DETAILS), self._item.attachment(index) as attachment, attachment.embedded() as inner:
-                if not occurrence.has_own_content and inner.attachment_count():
+                if inner.attachment_count() and is_consumed(self._properties.child(attachment.get)):
                     problem = f"attachments of the occurrence on {occurrence.start.date()} omitted: save them from Outlook"
                     self._properties.problems.append(problem)
                 return self._modified(occurrence, inner)

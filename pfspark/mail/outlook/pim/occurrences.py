@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import NamedTuple
 
-from pfspark.mail.outlook.items import INTEGER, STRING8, UNICODE, Key, Tag, Value
+from pfspark.mail.outlook.items import INTEGER, STRING8, UNICODE, ConversionError, Key, Tag, Value
+from pfspark.mail.outlook.pim.classes import Kind, kind_of
 from pfspark.mail.outlook.pim.keys import REMINDER_SET, appointment, common, meeting
 from pfspark.mail.outlook.pim.recurrence import DAY_MINUTES, Pattern, local_time, read_pattern
 from pfspark.mail.outlook.pim.values import DamagedError, Reader
@@ -64,10 +64,17 @@ def stored_in(attachment: Properties, series: Series) -> Occurrence | None:
     return found[0] if len(found) == 1 else None
 
 
-def is_represented(attachment: Properties, parent: Properties) -> bool:
-    """Return whether an attachment holds a modified occurrence without a body or attachments of its own."""
-    series = read_series(parent) if is_occurrence(attachment) else None
-    occurrence = stored_in(replace(attachment, problems=[]), series) if series else None
+def is_consumed(attachment: Properties) -> bool:
+    """Return whether an attachment is a modified occurrence that the iCalendar entity of its parent represents completely."""
+    parent = attachment.parent
+    try:
+        # Earlier releases imported meeting messages and attached items with all their attachments, so these keep them.
+        if parent is None or parent.parent or kind_of(parent) is not Kind.APPOINTMENT or not is_occurrence(attachment):
+            return False
+        series = read_series(parent)
+        occurrence = stored_in(attachment, series) if series else None
+    except ConversionError:
+        return False  # the attachment is kept, and `entities` reports the damage
     return occurrence is not None and not occurrence.has_own_content
 
 

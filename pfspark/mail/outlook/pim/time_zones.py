@@ -8,9 +8,9 @@ import zlib
 from datetime import UTC, datetime, time, timedelta
 from typing import NamedTuple
 
-from pfspark.mail.outlook.items import Key
+from pfspark.mail.outlook.items import UNICODE, Key, Value
 from pfspark.mail.outlook.pim.keys import appointment
-from pfspark.mail.outlook.pim.values import DamagedError, Reader, decode, optional
+from pfspark.mail.outlook.pim.values import DamagedError, Reader, optional
 from pfspark.mail.outlook.properties import Properties
 
 FIRST_YEAR, LAST_WEEK = 1601, 5
@@ -111,16 +111,17 @@ def _definition(properties: Properties, key: Key) -> tuple[Zone, Rule] | None:
             header = Reader(reader.take(size))
             flags = header.number(2)
             header.take(16 if flags & _HAS_GUID else 0)
-            name = decode(properties, header.take(2 * header.number(2)), wide=True) if flags & _HAS_NAME else ""
+            name = properties.decode(Value(UNICODE, header.take(2 * header.number(2)))) if flags & _HAS_NAME else ""
             count = header.number(2)
             if version != 2 or not 0 < count <= _MAX_RULES:
                 raise DamagedError
-            rules, effective = [], -1
+            rules: list[Rule] = []
+            effective = -1
             for index in range(count):
                 flags, year = reader.unpack("4xHH14x")
-                rules.append(_rule(reader, year if index else FIRST_YEAR, padding=0))
-                if index and not rules[-2].year < year < 4500:
+                if rules and not rules[-1].year < year < 4500:
                     raise DamagedError
+                rules.append(_rule(reader, year if rules else FIRST_YEAR, padding=0))
                 effective = index if flags & _EFFECTIVE else effective
             return _zone(name, rules), rules[effective]
     return None

@@ -12,10 +12,8 @@ from typing import Any
 from pfspark.mail.html_text import html_text
 from pfspark.mail.mime import PARTS
 from pfspark.mail.outlook import rtf
-from pfspark.mail.outlook.items import STRING8, UNICODE, ConversionError, Item, Key, Tag, Value
+from pfspark.mail.outlook.items import ConversionError, Item, Key, Tag
 from pfspark.mail.outlook.properties import Properties
-
-HELD = Tag.BODY
 
 
 class DamagedError(ConversionError):
@@ -76,16 +74,6 @@ def attachment_indexes(item: Item) -> range:
     return range(min(item.attachment_count(), PARTS))
 
 
-def holding(properties: Properties, value: Value) -> Properties:
-    """Return properties that have only `value`, under the key `HELD`, and the code page of `properties`."""
-    return properties.child(lambda key: value if key == HELD else None)
-
-
-def decode(properties: Properties, data: bytes, *, wide: bool) -> str:
-    """Decode a string from a structure, as UTF-16 or in the item's code page."""
-    return holding(properties, Value(UNICODE if wide else STRING8, data)).text(HELD)
-
-
 def first_time(properties: Properties, *keys: Key) -> datetime | None:
     """Return the first of these time properties that is set."""
     return next(filter(None, map(properties.time, keys)), None)
@@ -102,7 +90,7 @@ def body_text(properties: Properties) -> str:
     """Return the body as plain text. Damage is reported by the conversion of the body itself."""
     quiet = replace(properties, problems=[])
     with optional(quiet, "body"):
-        if text := quiet.text(Tag.BODY):
+        if text := quiet.body():
             return text
         if html := quiet.html():
             return html_text(html)
