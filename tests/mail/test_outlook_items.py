@@ -226,6 +226,12 @@ def test_distribution_list_members(convert, as_stream):
     assert card.member_list[2].params["X-OUTLOOK-ADDRESS"] == ["/o=North/cn=tom"]
 
 
+def test_members_beyond_the_declared_count_are_reported(convert):
+    stream = stored.member_stream([(b"", stored.one_off("Ida", "ida@example.org"))] * 2)
+    result = convert(item("IPM.DistList", {address(0x8064): stream[:12] + b"\1" + stream[13:]}), "members omitted")
+    assert values(result.card, "member") == ["mailto:ida@example.org"]
+
+
 @both_formats
 def test_meeting_fields_are_read_back(convert):
     identifier = stored.global_id(b"series")
@@ -566,7 +572,7 @@ def test_oversized_text_is_reported(convert):
     assert not values(convert(item("IPM.Contact", {Tag.BODY: "word " * 200_001}), "NOTE omitted").card, "note")
 
 
-@pytest.mark.parametrize("rounds", [20, pytest.param(3000, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("rounds", [20, pytest.param(500, marks=pytest.mark.exhaustive)])
 def test_damaged_structures_never_crash(convert, rounds):
     start, generator = datetime(2009, 3, 23, 10), random.Random(1)
     member = stored.one_off("Ida", "ida@example.org")

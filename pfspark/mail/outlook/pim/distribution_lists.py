@@ -13,7 +13,7 @@ from pfspark.mail.outlook.pim.components import add_encoded
 from pfspark.mail.outlook.pim.contacts import new_card
 from pfspark.mail.outlook.pim.keys import address
 from pfspark.mail.outlook.pim.people import add_person, with_address
-from pfspark.mail.outlook.pim.values import Reader, optional
+from pfspark.mail.outlook.pim.values import DamagedError, Reader, optional
 from pfspark.mail.outlook.properties import Properties
 
 _NAME, _ONE_OFF_MEMBERS, _MEMBERS, _STREAM = map(address, (0x8053, 0x8054, 0x8055, 0x8064))
@@ -47,6 +47,8 @@ def _entries(properties: Properties) -> Iterator[tuple[bytes, bytes]]:
         for _ in range(*reader.unpack("12xI12x")):
             yield reader.block(), reader.block()
             reader.block()
+        if not reader.is_exhausted():
+            raise DamagedError
     else:
         yield from zip_longest(properties.binaries(_MEMBERS), properties.binaries(_ONE_OFF_MEMBERS), fillvalue=b"")
 
