@@ -117,6 +117,15 @@ class RoundKind(StrEnum):
     """The last round of a backup that Spark wrote. The table versions in earlier rows are those of the source."""
 
 
+class MappingKind(StrEnum):
+    """The subject of a row in `imap_mapping`."""
+
+    MAILBOX = "mailbox"
+    MESSAGE = "message"
+    BODY = "body"
+    LEASE = "lease"
+
+
 class Outcome(StrEnum):
     """The outcome of a message at one recipient, or of an edit at its store."""
 

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from pfspark import aliases
-from pfspark.model.constants import PRIORITIES, Action, Flag, Outcome, ReplicaStatus, RoundKind, TaskKind
+from pfspark.model.constants import PRIORITIES, Action, Flag, MappingKind, Outcome, ReplicaStatus, RoundKind, TaskKind
 from pfspark.model.keys import EDIT_KEY, TASK_KEY
 from pfspark.model.state_schemas import REPLACEMENT_KEYS, VIEWS
 from pfspark.model.table import (
@@ -317,7 +317,43 @@ TABLES |= by_name(
     if view.name in STATE_TABLES
 )
 
-TABLES_AND_VIEWS = ChainMap(TABLES, VIEWS)
+IMAP_MAPPING = "imap_mapping"
+OPTIONAL_TABLES = by_name(
+    [
+        Table(
+            IMAP_MAPPING,
+            "what `pfspark sync` knows about a mailbox, a message or a body; the latest row per key is current",
+            ("org", "store", "endpoint", "kind", "id", "uid"),
+            columns(f"""
+org | string | organization name
+store | string | store that is synchronized
+endpoint | string | IMAP account, as `user@host:port`
+kind | string | {one_of(MappingKind)}
+id | string | ID of the mailbox's mapping, which its messages share; the hash of a body; the ID of a lease
+uid | bigint | UID of a message; otherwise 0
+mailbox | string | name of the mailbox when the row was written
+uid_validity | bigint | UIDVALIDITY of the mailbox
+root | string | for a mailbox, the folder and the mailbox that the sync was given
+folder | string | for a mailbox, its folder, as `@` plus the ID of the edit that created it
+path | array<string> | for a mailbox, the folder's path below the root when both last had the same name
+first_new_uid | bigint | for a mailbox, the lowest UID that it did not have when it was mapped
+edit_id | string | for a message, the ID of the edit that posts its item
+hash | string | SHA-256 of the body
+identity | string | hash of the message without client flags and transport differences
+occurrence | bigint | number of the message among the mailbox's copies with that identity
+is_mail | boolean | for a body, whether it has mail headers
+stamp | string | for a message, its size and arrival time on the server; for a lease, the host and process that hold it
+deleted | boolean | whether the row is a tombstone, which removes the earlier rows of its key
+at | timestamp | when the row was written
+"""),
+            "`pfspark sync`",
+        )
+    ]
+)
+"""The tables that are created when they are first written. Rounds neither read nor pin them, so any format can have them."""
+
+STORED_TABLES = ChainMap(TABLES, OPTIONAL_TABLES)
+TABLES_AND_VIEWS = ChainMap(TABLES, OPTIONAL_TABLES, VIEWS)
 """All tables and views by name, without the intermediate schemas. A state table has its stored columns here."""
 
 if not TYPE_CHECKING:

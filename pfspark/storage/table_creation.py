@@ -13,7 +13,7 @@ from pathlib import Path
 from pyspark.errors import PySparkException
 
 from pfspark.errors import LakeError
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STORED_TABLES, TABLES
 from pfspark.spark.conversion import arrow_schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, delta_rs_cache, durability, quoting, sidecar_files, torn_commits
@@ -47,7 +47,7 @@ def _retention(tables: TableIO) -> dict[str, str]:
 
 
 def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
-    table = TABLES[name]
+    table = STORED_TABLES[name]
     columns = ", ".join(f"`{each.name}` {each.type} COMMENT {quoting.literal(each.description)}" for each in table.columns)
     settings = {
         "delta.checkpointInterval": "100",
@@ -136,7 +136,7 @@ def _already_exists(tables: TableIO, name: str) -> bool:
         if not (table_dir / "_delta_log").is_dir():
             raise name_taken(tables, name)
     columns = existing_columns(tables, name)
-    if columns and columns != TABLES[name].names:
+    if columns and columns != STORED_TABLES[name].names:
         raise name_taken(tables, name)
     return bool(columns)
 
@@ -155,7 +155,7 @@ def _require_empty(tables: TableIO, name: str, create_error: PySparkException) -
         existing = tables.read_raw(name)
     except PySparkException:
         raise write_error(tables.where, name, create_error) from create_error
-    if tuple(existing.columns) != TABLES[name].names or existing.limit(1).collect():
+    if tuple(existing.columns) != STORED_TABLES[name].names or existing.limit(1).collect():
         raise LakeError(
             f"Table `{name}` already exists in {tables.where} and is not an empty pfspark table. Choose another location."
         )

@@ -24,7 +24,7 @@ from pyspark.sql import functions as F
 
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
-from pfspark.model.schemas import ADDED_COLUMNS, TABLES
+from pfspark.model.schemas import ADDED_COLUMNS, STORED_TABLES, TABLES
 from pfspark.spark import connect, limits, row_groups
 from pfspark.spark.conversion import Session, arrow_schema_of, schema_of, to_records
 from pfspark.spark.runtime.file_systems import executors_are_local, files_are_local
@@ -525,7 +525,7 @@ class TableIO(WithAliases):
         """Return the rows as a DataFrame with the table's columns. A small Arrow input becomes one partition."""
         if isinstance(rows, DataFrame):
             frame = rows if round is None else rows.withColumn("round", F.lit(round).cast("bigint"))
-            return _with_added_columns(name, frame).select(*TABLES[name].names)
+            return _with_added_columns(name, frame).select(*STORED_TABLES[name].names)
         frame = to_frame(self.spark, self.conform(name, rows, round), schema_of(name))
         return frame.coalesce(1) if rows.num_rows < limits.MAX_ROWS else frame
 
@@ -536,7 +536,7 @@ class TableIO(WithAliases):
         for column in ADDED_COLUMNS.get(name, ()):
             if column not in rows.column_names:
                 rows = rows.append_column(column, pa.nulls(rows.num_rows))
-        return rows.select(list(TABLES[name].names)).cast(arrow_schema_of(name))
+        return rows.select(list(STORED_TABLES[name].names)).cast(arrow_schema_of(name))
 
     def append_with_delta_rs(self, name: str, rows: pa.Table, round: int | None) -> None:
         """Append rows to a local table with delta-rs. Raise `DeltaRsUnsupportedError` if Spark is required."""
