@@ -13,13 +13,14 @@ from pathlib import Path
 from pyspark.errors import PySparkException
 
 from pfspark.errors import LakeError
-from pfspark.model.schemas import STORED_TABLES, TABLES
+from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark.conversion import arrow_schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, delta_rs_cache, durability, quoting, sidecar_files, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, damage_error, is_missing, read_error, write_error
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.ledger import LEDGER
+from pfspark.storage.locks import append_lock
 from pfspark.storage.table_io import TableIO
 
 logger = logging.getLogger(__name__)
@@ -82,15 +83,26 @@ def add_tables(tables: TableIO, names: Iterable[str]) -> None:
     Raises:
         LakeError: If a name is taken by something else, in which case nothing is created, or a table cannot be written.
     """
-    missing = [name for name in names if not _already_exists(tables, name)]
-    retention = _retention(tables)
-    for name in missing:
-        tables.hook(f"before creating {name}")
-        _create(tables, name, retention)
+    wanted = list(names)
+    if tables.local_dir is not None:
+        torn_commits.discard(tables.local_dir, wanted)
+    # The round writer creates the other tables. Without the lock, one process could clear a table that another is creating.
+    is_shared = not OPTIONAL_TABLES.keys().isdisjoint(wanted)
+    with append_lock(tables.local_dir) if tables.local_dir and is_shared else contextlib.nullcontext():
+        missing = [name for name in wanted if not _already_exists(tables, name)]
+        retention = _retention(tables)
+        for name in missing:
+            tables.hook(f"before creating {name}")
+            _create(tables, name, retention)
 
 
 def name_taken(tables: TableIO, name: str) -> LakeError:
-    """Return the error for a table or directory that is in the way of an upgrade."""
+    """Return the error for a table or directory that is in the way of an upgrade or of an optional table."""
+    if name in OPTIONAL_TABLES:
+        return LakeError(
+            f"Cannot create table `{name}` in {tables.where}: that name is used by data that does not belong to the lake. Rename "
+            "or move that data and try again."
+        )
     return LakeError(
         f"Cannot upgrade the lake at {tables.where}: it needs a table named `{name}`, but that name is used by data that does "
         "not belong to the lake. Rename or move that data and try again. The lake can still be queried."
@@ -129,7 +141,6 @@ def drop(tables: TableIO, name: str) -> None:
 def _already_exists(tables: TableIO, name: str) -> bool:
     if tables.local_dir is not None:
         table_dir = tables.local_dir / name
-        torn_commits.discard(tables.local_dir, [name])
         _clear_half_created(table_dir)
         if not table_dir.exists():
             return False
@@ -150,12 +161,15 @@ def _create_with_spark(tables: TableIO, name: str, definition: str) -> None:
 
 
 def _require_empty(tables: TableIO, name: str, create_error: PySparkException) -> None:
-    """Raise `LakeError` unless an empty lake table of that name exists. If no table exists, report `create_error`."""
+    """Raise `LakeError` unless an empty lake table of that name exists. If no table exists, report `create_error`.
+
+    An optional table may have rows, because another process may have created it concurrently.
+    """
     try:
         existing = tables.read_raw(name)
     except PySparkException:
         raise write_error(tables.where, name, create_error) from create_error
-    if tuple(existing.columns) != STORED_TABLES[name].names or existing.limit(1).collect():
+    if tuple(existing.columns) != STORED_TABLES[name].names or (name in TABLES and existing.limit(1).collect()):
         raise LakeError(
             f"Table `{name}` already exists in {tables.where} and is not an empty pfspark table. Choose another location."
         )

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from pfspark.errors import LakeError
+from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.storage import log_files
 from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, Log, is_complete_parquet, size_of
 from pfspark.storage.durability import checksum_of
@@ -42,7 +43,7 @@ def discard(lake: Path, names: Iterable[str], pinned: Callable[[str], int] = lam
             try:
                 # A running round writer has passed here too, so what looks incomplete then is its commit in progress.
                 with append_lock(lake), writer_lock_if_free(lake) as is_alone:
-                    if is_alone or name in USER_TABLES:
+                    if is_alone or name in USER_TABLES or name in OPTIONAL_TABLES:
                         _discard(lake / name, pinned)
             except (LakeError, OSError) as error:
                 logger.warning("Table `%s` in %s has an incomplete commit, which cannot be set aside: %s", name, lake, error)
