@@ -478,6 +478,39 @@ def test_attendees_that_a_request_was_not_sent_to_are_kept(convert):
     ]
 
 
+def test_people_in_a_meeting_get_the_addresses_of_its_headers(convert):
+    properties = {Tag.SENDER_NAME: "Ida", Tag.SENDER_ADDRESS: "/o=North/cn=ida", 0x3FF8: "Ida", 0x5D0A: "ida@example.org"}
+    properties |= {appointment(0x825D): pack("<I", 1), common(0x8538): "Hall B"}
+    recipients = [
+        person("Ida", "/o=North/cn=ida", flags=3),
+        person("tom@example.org", "/o=North/cn=tom"),
+        person("Fax", "Ann@+15550100"),
+    ]
+    result = convert(event(properties, "IPM.Schedule.Meeting.Request", recipients=recipients))
+    vevent = result.calendar.vevent
+    assert (result.message["From"], vevent.organizer.value) == ("Ida <ida@example.org>", "mailto:ida@example.org")
+    assert [each.domain for each in result.message["To"].addresses[1:]] == ["example.org", "outlook.invalid"]
+    assert [(line.cn_param, line.value) for line in vevent.attendee_list] == [
+        ("tom@example.org", "mailto:tom@example.org"),
+        ("Fax", "invalid:nomail"),
+        ("Hall B", "invalid:nomail"),
+    ]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "cp1252"])
+def test_address_that_is_cut_off_is_not_used(convert, encoding):
+    entry = stored.one_off("Ida", "ida@example.org", encoding=encoding)[:-4]
+    assert values(convert(item("IPM.DistList", {address(0x8054): [entry]}), "no address").card, "member") == ["invalid:nomail"]
+    assert convert(item("IPM.Note", {0x0041: entry})).message["From"] == "Ida <Ida@outlook.invalid>"
+
+
+def test_edited_copy_of_a_contact_has_its_own_uid(convert):
+    def uid(name, phone):
+        return convert(item("IPM.Contact", {0x300B: b"search key", Tag.DISPLAY_NAME: name, 0x3A08: phone})).card.uid.value
+
+    assert uid("Ida", "100") == uid("Ida", "101") != uid("Tom", "100")
+
+
 def test_occurrence_saved_in_another_zone_is_found_by_its_original_time(convert):
     start = datetime(2009, 3, 16, 10)
     attached = occurrence(start + timedelta(hours=5), {REPLACED: utc(2009, 3, 16, 9), Tag.BODY: "Own"})

@@ -25,7 +25,7 @@ CASES = {
     Named(SET, 7): ([], Properties.texts, []),
     Named(PUBLIC_STRINGS, "Keywords"): (["Paid", "Büro"], Properties.texts, ["Paid", "Büro"]),
     Named(PUBLIC_STRINGS, 1): ("Text", Properties.text, "Text"),
-    0x6000: ([1, 2, 3], Properties.integers, [1, 2, 3]),
+    0x6000: ([1, 2, 3], Properties.binaries, [pack("<I", number) for number in (1, 2, 3)]),
 }
 
 

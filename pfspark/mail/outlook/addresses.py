@@ -12,10 +12,12 @@ from pfspark.mail.outlook.parts import words
 from pfspark.mail.outlook.properties import Properties
 
 _ATOM = r'[^\s<>@,;:"()\\]+'
-_SMTP_ADDRESS = re.compile(rf'(?!/o=)(?:{_ATOM}|"[^"\\\x00-\x1f]+")@{_ATOM}', re.I)
+# A fax address, such as `Ida@+15550100`, only resembles an SMTP address.
+_SMTP_ADDRESS = re.compile(rf'(?!/o=)(?:{_ATOM}|"[^"\\\x00-\x1f]+")@(?!\+){_ATOM}', re.I)
 _DECORATED = re.compile(r"'(.*)'|<(.*)>|smtp:(.*)", re.I)
 # The providers of entry IDs that contain an address (MS-OXCDATA 2.2.5).
 _ONE_OFF, _ADDRESS_BOOK = bytes.fromhex("812b1fa4bea310199d6e00dd010f5402"), bytes.fromhex("dca740c8c042101ab4b908002b2fe182")
+_WRAPPED = bytes.fromhex("c091add3519dcf11a4a900aa0047faa4")  # MS-OXOCNTC 2.2.2.2.4.1.1
 _MAX_REPLY_RECIPIENTS = 1000
 
 
@@ -52,10 +54,14 @@ class Person(NamedTuple):
         smtp = next(filter(None, map(_smtp, addresses)), "")
         return cls(name, smtp, next((address for address in addresses if address and not _smtp(address)), ""))
 
+    def address(self) -> str:
+        """Return the SMTP address, if there is one."""
+        # The name of an Exchange user comes from the directory, so an address in it can be trusted.
+        return self.smtp or (_smtp(self.name) if self.native[:3].lower() in ("", "/o=") else "")
+
     def mailbox(self) -> str:
         """Format a mailbox. An Exchange address or a bare name is escaped and given a reserved domain, to be valid syntax."""
-        # The name of an Exchange user comes from the directory, so an address in it can be trusted.
-        address = self.smtp or (_smtp(self.name) if self.native[:3].lower() in ("", "/o=") else "")
+        address = self.address()
         if not address and (other := self.native or self.name):
             address = re.sub(rb"[^\w/=-]", lambda match: b"+%02X" % match[0][0], other.encode()).decode() + "@outlook.invalid"
         return f"{words(self.name, quoted=True)} <{address}>" if self.name and self.name != address else address
@@ -76,8 +82,8 @@ class People:
             properties.problems.append(f"recipients omitted: {error}")
 
     def author(self) -> Person:
-        """Return the person in whose name the message was sent."""
-        return self._originator(_AUTHOR)
+        """Return the person in whose name the message was sent, who is the sender unless the item names another."""
+        return author if any(author := self._originator(_AUTHOR)) else self.sender()
 
     def sender(self) -> Person:
         """Return the person who sent the message."""
@@ -91,7 +97,9 @@ class People:
         """Return the people to whom replies go instead of the author."""
         names = [name.strip() for name in self._properties.text(Tag.REPLY_NAMES).split(";") if name.strip()]
         try:
-            entries = [_entry(self._properties, entry) for entry in _entry_list(self._properties.binary(Tag.REPLY_ENTRIES))]
+            entries = [
+                read_entry_id(self._properties, entry) for entry in _entry_list(self._properties.binary(Tag.REPLY_ENTRIES))
+            ]
         except ConversionError as error:
             self._properties.problems.append(f"reply addresses omitted: {error}")
             entries = []
@@ -104,8 +112,8 @@ class People:
             self._properties.problems.append("a reply address omitted: it refers to an entry of an address book")
         return [self._resolve(person) for person in people]
 
-    def _originator(self, role: _Role) -> Person:
-        person = self._resolve(_person(self._properties, role))
+    def as_originator(self, person: Person) -> Person:
+        """Complete the address of a person who is known to have written the message, such as the organizer of a meeting."""
         if person.smtp or not person.name:
             return person
         # Among those who wrote the message, the name identifies a person unless the addresses contradict it.
@@ -113,6 +121,9 @@ class People:
             if other.smtp and other.name == person.name and not (other.native and person.native):
                 return person._replace(smtp=other.smtp)
         return person
+
+    def _originator(self, role: _Role) -> Person:
+        return self.as_originator(self._resolve(_person(self._properties, role)))
 
     def _resolve(self, person: Person) -> Person:
         return person if person.smtp or not person.native else person._replace(smtp=self._known.get(person.native.lower(), ""))
@@ -132,7 +143,7 @@ def _smtp(address: str) -> str:
 
 
 def _person(properties: Properties, role: _Role) -> Person:
-    name, address = _entry(properties, properties.binary(role.entry_id))
+    name, address = read_entry_id(properties, properties.binary(role.entry_id))
     key = properties.binary(role.search_key) if role.search_key else b""
     # A search key is the address type and the address, in upper case.
     keyed = re.fullmatch(rb"(?:SMTP|EX):([ -~]+)\0*", key, re.I)
@@ -140,15 +151,20 @@ def _person(properties: Properties, role: _Role) -> Person:
     return Person.of(properties.text(role.name) or name, *addresses)
 
 
-def _entry(properties: Properties, entry_id: bytes) -> tuple[str, str]:
-    """Return the name and address in an entry ID, as far as it has them."""
+def read_entry_id(properties: Properties, entry_id: bytes) -> tuple[str, str]:
+    """Return the name and address in an entry ID, as far as it has them. An address that is cut off counts as absent."""
+    if entry_id[4:20] == _WRAPPED:
+        entry_id = entry_id[21:]
     if entry_id[4:20] == _ADDRESS_BOOK:
-        return "", entry_id[28:].partition(b"\0")[0].decode("latin-1")
+        address, terminator, _ = entry_id[28:].partition(b"\0")
+        return "", address.decode("latin-1") if terminator else ""
     if entry_id[4:20] != _ONE_OFF or len(entry_id) < 24:
         return "", ""
-    kind, data = (UNICODE, entry_id[24 : len(entry_id) // 2 * 2]) if entry_id[23] & 0x80 else (STRING8, entry_id[24:])
-    strings = properties.decode(Value(kind, data)).split("\0")  # name, address type and address
-    return strings[0], strings[2] if len(strings) > 2 else ""
+    is_unicode = entry_id[23] & 0x80
+    value = Value(UNICODE, entry_id[24 : len(entry_id) // 2 * 2]) if is_unicode else Value(STRING8, entry_id[24:])
+    name, *rest = properties.decode(value).split("\0")  # followed by the address type and the address
+    is_complete = len(rest) > 2 or (len(rest) == 2 and value.data.endswith(b"\0\0" if is_unicode else b"\0"))
+    return name, rest[1] if is_complete and rest[0].upper() != "MAPIPDL" else ""  # a personal list has only a placeholder
 
 
 def _entry_list(data: bytes) -> Iterator[bytes]:

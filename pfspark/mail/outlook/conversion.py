@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import NamedTuple
 
 from pfspark.mail.mime import LEVELS, PARTS
 from pfspark.mail.outlook import flags, headers, media_types, parts, pim, rtf
 from pfspark.mail.outlook.identity import identify
-from pfspark.mail.outlook.items import CONTENT_BYTES, ConversionError, Converted, Item, Tag, check_size
+from pfspark.mail.outlook.items import CONTENT_BYTES, EMBEDDED, ConversionError, Converted, Item, Tag, check_size
 from pfspark.mail.outlook.pim.classes import kind_of
+from pfspark.mail.outlook.pim.values import optional
 from pfspark.mail.outlook.properties import Properties, declare_utf8
 
 _MAIL = re.compile(
@@ -19,7 +18,7 @@ _MAIL = re.compile(
     re.I,
 )
 _NAMES = Tag.FILENAME, Tag.SHORT_FILENAME, Tag.DISPLAY_NAME
-_LINKED, _EMBEDDED = (2, 3, 4, 7), 5
+_LINKED = (2, 3, 4, 7)
 _MAX_DEPTH = LEVELS // 4
 _LISTED_PROBLEMS = 20
 _NAME_LENGTH = 100
@@ -71,10 +70,10 @@ class _Conversion:
         kind = fields.text(Tag.MESSAGE_CLASS)
         head = self._charge(headers.build(item, fields))
         added: list[bytes] = []
-        with self._optional("fields"):
+        with optional(properties, "fields"):
             added = [self._charge(entity) for entity in pim.entities(item, properties)]
         if ".smime" in kind.lower():
-            with self._optional("S/MIME content"):
+            with optional(properties, "S/MIME content"):
                 if entity := self._smime(item, fields):
                     return head + parts.multipart("mixed", [entity, *added])
         bodies, html = self._bodies(properties)
@@ -90,13 +89,6 @@ class _Conversion:
                 subtype = f"report; report-type={reports[0].media_type.removeprefix('message/')}"
                 return head + parts.multipart(subtype, [body, reports[0].entity, *returned])
         return head + parts.multipart("mixed", [body, *added, *(part.entity for part in attached)])
-
-    @contextmanager
-    def _optional(self, part: str) -> Iterator[None]:
-        try:
-            yield
-        except ConversionError as error:
-            self.problems.append(f"{part} omitted: {error}")
 
     def _charge(self, content: bytes) -> bytes:
         check_size(len(content), self._bytes_left)
@@ -121,11 +113,11 @@ class _Conversion:
         """Return the alternative bodies, plainest first, and the HTML."""
         plain = html = ""
         bodies = []
-        with self._optional("text body"):
+        with optional(properties, "text body"):
             plain = properties.body()
-        with self._optional("HTML body"):
+        with optional(properties, "HTML body"):
             html = properties.html()
-        with self._optional("RTF body"):
+        with optional(properties, "RTF body"):
             if compressed := properties.binary(Tag.RTF):
                 document = rtf.decompress(compressed)
                 original = rtf.original_format(document)
@@ -136,27 +128,27 @@ class _Conversion:
                 else:
                     plain = plain or rtf.extract(document, self.problems)
         if plain:
-            with self._optional("text body"):
+            with optional(properties, "text body"):
                 bodies.insert(0, self._charge(parts.text("plain", plain)))
         if html:
-            with self._optional("HTML body"):
+            with optional(properties, "HTML body"):
                 bodies.append(self._charge(parts.text("html", declare_utf8(html))))
         return bodies or [parts.text("plain", "")], html
 
     def _attachments(self, item: Item, parent: Properties, html: str, depth: int, *, has_fields: bool) -> list[_Part]:
         """Convert the attachments. With `has_fields`, those that the vCard or iCalendar entity represents are left out."""
         converted: list[_Part] = []
-        with self._optional("attachments"):
+        with optional(parent, "attachments"):
             for index in range(item.attachment_count()):
                 if not self._attachments_left:
                     raise ConversionError(f"only the first {PARTS} are converted")
                 self._attachments_left -= 1
-                with self._optional(f"attachment {index + 1}"), item.attachment(index) as attachment:
+                with optional(parent, f"attachment {index + 1}"), item.attachment(index) as attachment:
                     properties = parent.child(attachment.get)
                     if has_fields and pim.is_consumed(properties):
                         continue
                     name = properties.lenient().text(*_NAMES)
-                    with self._optional(f"attachment {index + 1} ({name[:_NAME_LENGTH]!r})"):
+                    with optional(properties, f"attachment {index + 1} ({name[:_NAME_LENGTH]!r})"):
                         converted.append(self._attachment(attachment, properties, name, html, depth))
         return converted
 
@@ -168,13 +160,13 @@ class _Conversion:
         content_id, declared = fields.text(Tag.CONTENT_ID).strip("<>"), fields.text(Tag.MIME_TYPE)
         inline = bool(content_id) and f"cid:{content_id}" in html
         # Earlier releases left out a file with a damaged description. Without `filename`, it stays out of the fingerprint.
-        filename, type_name = (name, "") if method == _EMBEDDED or _is_described(properties) else ("", name)
+        filename, type_name = (name, "") if method == EMBEDDED or _is_described(properties) else ("", name)
         head = self._charge(
             parts.disposition("inline" if inline else "attachment", filename)
             + parts.header("Content-ID", content_id and f"<{content_id}>")
             + parts.header("Content-Location", fields.text(Tag.CONTENT_LOCATION))
         )
-        if method == _EMBEDDED:
+        if method == EMBEDDED:
             with attachment.embedded() as inner:
                 content = self.message(inner, properties.child(inner.get), depth + 1)
             return _Part(head + parts.message(content), "message/rfc822", inline)

@@ -116,8 +116,8 @@ def _address_fields(item: Item, properties: Properties) -> dict[str, list[Person
     people = People(item, properties)
     author, sender = people.author(), people.sender()
     fields: dict[str, list[Person]] = {
-        "From": [author if any(author) else sender],
-        "Sender": [sender] if any(author) and author.mailbox() != sender.mailbox() else [],
+        "From": [author],
+        "Sender": [sender] if author.mailbox() != sender.mailbox() else [],
         "Reply-To": people.reply_recipients(),
         **{field: [] for field in ("To", "Cc", "Bcc")},
     }

@@ -20,6 +20,7 @@ _MAX_ELEMENTS = 100_000
 INTEGER, STRING8, UNICODE, TIME, BINARY = 0x3, 0x1E, 0x1F, 0x40, 0x102
 SHORT, FLOAT, DOUBLE, CURRENCY, FLOATING_TIME, ERROR, BOOLEAN, LONG, GUID = 0x2, 0x4, 0x5, 0x6, 0x7, 0xA, 0xB, 0x14, 0x48
 MULTIPLE = 0x1000  # added to the type of a multi-valued property
+EMBEDDED = 5  # the attachment method of an attached item
 FIXED_SIZES = {
     SHORT: 2, INTEGER: 4, FLOAT: 4, DOUBLE: 8, CURRENCY: 8, FLOATING_TIME: 8, ERROR: 4, BOOLEAN: 1, LONG: 8, TIME: 8, GUID: 16,
 }  # fmt: skip

@@ -96,10 +96,6 @@ class Properties:
         value = self.get(key)
         return _integer(value) if value and value.data else default
 
-    def integers(self, key: Key) -> list[int]:
-        """Return the values of a multi-valued integer property, without a sign."""
-        return [_integer(value) for value in self._elements(key)]
-
     def boolean(self, key: Key) -> bool:
         """Return whether a property is set and true."""
         return bool(self.integer(key))

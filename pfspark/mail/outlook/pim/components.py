@@ -91,9 +91,10 @@ def add_reminder(component: Component, trigger: str, **parameters: str) -> None:
 
 
 def derived_uid(properties: Properties, *keys: Key) -> str:
-    """Return a UID for an item that stores none, from its search key or else from `keys` and its basic properties."""
-    keys = (_SEARCH_KEY,) if properties.binary(_SEARCH_KEY) else (Tag.SUBJECT, Tag.CREATION_TIME, Tag.BODY, *keys)
-    return hashlib.sha256(repr([properties.binary(key) for key in keys]).encode()).hexdigest()[:32]
+    """Return a UID for an item that stores none. The subject and `keys` tell it from a copy, which has the same search key."""
+    origin = (_SEARCH_KEY,) if properties.binary(_SEARCH_KEY) else (Tag.CREATION_TIME, Tag.BODY)
+    values = [properties.subject(), *map(properties.binary, (*origin, *keys))]
+    return hashlib.sha256(ascii(values).encode()).hexdigest()[:32]
 
 
 def _clean(text: str) -> str:

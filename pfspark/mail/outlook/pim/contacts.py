@@ -6,10 +6,10 @@ import base64
 
 from icalendar import Component
 
+from pfspark.mail.outlook.addresses import Person
 from pfspark.mail.outlook.items import CONTENT_BYTES, ConversionError, Item, Key, Tag
 from pfspark.mail.outlook.pim.components import PRODUCT, add_body, add_encoded, add_labels, add_text, add_uri, derived_uid
 from pfspark.mail.outlook.pim.keys import LAST_MODIFIED, address
-from pfspark.mail.outlook.pim.people import with_address
 from pfspark.mail.outlook.pim.values import attachment_indexes, first_time, nearest_day, optional
 from pfspark.mail.outlook.properties import Properties
 
@@ -101,7 +101,7 @@ def contact(item: Item, properties: Properties) -> Component:
 
 def _add_emails(card: Component, properties: Properties) -> None:
     for keys in _EMAILS:
-        person = with_address("", *map(properties.text, keys))
+        person = Person.of("", *map(properties.text, keys))
         if person.smtp:
             add_text(card, "EMAIL", person.smtp, TYPE=["INTERNET"] if "EMAIL" in card else ["INTERNET", "PREF"])
         else:

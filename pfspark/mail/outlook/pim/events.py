@@ -230,8 +230,7 @@ class _Events:
             return (inner.get(key) if inner and key not in _OF_SERIES else None) or self._properties.get(key)
 
         has_attendees = inner is not None and next(inner.recipients(), None) is not None
-        event = self._event(replace(self._properties, get=get), inner if inner and has_attendees else self._item)
-        return event
+        return self._event(replace(self._properties, get=get), inner if inner and has_attendees else self._item)
 
 
 def _day(moment: datetime, zone: Zone | None) -> date:

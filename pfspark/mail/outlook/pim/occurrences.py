@@ -60,7 +60,8 @@ def is_occurrence(attachment: Properties) -> bool:
 def stored_in(attachment: Properties, series: Series) -> Occurrence | None:
     """Return the modified occurrence that starts at the local time on an attachment, if there is exactly one."""
     start = attachment.time(_OCCURRENCE_START)
-    found = [occurrence for occurrence in series.modified if start and occurrence.start == start.replace(tzinfo=None)]
+    local = start and start.replace(tzinfo=None)
+    found = [occurrence for occurrence in series.modified if occurrence.start == local]
     return found[0] if len(found) == 1 else None
 
 

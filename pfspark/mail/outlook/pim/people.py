@@ -12,13 +12,7 @@ from pfspark.mail.outlook.pim.components import add_encoded
 
 def add_person(component: Component, name: str, person: Person, **parameters: str) -> None:
     """Add a property for a person. Without an SMTP address, its value is the placeholder that Outlook writes."""
-    if person.smtp:
-        add_encoded(component, name, f"mailto:{quote(person.smtp, safe='@+=!$*')}", {"CN": person.name, **parameters})
+    if address := person.address():
+        add_encoded(component, name, f"mailto:{quote(address, safe='@+=!$*')}", {"CN": person.name, **parameters})
     elif any(person):
         add_encoded(component, name, "invalid:nomail", {"CN": person.name, "X-OUTLOOK-ADDRESS": person.native, **parameters})
-
-
-def with_address(name: str, *addresses: str) -> Person:
-    """Return a person. A fax address, such as `Ida@+15550100`, only resembles an SMTP address."""
-    person = Person.of(name, *addresses)
-    return Person(name, native=person.smtp) if "@+" in person.smtp else person

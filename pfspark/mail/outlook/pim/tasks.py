@@ -6,7 +6,7 @@ from datetime import date
 
 from icalendar import Component, Todo
 
-from pfspark.mail.outlook.items import ConversionError, Item, Key, Tag
+from pfspark.mail.outlook.items import EMBEDDED, ConversionError, Item, Key, Tag
 from pfspark.mail.outlook.pim import attendees
 from pfspark.mail.outlook.pim.calendars import Calendar
 from pfspark.mail.outlook.pim.classes import Kind, kind_of, message_class
@@ -24,7 +24,6 @@ _OUTLOOK_STATUSES = {3: "WAITING", 4: "DEFERRED"}
 _TEXTS: dict[Key, str] = {task(0x811F): "X-OUTLOOK-OWNER", task(0x8121): "X-OUTLOOK-ASSIGNER"}
 _MINUTES: dict[Key, str] = {task(0x8110): "X-OUTLOOK-ACTUAL-MINUTES", task(0x8111): "X-OUTLOOK-ESTIMATED-MINUTES"}
 _RESPONSES = {"accept": "ACCEPTED", "decline": "DECLINED", "update": "ACCEPTED"}
-_EMBEDDED = 5
 
 
 def single_task(item: Item, properties: Properties) -> Calendar:
@@ -42,7 +41,7 @@ def task_request(item: Item, properties: Properties) -> Calendar:
     if not item.attachment_count():
         raise missing
     with item.attachment(0) as attachment:
-        if properties.child(attachment.get).integer(Tag.ATTACHMENT_METHOD) != _EMBEDDED:
+        if properties.child(attachment.get).integer(Tag.ATTACHMENT_METHOD) != EMBEDDED:
             raise missing
         with attachment.embedded() as inner:
             if kind_of(properties.child(inner.get)) is not Kind.TASK:

@@ -61,13 +61,6 @@ class Reader:
         """Read bytes that follow their 32-bit size."""
         return self.take(self.number())
 
-    def terminated(self, width: int) -> bytes:
-        """Read a null-terminated string with characters of `width` bytes."""
-        start = self._at
-        while any(self.take(width)):
-            pass
-        return self._data[start : self._at - width]
-
 
 def attachment_indexes(item: Item) -> range:
     """Return the attachments to search. The conversion of attachments reports any beyond its limit."""
