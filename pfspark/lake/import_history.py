@@ -47,7 +47,9 @@ def earlier_keys(context: LakeContext, org: str, new: Iterable[Mapping[str, Any]
     headers: set[tuple[str | None, str | None]] = set()
     for each in new:
         keys.setdefault(each["sha256"], set()).add(each["key"])
-        headers |= {(subject, each["message_id"]) for subject in (each["subject"], each["original_subject"] or each["subject"])}
+        headers.add((each["subject"], each["message_id"]))
+        if each["original_subject"] is not None:
+            headers.add((each["original_subject"], each["message_id"]))
     unread: dict[str, list[tuple[str, bool]]] = {}
     for edit, properties in _edits(context, org, {"name": {subject for subject, _ in headers}, "hash": keys}):
         if not edit_ids.original_id(edit["edit_id"] or "").startswith("mail:"):

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from pfspark import Lake
 from pfspark.mail import rows
 from pfspark.mail.identity import identify
 from pfspark.mail.outlook import parts, read_msg
-from pfspark.mail.outlook.items import Tag
+from pfspark.mail.outlook.items import STRING8, Tag, Value
 from tests.mail.outlook_files import Folder, Message, msg_bytes, pst_bytes
 
 GOLDEN = Path(__file__).parents[1] / "golden" / "outlook"
@@ -30,19 +29,14 @@ ITEMS = {
     "file": Message({**SENT, Tag.SUBJECT: "Prices"}, attachments=[{Tag.FILENAME: "a.bin", Tag.ATTACHMENT_DATA: b"\0\1"}]),
     "report": Message({**SENT, Tag.MESSAGE_CLASS: "REPORT.IPM.Note.NDR", Tag.SUBJECT: "Undeliverable"}, attachments=[REPORT]),
     "garbled": Message({**SENT, Tag.BODY: "", Tag.INTERNET_CODE_PAGE: 65001, Tag.HTML: "<p>Grüße".encode() + b"\xff"}),
+    "was-blank": Message({**SENT, Tag.SUBJECT: "Named", Tag.TRANSPORT_HEADERS: "Subject: \r\nMessage-ID: <3@example.com>\r\n"}),
+    "nec-euc": Message({**SENT, Tag.MESSAGE_CODE_PAGE: 51932, Tag.BODY: Value(STRING8, b"a \xb2\xf1\xad\xa1\xb5\xc4 b")}),
+    "nec-jis": Message({**SENT, Tag.MESSAGE_CODE_PAGE: 50220, Tag.BODY: Value(STRING8, b"c \x1b$B2q-!5D\x1b(B d")}),
+    "nec-html": Message({**SENT, Tag.BODY: "", Tag.INTERNET_CODE_PAGE: 50220, Tag.HTML: b"<p>e \x1b$B2q-!5D\x1b(B f"}),
     "meeting": Message(
         {**SENT, Tag.MESSAGE_CLASS: "IPM.Schedule.Meeting.Request", Tag.SUBJECT: "Review", 0x0060: SENT[Tag.SUBMIT_TIME]}
     ),
 }
-
-
-@pytest.fixture
-def lake(tmp_path):
-    with Lake.create(tmp_path / "lake") as lake:
-        lake.organization()
-        lake.store("A", "S")
-        lake.folder_create("A", "/F", ["A"])
-        yield lake
 
 
 def posted(lake, directory: Path, files: dict[str, bytes]) -> int:

@@ -22,15 +22,6 @@ BODIES = st.lists(
 )
 
 
-@pytest.fixture
-def lake(tmp_path):
-    with Lake.create(tmp_path / "lake") as lake:
-        lake.organization()
-        lake.store("A", "S")
-        lake.folder_create("A", "/F", ["A"])
-        yield lake
-
-
 @seed(1)
 @given(st.lists(st.tuples(BODIES, st.booleans()), min_size=1, max_size=5), st.sampled_from([b"", mbox.BOM]), st.integers(1, 300))
 def test_ranges_account_for_every_message_and_byte(tmp_path_factory, specs, mark, step):
@@ -100,7 +91,8 @@ def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake,
     with monkeypatch.context() as patch:
         patch.setattr(rows, "canonical", lambda raw, envelope: (raw, False))
         lake.import_mail(tmp_path / "old", "A", "/F", at="2026-01-05")
-    lake.folder_create("A", "/F/sub", ["A"])
+    for folder in ("/F/sub", "/F/sub/3"):
+        lake.folder_create("A", folder, ["A"])
     lake.import_mail([GOLDEN / "edited.eml", GOLDEN / "post.eml"], "A", "/F/sub", at="2026-01-05")
 
     def outcome(path):
@@ -120,4 +112,4 @@ def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake,
     monkeypatch.setattr(imports, "_import_locally", imports._import_with_spark)
     assert outcome(tmp_path / "spark") == local
     assert local[0][1] == {"posted": 5, "known": 6, "unkept": 0, "deleted": 1} and local[1]
-    assert local[0][2] == {"posted": 5, "known": 2, "unkept": 1, "placeholders": 1}
+    assert local[0][2] == {"posted": len(ITEMS), "known": 2, "unkept": 1, "placeholders": 1}

@@ -21,6 +21,13 @@ _NOT_PRINTABLE = re.compile(rb"[^\s -~]")
 _DELIMITER = re.compile(rb"[\s<>]+")
 _JIS_TEXT, _JIS_END = re.compile(rb"\x1b(?:\$|\(I)[^\x1b]*"), re.compile(rb"\x1b\([BJ]")
 _SINGLE_BYTE_CODECS = ("cp874", *(f"cp{page}" for page in range(1250, 1259)))
+_NEC_CHARACTERS = frozenset(
+    character
+    for first in (0x87, 0xED, 0xEE)
+    for second in range(0x40, 0xFD)
+    for character in bytes([first, second]).decode("cp932", "ignore")
+    if character > "\xff" and not character.encode("shift_jis", "ignore")
+)
 _CONVERTED_EARLIER = re.compile(
     r"(ipm)?$|(report|ipm\.(note|post|document|outlook\.recall|recall|conflict|schedule\.meeting|taskrequest|sharing))(\.|$)",
     re.I,
@@ -71,8 +78,11 @@ def _plain(text: bytes) -> bytes:
 
 
 def _is_damaged(text: str) -> bool:
-    """Return whether text had invalid bytes. Earlier releases read mostly valid UTF-8 in a single-byte code page."""
-    if "\ufffd" in text:
+    """Return whether text had invalid bytes, as NEC characters in JIS and EUC-JP were for earlier releases.
+
+    They also read mostly valid UTF-8 in a single-byte code page.
+    """
+    if "\ufffd" in text or not _NEC_CHARACTERS.isdisjoint(text):
         return True
     for codec in _SINGLE_BYTE_CODECS:
         with suppress(UnicodeEncodeError):
