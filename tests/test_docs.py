@@ -19,7 +19,7 @@ from pfspark.cli.commands.docs import TOPICS
 from pfspark.cli.options import parse_values
 from pfspark.config.policy import OPTIONS, load_profile, override
 from pfspark.config.resources import conf_folder
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STORED_TABLES
 from pfspark.replication.pipeline import picture
 
 ROOT = Path(__file__).parents[1]
@@ -169,7 +169,7 @@ def test_every_page_is_a_topic_and_listed_in_the_readme() -> None:
 
 def test_every_table_is_listed_with_its_key() -> None:
     rows = re.findall(r"^\| `(\w+)` \| .+ \| (.+) \|$", prose(PAGES["tables"]), re.MULTILINE)
-    assert dict(rows) == {name: ", ".join(table.key) for name, table in TABLES.items()}
+    assert dict(rows) == {name: ", ".join(table.key) for name, table in STORED_TABLES.items()}
 
 
 def test_json_sample_is_part_of_the_golden_output() -> None:

@@ -152,7 +152,7 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
         RefusedError: If a repair may lose data, and that was not accepted.
         OtherWriterError: If another writer holds the lake.
     """
-    from pfspark.maintenance import repair
+    from pfspark.maintenance import mapping_repair, repair
 
     def apply(head: Head) -> tuple[None, dict[str, str]]:
         return None, repair.apply(head, remedies, partial(context.runner.exchange.peers, head))
@@ -162,6 +162,7 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
             raise RefusedError(f"{remedy.says} Nothing was changed. To accept the loss, run: {remedy.command}")
     context.runner.exchange.reset()
     _repair_files(context, remedies, accept_loss=accept_loss)
+    mapping_repair.apply(context.tables, context.runner.materializer, remedies)
     in_round = (repair.ROLL_BACK_TABLE, repair.REPLACE_BODY, repair.FETCH_BODY, repair.REBUILD_TABLE)
     if any(remedy.what in in_round for remedy in remedies):
         run_maintenance_round(context.runner, apply)

@@ -29,7 +29,7 @@ class DataFrameQueries:
         """Read the committed rows of a table.
 
         A state table is returned as stored, with superseded rows and tombstones, and is empty for rounds of formats 1 to 3.
-        Use `sql` for its current rows.
+        Use `sql` for its current rows. `imap_mapping` is also returned as stored, and is empty before the first sync.
 
         Args:
             name: Table name. Run `pfspark docs NAME` for its columns.

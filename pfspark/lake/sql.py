@@ -11,8 +11,8 @@ from pyspark.sql import functions as F
 
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.snapshots import reader_of
-from pfspark.model.schemas import STATE_TABLES, TABLES
-from pfspark.query import item_rows, mail_rows, store_state
+from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES, STATE_TABLES, TABLES
+from pfspark.query import imap_mapping, item_rows, mail_rows, store_state
 from pfspark.query.paths import folder_paths
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import Query, usage_errors
@@ -43,10 +43,10 @@ class Sql:
     def sql(self, query: str, as_of: When = None, *, org: str | None = None) -> DataFrame:
         """Run a Spark SQL query on the tables as of one round.
 
-        State tables, such as `replica_lists`, contain their current rows, without the columns `deleted` and `round`. Other
-        tables contain their committed rows. The views `current_items`, `current_mail`, `current_cnsets`,
-        `current_replicas`, `pending_edits` and `folder_paths` are also available. The session's temporary views are not changed.
-        See `pfspark docs sql`.
+        State tables, such as `replica_lists`, contain their current rows, without the columns `deleted` and `round`, and so
+        does `imap_mapping`. Other tables contain their committed rows. The views `current_items`, `current_mail`,
+        `current_cnsets`, `current_replicas`, `pending_edits` and `folder_paths` are also available. The session's temporary views
+        are not changed. See `pfspark docs sql`.
 
         Args:
             query: One query. Statements that change data or metadata are rejected.
@@ -70,7 +70,8 @@ class Sql:
         else:
             snapshot = context.tables.snapshot(round_or_time(as_of), org)
             state = context.state(snapshot.row.round)
-        return parsed.run(state.spark, [*TABLES, *VIEWS, *ITEM_VIEWS], partial(_load, context, snapshot, state))
+        optional = OPTIONAL_TABLES.keys() & parsed.tables  # most lakes lack them, so errors do not suggest them
+        return parsed.run(state.spark, [*TABLES, *optional, *VIEWS, *ITEM_VIEWS], partial(_load, context, snapshot, state))
 
 
 def stream_pages(context: LakeContext, result: DataFrame) -> Iterator[pa.Table]:
@@ -100,4 +101,6 @@ def _load(context: LakeContext, snapshot: Snapshot, state: ReplicationState, nam
         return state.evaluator.dataframe(state.evaluator.view(VIEWS[name](state)))
     if name in STATE_TABLES:
         return state.evaluator.dataframe(state.relation(name))
+    if name == IMAP_MAPPING:
+        return imap_mapping.current_rows(snapshot.read(name)).drop("deleted")
     return snapshot.read(name)

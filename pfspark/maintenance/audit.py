@@ -14,12 +14,13 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import DamageError
+from pfspark.maintenance import mapping_rows
 from pfspark.maintenance.audit_invariants import BODIES, BODIES_PRESENT, INVARIANTS, AuditInputs, Invariant, count_violations
 from pfspark.maintenance.integrity import Mismatch, mismatches
 from pfspark.maintenance.state_comparison import disagreements
 from pfspark.model.constants import RoundKind
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.schemas import STATE_TABLES, TABLES
+from pfspark.model.schemas import IMAP_MAPPING, STATE_TABLES, STORED_TABLES, TABLES
 from pfspark.replication.loading import scan
 from pfspark.rules import invariants
 from pfspark.rules.dataframe_ops import union_all
@@ -27,6 +28,7 @@ from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.threads import inheriting_thread_pool
+from pfspark.storage import table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 from pfspark.storage.ledger import HISTORY_TABLES, AsOf, LedgerRow
 from pfspark.storage.snapshot import Snapshot
@@ -57,7 +59,8 @@ def audit(
     records, and is called only if all tables are readable.
     """
     tracker = DamageTracker(tables)
-    tracker.check_logs(name for name in TABLES if name not in STATE_TABLES)
+    names = [*TABLES, *table_creation.optional_tables(tables)]
+    tracker.check_logs(name for name in names if name not in STATE_TABLES)
     snapshot = tracker(lambda: tables.snapshot(as_of))
     if snapshot is None:
         yield from (tracker.record(), _certificate(tables.where))
@@ -67,14 +70,16 @@ def audit(
     tracker.damages.update(tracker(tables.damaged_files) or ())
     inputs = AuditInputs(snapshot, materializer)
     summarize = partial(summaries, snapshot, inputs.evaluator)
+    # Maintenance removes superseded rows from the mapping, so its rows up to a past round need not be consistent.
+    checks = (*INVARIANTS, *(mapping_rows.INVARIANTS if IMAP_MAPPING in names and as_of is None else ()))
     with inheriting_thread_pool(tables.spark, MAX_CONCURRENT_CHECKS) as threads:
         state_checks = threads.submit(tracker, partial(_check_state, inputs))
         broken_links = threads.submit(tracker, snapshot.broken_links)
         digests = threads.submit(tracker, lambda: mismatches(snapshot, inputs.evaluator))
-        results = {each: threads.submit(tracker, partial(_check, inputs, each)) for each in INVARIANTS}
+        results = {each: threads.submit(tracker, partial(_check, inputs, each)) for each in checks}
         # One unreadable table fails the combined query, so fall back to one query per table.
-        table_summaries: Mapping[str, JsonRecord | None] = tracker(partial(summarize, TABLES)) or {
-            name: (tracker(partial(summarize, [name])) or {}).get(name) for name in TABLES
+        table_summaries: Mapping[str, JsonRecord | None] = tracker(partial(summarize, names)) or {
+            name: (tracker(partial(summarize, [name])) or {}).get(name) for name in names
         }
     records = [
         _check_record("ledger", LEDGER_CHECK, broken_links.result()),
@@ -105,6 +110,8 @@ def content_violations(tables: Tables, materializer: Materializer) -> list[JsonR
         _digests_record(tracker(lambda: mismatches(snapshot, inputs.evaluator))),
         *(tracker(partial(_check, inputs, each)) for each in (BODIES, BODIES_PRESENT)),
     ]
+    for name in table_creation.optional_tables(tables):  # the ledger has no digest of it, but reading it shows damage
+        tracker(partial(summaries, snapshot, inputs.evaluator, [name]))
     return [each for each in (tracker.record(), *records) if each and each["rows"]]
 
 
@@ -183,7 +190,7 @@ def _table_digests(*tables: DataFrame, names: tuple[str, ...]) -> DataFrame:
 
 
 def _row_hashes(name: str, rows: DataFrame) -> DataFrame:
-    text = F.to_json(F.struct(*(CONTENT_COLUMNS if name == "content" else TABLES[name].names)))
+    text = F.to_json(F.struct(*(CONTENT_COLUMNS if name == "content" else STORED_TABLES[name].names)))
     return rows.select(F.lit(name).alias("table"), F.sha2(text, 256).alias("row"))
 
 

@@ -12,10 +12,11 @@ from pfspark.errors import LakeError, NoLakeError, RefusedError, UsageError, Vio
 from pfspark.maintenance.audit import content_violations
 from pfspark.model.constants import RoundKind
 from pfspark.model.output_schemas import JsonRecord
+from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.peers import ledger_digests
 from pfspark.spark.checkpoint import Materializer
-from pfspark.storage import backup_files, backup_rows, durability
+from pfspark.storage import backup_files, backup_rows, durability, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, short_cause
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.locks import append_lock
@@ -70,11 +71,11 @@ def _check_separate(source: Tables, target: Tables) -> None:
 
 def _consistent_snapshot(source: Tables) -> Snapshot:
     """Return the last round with the pending edits, and with the stores and bodies to which they refer."""
+    optional = source.versions(table_creation.optional_tables(source))  # first, because their rows refer to edits
     versions = {"edits": source.version("edits")} | source.versions((*DIRECTORY, "content"))
     snapshot = source.snapshot()  # read last, because `content` may have lost the bodies that only earlier rounds need
-    return replace(
-        snapshot, user_table_versions={name: max(each, snapshot.row.versions[name]) for name, each in versions.items()}
-    )
+    user_versions = {name: max(each, snapshot.row.versions[name]) for name, each in versions.items()}
+    return replace(snapshot, user_table_versions=user_versions | optional)
 
 
 def _copy_files(source: Tables, target: Tables, source_dir: Path, target_dir: Path, _writer: LedgerWriter) -> _Copy:
@@ -85,14 +86,16 @@ def _copy_files(source: Tables, target: Tables, source_dir: Path, target_dir: Pa
     ledger_version, snapshot = source.version(LEDGER), _consistent_snapshot(source)
     while ledger_version != (ledger_version := source.version(LEDGER)):
         snapshot = _consistent_snapshot(source)
-    versions = {name: snapshot.version(name) or 0 for name in snapshot.row.versions} | {LEDGER: ledger_version}
+    names = {**snapshot.row.versions, **snapshot.user_table_versions}
+    versions = {name: snapshot.version(name) or 0 for name in names} | {LEDGER: ledger_version}
     for name in versions:  # a power failure must not take a commit from the source that the backup has
         durability.sync_if_behind(source_dir / name)
-    if previous and not (
-        _has_round(snapshot, previous.round, previous.digest)
-        and backup_files.continues(source_dir, versions, target_dir, previous)
-    ):
-        raise _diverged(source, target)
+    if previous:
+        diverged = {*backup_files.diverged(source_dir, versions, target_dir, previous)}
+        if diverged - OPTIONAL_TABLES.keys() or not _has_round(snapshot, previous.round, previous.digest):
+            raise _diverged(source, target)
+        for name in diverged:  # a repair has discarded its commits, which hold nothing that cannot be rebuilt
+            backup_files.remove_table(target_dir, name)
     manifest = backup_files.Manifest(snapshot.row.round, snapshot.row.digest, versions)
     sizes = backup_files.stage(source_dir, target_dir, manifest)
     with append_lock(target_dir):

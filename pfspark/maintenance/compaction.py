@@ -18,12 +18,13 @@ from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.maintenance import retention
+from pfspark.errors import LakeError
+from pfspark.maintenance import mapping_rows, retention
 from pfspark.maintenance.hosts.outbox import unpulled_bodies
 from pfspark.maintenance.integrity import stored_rounds
 from pfspark.model.constants import Outcome, RoundKind
 from pfspark.model.keys import CNSET_KEY, FOLDER_KEY, PEER_KEY, REPLICA_KEY, STORE_KEY
-from pfspark.model.schemas import STATE_TABLES, TABLES
+from pfspark.model.schemas import IMAP_MAPPING, STATE_TABLES, TABLES
 from pfspark.replication.directory import newest
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.bodies import content_of
@@ -36,6 +37,7 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage import log_files, scratch, sidecar_files, table_creation
 from pfspark.storage.digests import table_digests
+from pfspark.storage.failures import is_write_conflict
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import MAX_ROWS_PER_FILE, TableIO
@@ -64,11 +66,13 @@ def maintain(head: Head, now: datetime | None, progress: Progress) -> tuple[dict
     digests = rewrite(snapshot, evaluator, compacted, progress)
     progress("bodies")
     bodies = _delete_bodies(head, now or started, started - BODY_GRACE)
-    _compact_files(tables, digests, progress)
-    _clean_logs(snapshot)
+    optional = table_creation.optional_tables(tables)
+    mapped = _compact_mapping(snapshot, evaluator, progress) if IMAP_MAPPING in optional else 0
+    _compact_files(tables, [*TABLES, *optional], digests, progress)
+    _clean_logs(snapshot, optional)
     _remove_old_snapshots(tables)
     scratch.sweep(tables)
-    removed = {name: rows - tables.count(name) for name, rows in row_counts.items()} | {"content": bodies}
+    removed = {name: rows - tables.count(name) for name, rows in row_counts.items()} | {"content": bodies, IMAP_MAPPING: mapped}
     return {name: rows for name, rows in removed.items() if rows}, digests
 
 
@@ -204,21 +208,34 @@ def _delete_bodies(head: Head, now: datetime, written_before: datetime) -> int:
     )
 
 
-def _compact_files(tables: TableIO, rewritten: Collection[str], progress: Progress) -> None:
-    for name in TABLES:
+def _compact_mapping(snapshot: Snapshot, evaluator: Evaluator, progress: Progress) -> int:
+    """Delete the obsolete rows of the IMAP mapping, and return their number."""
+    progress(f"removing obsolete rows from {IMAP_MAPPING}")
+    try:
+        return mapping_rows.remove_obsolete(snapshot, evaluator)
+    except LakeError as error:  # without the lock of a local lake, a busy sync can win every attempt
+        if error.__cause__ is None or not is_write_conflict(error.__cause__):
+            raise
+        progress(f"skipped the obsolete rows of {IMAP_MAPPING}: a sync keeps writing to it, so the next run removes them")
+        return 0
+
+
+def _compact_files(tables: TableIO, names: Collection[str], rewritten: Collection[str], progress: Progress) -> None:
+    for name in names:
         progress(f"compacting {name}")
         # OPTIMIZE would merge the sorted files of a rewritten table.
         if not tables.optimize_and_vacuum(name, optimize=name not in rewritten):
             progress(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
 
 
-def _clean_logs(snapshot: Snapshot) -> None:
+def _clean_logs(snapshot: Snapshot, optional: Collection[str]) -> None:
     """Delete the expired log files and abandoned temporary files of a local lake. Delta cleans the logs of any other."""
     tables, row = snapshot.tables, snapshot.row
     if tables.local_dir is None:
         return
     pinned = {**row.versions, "edits": min(row.versions["edits"], row.cursors["edits"]), LEDGER: tables.version(LEDGER)}
-    for name in TABLES:
+    pinned |= tables.versions(optional)
+    for name in (*TABLES, *optional):
         retention = tables.properties(name).get("delta.logRetentionDuration", "30 days")
         log_files.remove_expired(tables.local_dir / name, retention, pinned[name])
         log_files.remove_staging_files(tables.local_dir / name)

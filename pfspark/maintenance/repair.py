@@ -3,6 +3,7 @@
 A plan contains only the first kind of repair that is needed, in this order: undo changes by external writers and replace damaged
 bodies; rebuild state tables from the history; start new incarnations of the stores whose replication state is wrong. A host also
 fetches missing bodies from its peers. Damaged files come before anything else: see `damage_repair` and `hosts.content_files`.
+The repairs of the IMAP mapping depend on no others, and are added to any plan.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.errors import DamageError, LakeError
-from pfspark.maintenance import damage_repair
+from pfspark.maintenance import damage_repair, mapping_repair
 from pfspark.maintenance.audit import summaries
 from pfspark.maintenance.audit_invariants import (
     BODIES_PRESENT,
@@ -84,18 +85,20 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
         or [*_new_incarnations(inputs)]
     )
     # A body that no peer has would otherwise block the later kinds of repair forever.
-    return [*remedies, *_missing_bodies(inputs)]
+    return [*remedies, *_missing_bodies(inputs), *mapping_repair.plan(tables, materializer)]
 
 
 def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Remedy]:
     """Return the repairs that are possible while a table cannot be read. Raises the errors of `plan`."""
     with suppress(DamageError, *SPARK_ERRORS):  # the ledger itself may be unreadable
         tables.check_ledger_rollback()
+    remedies: list[Remedy] = []
     try:
-        return damage_repair.plan(tables) or _damaged_files(AuditInputs(tables.snapshot(), materializer))
+        remedies += damage_repair.plan(tables) or _damaged_files(AuditInputs(tables.snapshot(), materializer))
+        remedies += mapping_repair.plan(tables, materializer)
     except (LakeError, *SPARK_ERRORS) as error:
-        logger.warning("No repair can be planned: %s", short_cause(error))
-        return []
+        logger.warning("No %srepair can be planned: %s", "further " if remedies else "", short_cause(error))
+    return remedies
 
 
 def _repair_command(snapshot: Snapshot) -> str:

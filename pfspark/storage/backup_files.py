@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pfspark.errors import LakeError
+from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.storage import durability
 from pfspark.storage.delta_log import LOG, Log, commit_name, size_of
 from pfspark.storage.ledger import LEDGER
@@ -51,17 +52,25 @@ def is_usable(target: Path) -> bool:
 
 def was_written_to(target: Path, manifest: Manifest | None) -> bool:
     """Return whether a table of a backup has a commit that no backup wrote."""
-    versions = manifest.versions if manifest else {LEDGER: UNKNOWN_VERSION}
+    versions = {**dict.fromkeys((LEDGER, *OPTIONAL_TABLES), UNKNOWN_VERSION), **(manifest.versions if manifest else {})}
     return any(Log(target / name).latest > version for name, version in versions.items())
 
 
-def continues(source: Path, versions: Mapping[str, int], target: Path, previous: Manifest) -> bool:
-    """Return whether the tables of the source have the last commits of a backup, as far as their logs still reach back."""
+def diverged(source: Path, versions: Mapping[str, int], target: Path, previous: Manifest) -> Iterator[str]:
+    """Yield the tables of the source that lack the last commit of a backup, as far as their logs still reach back."""
     for name, version in previous.versions.items():
         ours, theirs = Log(source / name).commit(version), Log(target / name).commit(version)
         if versions.get(name, UNKNOWN_VERSION) < version or (ours and theirs and ours != theirs):
-            return False
-    return True
+            yield name
+
+
+def remove_table(target: Path, name: str) -> None:
+    """Remove an optional table from a backup in one step. `stage` deletes its files."""
+    durability.make_directory(staged := target / BACKUP_STAGED)
+    if (target / name).exists():
+        shutil.rmtree(staged / name, ignore_errors=True)
+        (target / name).rename(staged / name)
+        durability.flush([target])
 
 
 def stage(source: Path, target: Path, manifest: Manifest) -> list[int]:
@@ -81,14 +90,16 @@ def stage(source: Path, target: Path, manifest: Manifest) -> list[int]:
         log_files = [commit_name(each) for each in log.commits if each <= version]
         log_files += [f"{LOG}/{path.name}" for each, parts in log.checkpoints.items() if each <= version for path in parts]
         needed, data_files = log.data_files(version), [*_data_files(source / name)]
-        for root, files in ((staged, log_files), (target, dict.fromkeys([*data_files, *needed]))):
+        # Data files without a log would keep the previous backup, if it is used as a lake, from creating the table.
+        data_root = staged if name in OPTIONAL_TABLES and not (target / name).exists() else target
+        for root, files in ((staged, log_files), (data_root, dict.fromkeys([*data_files, *needed]))):
             # Files never change, so a longer one in the target is the better copy.
             new = [each for each in files if (size_of(source / name / each) or 0) > (size_of(target / name / each) or 0)]
             sizes += [size for each in new if (size := _copy(source / name / each, root / name / each, staged))]
             durability.flush(
                 {directory for each in new for directory in (root / name / each).parents if directory.is_relative_to(target)}
             )
-        if log.damaged_log_files(version) or any(size_of(target / name / each) != size for each, size in needed.items()):
+        if log.damaged_log_files(version) or any(size_of(data_root / name / each) != size for each, size in needed.items()):
             raise LakeError(f"Table `{name}` in {source} lost files during the backup. If maintenance has just run, try again.")
     (staged / BACKUP).write_text(json.dumps(manifest._asdict()), "utf-8")
     durability.flush([staged / BACKUP, staged])
@@ -130,6 +141,8 @@ def publish(target: Path) -> None:
     with append_lock(target):
         if manifest := read_manifest(ready):
             for name in sorted(manifest.versions, key=lambda name: name == LEDGER):
+                if not (target / name).exists() and (ready / name).exists():
+                    (ready / name).rename(target / name)
                 (target / name / LOG).mkdir(parents=True, exist_ok=True)
                 for path in sorted((ready / name / LOG).glob("*")):
                     path.replace(target / name / LOG / path.name)
@@ -144,7 +157,7 @@ def prune(source: Path, target: Path, manifest: Manifest) -> None:
     """Delete the files that maintenance has removed from the source, except those that the backup's last round needs."""
     for name, version in manifest.versions.items():
         log = Log(target / name)
-        oldest = log.checkpoint_before(min(version, *Log(source / name).commits))
+        oldest = log.checkpoint_before(min([version, *Log(source / name).commits]))
         expired = {*_data_files(target / name)} - {*_data_files(source / name)} - log.data_files(version).keys()
         for path in (*log.paths(range(oldest)), *(target / name / each for each in expired)):
             path.unlink(missing_ok=True)

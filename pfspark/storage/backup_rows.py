@@ -13,7 +13,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import RoundKind
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.spark.conversion import rows_of
 from pfspark.storage import table_creation
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow
@@ -69,6 +69,8 @@ def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: Ledge
     ).sealed(row.digest)  # fmt: skip
     rows = new_rounds.unionByName(target.to_dataframe(LEDGER, rows_of(LEDGER, [copied.to_dict()]), None))
     target.save(LEDGER, rows, "overwrite", {"replaceWhere": f"round > {after}"})
+    for name in OPTIONAL_TABLES:  # last, so that an interruption leaves no row that refers to an edit which the backup lacks
+        _copy_optional_table(source, target, name)
 
 
 def prune(source: Snapshot, target: Tables) -> None:
@@ -97,6 +99,19 @@ def _copy_user_table(source: Snapshot, target: Tables, name: str, previous: Ledg
     if boundary < latest or version < source.user_table_versions[name]:
         _append_absent(target, name, source.read(name))
     return boundary
+
+
+def _copy_optional_table(source: Snapshot, target: Tables, name: str) -> None:
+    """Give the target the rows of the source in one commit. They are all copied again if the source has removed any."""
+    if name in source.user_table_versions:
+        table_creation.add_tables(target, [name])
+    elif not table_creation.has_optional(target, name):
+        return
+    rows = source.read(name)
+    if _any(absent_rows(name, target.read_raw(name), rows)):
+        target.save(name, rows, "overwrite", {})
+    else:
+        _append_absent(target, name, rows)
 
 
 def _append_absent(target: Tables, name: str, rows: DataFrame) -> None:

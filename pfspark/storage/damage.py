@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -58,9 +58,9 @@ class LogChecks:
         return None
 
 
-def find(lake: Path, row: LedgerRow) -> Iterator[Damage]:
-    """Yield the damaged files of the ledger and of the tables that its last `row` pins."""
-    for name, pinned in {LEDGER: UNKNOWN_VERSION, **row.versions}.items():
+def find(lake: Path, row: LedgerRow, unpinned: Iterable[str] = ()) -> Iterator[Damage]:
+    """Yield the damaged files of the ledger, of the tables that its last `row` pins, and of the `unpinned` tables."""
+    for name, pinned in {LEDGER: UNKNOWN_VERSION, **row.versions, **dict.fromkeys(unpinned, UNKNOWN_VERSION)}.items():
         log = Log(lake / name)
         yield from (Damage(name, file) for file in (*damaged_log_files(log, pinned), *log.damaged_data_files(log.latest)))
 

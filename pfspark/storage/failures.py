@@ -12,7 +12,7 @@ from py4j.protocol import Py4JError, Py4JNetworkError
 from pyspark.errors import PySparkException
 
 from pfspark.errors import DamageError, LakeError
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STORED_TABLES
 from pfspark.spark.session import jvm_has_exited
 
 SPARK_ERRORS = (PySparkException, Py4JError)
@@ -83,7 +83,7 @@ def as_damage_error(error: BaseException, table: str | None = None) -> DamageErr
     if directory.endswith("/_delta_log"):
         directory, file = directory.removesuffix("/_delta_log"), f"_delta_log/{file}"
     where, _, name = directory.rpartition("/")
-    return damage_error(name, where, file) if name in TABLES or table is None else damage_error(table, directory, file)
+    return damage_error(name, where, file) if name in STORED_TABLES or table is None else damage_error(table, directory, file)
 
 
 def unreadable_file(error: BaseException) -> str | None:

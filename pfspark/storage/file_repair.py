@@ -24,6 +24,7 @@ from pfspark.storage.damage import Damage
 from pfspark.storage.delta_log import LOG, SYNCED, Log, commit_name, size_of
 from pfspark.storage.fallback import attempt
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow
+from pfspark.storage.locks import UNKNOWN_VERSION
 from pfspark.storage.sidecar_files import SCRATCH
 from pfspark.storage.table_io import MAINTENANCE_OPERATIONS
 
@@ -103,6 +104,17 @@ def is_readable(path: Path) -> bool:
             file.read_row_group(index, use_threads=False).validate(full=True)
         return True
     return False
+
+
+def damaged_files(lake: Path, name: str) -> list[Damage]:
+    """Read all files of a table that no round pins, and return those that are damaged."""
+    return _Inspector(lake).damaged(name, UNKNOWN_VERSION)
+
+
+def last_intact_version(lake: Path, name: str) -> int | None:
+    """Return the last version of a table whose files can all be read, or None if there is none."""
+    inspector = _Inspector(lake)
+    return next((each for each in sorted(inspector.log(name).commits, reverse=True) if inspector.is_intact(name, each)), None)
 
 
 def plan(lake: Path) -> FileRepair:

@@ -19,10 +19,10 @@ from pyspark.sql import functions as F
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.constants import RoundKind
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark import limits
 from pfspark.spark.conversion import empty_frame, local_frame, rows_of, schema_of, struct
-from pfspark.storage import delta_log, delta_rs
+from pfspark.storage import delta_log, delta_rs, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, ROUND_TABLES, USER_TABLES, AsOf, LedgerRow, RestoredStore
 from pfspark.storage.table_io import TableIO
@@ -57,7 +57,7 @@ class Snapshot(WithAliases):
     restores: Mapping[int, tuple[RestoredStore, ...]] = field(default_factory=dict)
     """The rounds in which stores were restored."""
     user_table_versions: Mapping[str, int] = field(default_factory=dict)
-    """The pinned versions of user tables. A table without an entry is read at its latest version."""
+    """The pinned versions of user and optional tables. A table without an entry is read at its latest version."""
     reads_latest: bool = False
     """Whether round tables are read at their latest version too, including changes by external writers."""
     latest_round_time: datetime | None = None
@@ -69,16 +69,20 @@ class Snapshot(WithAliases):
     """
     first_round: int = 1
     """The first round whose table versions are those of this lake. It is later than 1 in a backup that Spark wrote."""
+    is_past: bool = False
+    """Whether the round was selected by `as_of`. No round pins an optional table, so its rows are then selected by time."""
 
     def arrow(self, name: str, keep: pc.Expression | None = None, columns: Sequence[str] = ()) -> pa.Table | None:
         """Read the committed rows that match the filter `keep` with delta-rs, or return None if Spark is required."""
         if self.is_unwritten(name):
-            return rows_of(name, ()).select(list(columns or TABLES[name].names))
+            return rows_of(name, ()).select(list(columns or STORED_TABLES[name].names))
         if self.tables.local_path(name) is None:  # checked first, because resolving the version may need Spark
             return None
         filters = [] if keep is None else [keep]
         if name in (*ROUND_TABLES, LEDGER):
             filters.append(pc.field("round") <= self.row.round)
+        if name in OPTIONAL_TABLES and self.is_past:
+            filters.append(pc.field("at") <= self.row.ended)
         if name in ROUND_TABLES and self.uncommitted_rounds:
             filters.append(~pc.field("round").isin(sorted(self.uncommitted_rounds)))
         if name in ROUND_TABLES and self.uncommitted_rounds is None:
@@ -123,6 +127,9 @@ class Snapshot(WithAliases):
         Raises:
             DamageError: If a local table has lost a commit.
         """
+        if name in OPTIONAL_TABLES:
+            self.tables.require_intact_log(name)
+            return self.user_table_versions.get(name)
         if name in self.row.versions:
             self.tables.require_intact_log(name, self.row.versions[name])
         pinned = (
@@ -135,7 +142,9 @@ class Snapshot(WithAliases):
         return version
 
     def is_unwritten(self, name: str) -> bool:
-        """Return whether this is a round table that no round has written to."""
+        """Return whether this is a round table that no round has written to, or an optional table that does not exist."""
+        if name in OPTIONAL_TABLES:
+            return name not in self.user_table_versions and not table_creation.has_optional(self.tables, name)
         pinned = self.row.versions.get(name)  # None if the table was added after this round
         return name in ROUND_TABLES and (pinned is None or (pinned == INITIAL_VERSION and not self.reads_latest))
 
@@ -201,7 +210,7 @@ class Snapshot(WithAliases):
         Raises:
             LakeError: If the table is unknown or unreadable, or this round is older than its retained history.
         """
-        if name not in TABLES:
+        if name not in STORED_TABLES:
             raise LakeError(f"Unknown table {name!r}. Use one of: {', '.join(TABLES)}.")
         if self.is_unwritten(name):
             return empty_frame(self.tables.spark, name)
@@ -224,6 +233,8 @@ class Snapshot(WithAliases):
             raise failure from error
         if name == LEDGER:
             return rows.where(f"round <= {self.row.round}")
+        if name in OPTIONAL_TABLES and self.is_past:
+            return rows.where(F.col("at") <= F.lit(self.row.ended))
         if name not in ROUND_TABLES:
             return rows
         return self._exclude_uncommitted(rows.where(f"round <= {self.row.round}"))

@@ -116,6 +116,26 @@ def exists(tables: TableIO, name: str) -> bool:
     return bool(existing_columns(tables, name))
 
 
+def has_optional(tables: TableIO, name: str) -> bool:
+    """Return whether the lake has an optional table, even a damaged one. A table with other columns is not the lake's."""
+    if tables.local_dir is not None and delta_log.Log(tables.local_dir / name).expected < 0:
+        return False
+    if tables.damaged_log_files(name):
+        return True
+    try:
+        columns = existing_columns(tables, name)
+    except LakeError as error:  # the read that follows reports it
+        logger.info("Cannot read the columns of table `%s`: %r", name, error)
+        return True
+    # A catalog still lists a table that has lost its files.
+    return columns == OPTIONAL_TABLES[name].names if columns else tables.in_schema and name in tables.list_tables(name)
+
+
+def optional_tables(tables: TableIO) -> list[str]:
+    """Return the optional tables that the lake has. In a catalog this takes queries, so rounds and edits must not call it."""
+    return [name for name in OPTIONAL_TABLES if has_optional(tables, name)]
+
+
 def existing_columns(tables: TableIO, name: str) -> tuple[str, ...]:
     """Return the columns of a table, or nothing if it does not exist."""
     if table_dir := tables.local_path(name):

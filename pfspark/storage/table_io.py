@@ -388,7 +388,7 @@ class TableIO(WithAliases):
     def append(
         self, name: str, rows: pa.Table | DataFrame, round: int | None = None, precondition: Callable[[], None] = lambda: None
     ) -> None:
-        """Append the rows of a `round`, or rows of a user table, to which several writers may append.
+        """Append the rows of a `round`, or rows of a user or optional table, to which several writers may append.
 
         `precondition` is called first, in a local directory under the append lock. If it raises, nothing is written.
 
@@ -436,10 +436,13 @@ class TableIO(WithAliases):
         with self._append_lock(name):
             self._modify(name, self.spark, f"DELETE FROM {self.name(name)} WHERE {condition}")
 
-    def delete_matching(self, name: str, keys: DataFrame, condition: str) -> int:
-        """Delete the rows that match a row of `keys` and satisfy `condition` in one commit, and return their number."""
-        view_name = f"pfspark_{name}_to_delete"
-        join = " AND ".join(f"{name}.{column} = {view_name}.{column}" for column in keys.columns)
+    def delete_matching(self, name: str, keys: DataFrame, condition: str, *, null_safe: bool = False) -> int:
+        """Delete the rows that match a row of `keys` and satisfy `condition` in one commit, and return their number.
+
+        A null matches a null only if `null_safe` is set.
+        """
+        view_name, equals = f"pfspark_{name}_to_delete", "<=>" if null_safe else "="
+        join = " AND ".join(f"{name}.{column} {equals} {view_name}.{column}" for column in keys.columns)
         statement = f"MERGE INTO {self.name(name)} AS {name} USING {view_name} ON {join} AND {condition} WHEN MATCHED THEN DELETE"
         self._add_missing_properties(name)
         with self._append_lock(name):

@@ -19,7 +19,7 @@ from pyspark.sql import DataFrame
 
 from pfspark.errors import LakeError, NewerFormatError, NoLakeError, NoPlaceError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
-from pfspark.model.schemas import STATE_TABLES, TABLES
+from pfspark.model.schemas import OPTIONAL_TABLES, STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session, to_arrow
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import backup_files, damage, delta_log, locations, table_creation, torn_commits
@@ -84,6 +84,7 @@ class Tables(TableIO):
         if (lake := self.local_dir) is None:
             return
         backup_files.publish(lake)
+        torn_commits.discard(lake, OPTIONAL_TABLES)
         # A writer starts a ledger commit only after the previous one is on disk.
         ledger = lake / LEDGER
         torn_commits.discard(lake, [LEDGER], lambda _: max(recorded_ledger_version(lake), delta_log.Log(ledger).latest - 1, 0))
@@ -92,12 +93,13 @@ class Tables(TableIO):
             torn_commits.discard(lake, names, lambda name: self.snapshot().row.versions.get(name, UNKNOWN_VERSION))
 
     def damaged_files(self) -> list[damage.Damage]:
-        """Return the damaged files under the last round of a local lake. Another process may be running rounds."""
+        """Return the damaged files of a local lake's last round and optional tables. Another process may be writing."""
         if self.local_dir is None:
             return []
         row = self.snapshot().row
         lost = damage.lost_ledger_commit(self.local_dir, row)
-        return [*damage.find(self.local_dir, row), *([lost] if lost and self.last_round() == row.round else [])]
+        found = damage.find(self.local_dir, row, table_creation.optional_tables(self))
+        return [*found, *([lost] if lost and self.last_round() == row.round else [])]
 
     @staticmethod
     def require_lake(where: str | os.PathLike[str], *, needs_ledger: bool = True) -> None:
@@ -159,6 +161,7 @@ class Tables(TableIO):
             latest_round_time=resolved["latest_round_time"],
             follows_compaction=follows_maintenance,
             first_round=copied or 1,
+            is_past=as_of is not None,
         )
 
     def _resolve_from_cache(self, as_of: AsOf, org: str | None) -> dict[str, Any] | None:

@@ -12,7 +12,7 @@ import typer
 from pfspark import cli
 from pfspark.cli.commands.docs import TOPIC_LIST, TOPICS
 from pfspark.model.output_schemas import RECORD_SCHEMAS
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from tests.support.output_validation import assert_declared
 
 GOLDEN = sorted((Path(__file__).parents[1] / "golden").glob("*.jsonl"))
@@ -27,9 +27,11 @@ def reference(capsys: pytest.CaptureFixture[str], *args: str, code: int = 0) -> 
 def test_reference_lists_every_record_and_table(capsys: pytest.CaptureFixture[str]) -> None:
     text = reference(capsys)
     assert re.findall(r"^## JSON record `(\w+)`$", text, re.MULTILINE) == [*RECORD_SCHEMAS]
-    assert re.findall(r"^## Table `(\w+)`$", text, re.MULTILINE) == [*TABLES]
+    assert re.findall(r"^## Table `(\w+)`$", text, re.MULTILINE) == [*TABLES, *OPTIONAL_TABLES]
     columns = [
-        column for each in (*RECORD_SCHEMAS.values(), *TABLES.values()) for column in getattr(each, "keys", None) or each.columns
+        column
+        for each in (*RECORD_SCHEMAS.values(), *(TABLES | OPTIONAL_TABLES).values())
+        for column in getattr(each, "keys", None) or each.columns
     ]
     rows = re.findall(r"^\| `([a-z_]+\??)` \| `(.+?)` \| (.+) \|$", text, re.MULTILINE)
     assert rows == [(column.name, column.type, column.description) for column in columns]
@@ -39,7 +41,7 @@ def test_reference_json_output(capsys: pytest.CaptureFixture[str]) -> None:
     records = [*map(json.loads, reference(capsys, "--json").splitlines())]
     for record in records:
         assert_declared(record)
-    assert [record["name"] for record in records] == [*RECORD_SCHEMAS, *TABLES]
+    assert [record["name"] for record in records] == [*RECORD_SCHEMAS, *TABLES, *OPTIONAL_TABLES]
     [state_record, state_table] = map(json.loads, reference(capsys, "state", "--json").splitlines())
     assert (state_record["is"], state_record["written_by"], state_table["is"]) == ("line", ["state", "play", "demo"], "table")
     assert state_record["columns"][0] == {"name": "org", "type": "string", "says": "organization name"}

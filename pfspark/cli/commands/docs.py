@@ -15,7 +15,7 @@ from pfspark.cli import api_docs, options
 from pfspark.cli.output import progress, screen
 from pfspark.errors import UsageError
 from pfspark.model.output_schemas import RECORD_SCHEMAS
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.model.table import Column
 from pfspark.model.units import did_you_mean
 
@@ -86,7 +86,7 @@ def _print_topic(topic: str) -> None:
 def _declarations() -> Iterator[dict[str, Any]]:
     for schema in RECORD_SCHEMAS.values():
         yield _declaration("line", schema.kind, schema.description, [], list(schema.commands), schema.keys)
-    for table in TABLES.values():
+    for table in (TABLES | OPTIONAL_TABLES).values():
         yield _declaration("table", table.name, table.row_description, list(table.key), [table.written_by], table.columns)
 
 
