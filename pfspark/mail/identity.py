@@ -10,7 +10,6 @@ from pfspark.mail.mbox import header_length, message_bytes
 
 OUTLOOK_PREFIX = "outlook-"
 """Starts the identity and the fingerprint of an Outlook item. Any other identity is the hash of the `canonical` form."""
-LINE_END = re.compile(rb"(?<!\r)\r++\n")
 CLIENT_HEADER = re.compile(
     rb"\n(?=[xscl])(?:(?:x-mozilla-(?:status2?|keys)|x-gmail-labels|x-gm-(?:labels|thrid|msgid)|x-keywords|x-label|x-uidl?"
     rb"|x-imap(?:base)?|x-evolution(?:-source)?|x-account-key|x-tuid|x-offlineimap[\w-]*|content-length|lines):.*(?:\n[ \t].*)*"
@@ -25,11 +24,9 @@ MOZILLA_DELETED = {b"": 0x8, b"2": 0x200000}
 def canonical(raw: bytes, envelope: bytes | None) -> tuple[bytes, bool]:
     """Return the bytes that identify a message in any file format, and whether its headers flag it as deleted."""
     message = message_bytes(raw, envelope).removeprefix(BOM_UTF8)
+    message = message.replace(b"\r", b"" if b"\n" in message else b"\n")  # mbsync also removes a CR within a line
     if not message.endswith(b"\n"):
         message += b"\n"  # an mbox export has to add it
-    if b"\r" in message and b"\r" in (message := message.replace(b"\r\n", b"\n")):
-        # Line ends may have been converted repeatedly, and some IMAP clients take a bare CR for one.
-        message = LINE_END.sub(b"\n", message).replace(b"\r", b"\n")
     message = message.replace(b"\0", b"\x80")  # as Dovecot returns it, because IMAP cannot carry NUL
     length = header_length(message)
     head = b"\n" + message[:length]

@@ -63,6 +63,7 @@ def msg_files(items: dict[str, Message]) -> dict[str, bytes]:
         CRLF[:-1],
         MAIL[:-1],
         MAIL.replace(b"\n", b"\r"),
+        MAIL.replace(b"text", b"te\rxt"),
     ],
 )
 def test_transport_differences_do_not_change_the_identity(variant):
@@ -70,7 +71,7 @@ def test_transport_differences_do_not_change_the_identity(variant):
 
 
 def test_content_differences_change_the_identity():
-    variants = [MAIL, MAIL + b"X-TUID: 1\n", MAIL + b"\n", MAIL.replace(b"text", b"te\rxt"), MAIL.replace(b"text", b"te\0xt")]
+    variants = [MAIL, MAIL + b"X-TUID: 1\n", MAIL + b"\n", MAIL.replace(b"text", b"te\0xt")]
     assert len(set(map(identify, variants))) == len(variants)
 
 
