@@ -92,5 +92,17 @@ class MailError(PfsparkError):
     """A file cannot be read as mail."""
 
 
+class ImapError(PfsparkError):
+    """An IMAP server cannot be reached or trusted, or refused the login."""
+
+
+class ImapRefusedError(ImapError):
+    """An IMAP server refused a command. The `response` attribute has its reason."""
+
+    def __init__(self, response: str) -> None:
+        self.response = response.rstrip(".")
+        super().__init__(f"The IMAP server refused a command: {self.response}. Check its log, and run the sync again.")
+
+
 class EventLogError(PfsparkError):
     """An event log cannot be parsed. The message gives the line number."""

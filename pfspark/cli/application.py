@@ -27,6 +27,7 @@ COMMAND_MODULES = {
     "folders": ("folder", "replica"),
     "items": ("post", "modify", "delete", "resolve", "import"),
     "export": ("export",),
+    "sync": ("sync",),
     "rounds": ("round", "run", "wait"),
     "play": ("play",),
     "inspection": ("status", "state", "items", "cat", "gaps", "referrals", "trace", "why", "metrics", "report", "diff"),

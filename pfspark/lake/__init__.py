@@ -41,6 +41,7 @@ from pfspark.lake.restores import Restores
 from pfspark.lake.rounds import Rounds
 from pfspark.lake.sql import Sql
 from pfspark.lake.submission import Submission
+from pfspark.lake.sync import Sync
 from pfspark.lake.type_checks import type_checked
 from pfspark.lake.whatif import WhatIf
 from pfspark.replication.loading import scan
@@ -62,7 +63,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 @type_checked
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
-    HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, WithFormerMembers,
+    HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, Sync, WithFormerMembers,
 ):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 

@@ -7,13 +7,10 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-from pfspark.mail.delivery import Delivery
-from pfspark.mail.flag_headers import header_flags
 from pfspark.mail.maildir_names import KEYWORDS_FILE, FileNames
 from pfspark.mail.mbox import message_bytes
-from pfspark.mail.mime import read_headers
 from pfspark.mail.staging import write_errors, write_private
-from pfspark.mail.writing import Item, Message, as_messages
+from pfspark.mail.writing import Item, as_messages
 
 logger = logging.getLogger(__name__)
 
@@ -28,7 +25,7 @@ def write_maildir(items: Iterable[Item], directory: Path) -> int:
             (directory / part).mkdir(mode=0o700)
     count, names = 0, FileNames()
     for count, message in enumerate(as_messages(items), 1):
-        content, delivery = message_bytes(message.raw, message.envelope), _delivery(message)
+        content, delivery = message_bytes(message.raw, message.envelope), message.full_delivery()
         name, dropped = names.name(count, content, delivery)
         path = directory / "cur" / name
         with write_errors(directory):
@@ -45,10 +42,3 @@ def write_maildir(items: Iterable[Item], directory: Path) -> int:
         with write_errors(directory):
             write_private(directory / KEYWORDS_FILE, keywords)
     return count
-
-
-def _delivery(message: Message) -> Delivery:
-    if message.envelope is not None and message.delivery == Delivery():
-        # Earlier releases stored no such properties, but an mbox keeps the flags in the message.
-        return Delivery(message.arrival(), *header_flags(read_headers(message.raw)[1]))
-    return message.delivery._replace(received_at=message.arrival())

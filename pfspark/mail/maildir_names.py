@@ -70,18 +70,18 @@ def _defined_keywords(path: str) -> Mapping[int, str]:
 def _read_keywords(path: str, _version: tuple[int, ...]) -> Mapping[int, str]:
     """Read a keywords file once per version, because a worker process can outlive an import."""
     with open_regular(path) as file:
-        return {int(number): _from_atom(name.rstrip()) for number, name in _KEYWORD_LINE.findall(file.read(MIB))}
+        return {int(number): from_atom(name.rstrip()) for number, name in _KEYWORD_LINE.findall(file.read(MIB))}
 
 
-def _to_atom(keyword: str) -> bytes:
+def to_atom(keyword: str) -> bytes:
     """Return a keyword as an IMAP atom, with `=` and two hexadecimal digits for each byte that is not allowed."""
     return _NOT_IN_ATOM.sub(lambda found: b"=%02X" % found[0][0], keyword.encode(errors="backslashreplace"))
 
 
-def _from_atom(atom: bytes) -> str:
-    """Reverse `_to_atom`. A name that it cannot have produced stays unchanged."""
+def from_atom(atom: bytes) -> str:
+    """Reverse `to_atom`. A name that it cannot have produced stays unchanged."""
     keyword = _ESCAPE.sub(lambda found: bytes([int(found[1], 16)]), atom).decode(errors="replace")
-    return keyword if _to_atom(keyword) == atom else decode_raw(atom, "")
+    return keyword if to_atom(keyword) == atom else decode_raw(atom, "")
 
 
 class FileNames:
@@ -107,7 +107,7 @@ class FileNames:
         return b"".join(b"%d %s\n" % entry for entry in self._keywords.values())
 
     def _letter(self, keyword: str) -> str:
-        atom = _to_atom(keyword)
+        atom = to_atom(keyword)
         key = atom.lower()  # IMAP ignores the case of keywords
         if key not in self._keywords and len(self._keywords) == len(ascii_lowercase):
             return ""

@@ -18,6 +18,8 @@ from pfspark.mail import mbox
 from pfspark.mail.arrival import export_time
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.files import Path
+from pfspark.mail.flag_headers import header_flags
+from pfspark.mail.mime import read_headers
 
 NAME_CHARS = 180
 DIRECTORY_FLAG = getattr(os, "O_PATH", os.O_RDONLY)
@@ -44,6 +46,13 @@ class Message(NamedTuple):
     def arrival(self) -> datetime | None:
         """Return the stored arrival time, or else the best time in the message."""
         return self.delivery.received_at or export_time(self.raw, self.envelope)
+
+    def full_delivery(self) -> Delivery:
+        """Return the stored arrival time, flags and keywords, completed from the message."""
+        if self.envelope is not None and self.delivery == Delivery():
+            # Earlier releases stored no such properties, but an mbox keeps the flags in the message.
+            return Delivery(self.arrival(), *header_flags(read_headers(self.raw)[1]))
+        return self.delivery._replace(received_at=self.arrival())
 
 
 Item = Message | tuple[str, bytes | None, bytes]

@@ -117,6 +117,10 @@ class RoundKind(StrEnum):
     """The last round of a backup that Spark wrote. The table versions in earlier rows are those of the source."""
 
 
+MAX_SYNC_DELETIONS = 100
+"""The default limit for the deletions that one sync applies to a folder."""
+
+
 class MappingKind(StrEnum):
     """The subject of a row in `imap_mapping`."""
 

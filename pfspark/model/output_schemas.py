@@ -489,6 +489,16 @@ deleted? | bigint | number of emails skipped because the mail client flagged the
 incomplete? | bigint | number of emails read with a loss; these are listed on stderr
 """),
         _record(
+            "sync", "the result of a sync for one folder", "sync", """
+folder | string | folder path
+pulled | bigint | number of emails posted from the mailbox
+pushed | bigint | number of emails appended to the mailbox
+known | bigint | number of emails in the mailbox that the lake already had
+deleted | bigint | number of emails deleted from the folder
+expunged | bigint | number of emails expunged from the mailbox
+unkept | bigint | number of emails, items, mailboxes and deletions that were left out; these are listed on stderr
+"""),
+        _record(
             "export", "the result of an export", "export, demo", """
 mails | bigint | number of emails or files exported
 target | string | output file or directory

@@ -341,6 +341,7 @@ edit_id | string | for a message, the ID of the edit that posts its item
 hash | string | SHA-256 of the body
 identity | string | hash of the message without client flags and transport differences
 occurrence | bigint | number of the message among the mailbox's copies with that identity
+is_held | boolean | for a message, whether no deletion is to travel from or to it unless the user confirms that
 is_mail | boolean | for a body, whether it has mail headers
 stamp | string | for a message, its size and arrival time on the server; for a lease, the host and process that hold it
 deleted | boolean | whether the row is a tombstone, which removes the earlier rows of its key

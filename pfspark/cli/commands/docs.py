@@ -21,7 +21,7 @@ from pfspark.model.units import did_you_mean
 
 TOPICS = (
     "concepts", "tutorial", "python-api", "dataframes", "import-export", "outlook", "outlook-items", "mail-export", "search",
-    "documents", "troubleshooting", "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
+    "documents", "imap", "troubleshooting", "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
     "operations", "backups", "performance", "architecture",
 )  # fmt: skip
 """The pages in `pfspark/docs`, in reading order."""

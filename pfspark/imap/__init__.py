@@ -1,0 +1,1 @@
+"""The IMAP client of `pfspark sync`. Only `connection` needs the `imap` extra."""

@@ -1,0 +1,102 @@
+"""Let only one sync of an account run in a lake: with a file lock in a local lake, and with a lease in any other."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import socket
+import uuid
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from pyspark.sql import functions as F
+
+from pfspark.errors import LakeError, OtherWriterError
+from pfspark.model.constants import MappingKind
+from pfspark.model.schemas import IMAP_MAPPING
+from pfspark.query.imap_mapping import current_rows
+from pfspark.spark.conversion import rows_of, to_arrow
+from pfspark.storage import locks, table_creation
+from pfspark.storage.sidecar_files import SYNC_LOCKS
+from pfspark.storage.tables import Tables
+
+LEASE = timedelta(minutes=15)
+"""How long a sync that was killed on another machine keeps others out."""
+
+Renew = Callable[[], None]
+
+
+def exclusive(tables: Tables, scope: Mapping[str, str]) -> AbstractContextManager[Renew]:
+    """Exclude other syncs of the `endpoint` in `scope`, or raise OtherWriterError. Yield a function to call before each batch."""
+    return _Lease(tables, scope).held() if tables.local_dir is None else _locked(tables.local_dir, scope["endpoint"])
+
+
+def _running(account: str, detail: str = "") -> OtherWriterError:
+    return OtherWriterError(f"Another sync of {account} is running in this lake{detail}. Try again when it has finished.")
+
+
+@contextmanager
+def _locked(lake: Path, account: str) -> Iterator[Renew]:
+    try:
+        (lake / SYNC_LOCKS).mkdir(exist_ok=True)
+    except OSError as error:
+        raise LakeError(f"Directory {lake} cannot be written: {error.strerror}. Only a dry run needs no write access.") from error
+    with locks.open_lock_file(lake / SYNC_LOCKS / f"{hashlib.sha256(account.encode()).hexdigest()[:32]}.lock") as file:
+        try:
+            locks.lock(file, lake, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise _running(account) from None
+        try:
+            yield lambda: None
+        finally:
+            locks.unlock(file)
+
+
+class _Lease:
+    """Each sync writes its lease before it reads those of others, so at least one of two sees the other and stops."""
+
+    def __init__(self, tables: Tables, scope: Mapping[str, str]) -> None:
+        self._tables, self._account = tables, scope["endpoint"]
+        holder = f"{socket.gethostname()}:{os.getpid()}"
+        self._row = {**scope, "kind": str(MappingKind.LEASE), "id": uuid.uuid4().hex, "uid": 0, "stamp": holder}
+        self._written = datetime.min.replace(tzinfo=UTC)
+
+    @contextmanager
+    def held(self) -> Iterator[Renew]:
+        if not table_creation.exists(self._tables, IMAP_MAPPING):
+            table_creation.add_tables(self._tables, [IMAP_MAPPING])
+        try:
+            self._renew()
+            yield self._renew
+        finally:
+            self._write(deleted=True)
+
+    def _write(self, *, deleted: bool) -> None:
+        self._written = max(datetime.now(UTC), self._written)
+        self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{**self._row, "deleted": deleted, "at": self._written}]))
+
+    def _renew(self) -> None:
+        if datetime.now(UTC) - self._written < LEASE / 3:
+            return
+        self._write(deleted=False)
+        is_lease = (F.col("kind") == MappingKind.LEASE) & (F.col("endpoint") == self._account)
+        recent = self._tables.read_raw(IMAP_MAPPING).where(is_lease & (F.col("at") > F.lit(self._written - LEASE)))
+        for other in to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist():
+            if other["id"] != self._row["id"] and not _has_exited(other["stamp"]):
+                raise _running(self._account, f" (process {other['stamp']}, whose lease ends at {other['at'] + LEASE:%H:%M} UTC)")
+
+
+def _has_exited(holder: str) -> bool:
+    host, _, process = holder.rpartition(":")
+    if host != socket.gethostname():
+        return False
+    try:
+        os.kill(int(process), 0)
+    except ProcessLookupError:
+        return True
+    except PermissionError:  # it belongs to another user
+        return False
+    return False

@@ -1,0 +1,105 @@
+"""The folders below the root of a sync, by path."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections import defaultdict
+from collections.abc import Iterable
+
+from pfspark.errors import RefusedError
+from pfspark.imap.names import Path
+from pfspark.lake.copying import edit_row
+from pfspark.lake.edits import check_edit
+from pfspark.lake.folders import ensure_folders
+from pfspark.lake.import_history import stable_names
+from pfspark.lake.sync.session import Session
+from pfspark.model.constants import NAME, PARENT, Action
+from pfspark.model.paths import unescape_name
+from pfspark.query import pending
+from pfspark.query.related_folders import RelatedFolders
+from pfspark.query.store_view import StoreView
+from pfspark.spark.conversion import rows_of
+
+
+class FolderTree:
+    """The store's view of the subtree, after its pending edits.
+
+    Attributes:
+        lookup: The state of the lake that the folder IDs belong to. A round replaces `@EDIT_ID` with an ID.
+        by_path: The undeleted folders. Sites that create a folder independently give a path several.
+        names: The name of each folder in edit IDs and in the mapping.
+        paths: The path for each of these names.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._load()
+
+    def _load(self) -> None:
+        session = self._session
+        self.lookup = session.context.current()
+        root = self._resolved(session.root)
+        self._view = view = StoreView(RelatedFolders(self.lookup, session.org, session.store).of_subtrees([root]), session.store)
+        if view.path(root) is None:
+            raise RefusedError(f"Folder {session.root_path} is deleted or unknown at {session.store}. Choose another folder.")
+        self.by_path = defaultdict[Path, list[str]](list)
+        for folder, depth in sorted(view.descendants(root).items()):
+            chain = [view.folders[each] for each in reversed(view.ancestors(folder)[:depth])]
+            if not any(each.dead for each in chain):
+                self.by_path[tuple(each.name for each in chain)].append(folder)
+        self.names = stable_names(session.context, session.org, [each for group in self.by_path.values() for each in group])
+        self.paths = {self.names[folder]: path for path, group in self.by_path.items() for folder in group}
+
+    def _resolved(self, name: str) -> str:
+        return pending.resolve(self.lookup, self._session.org, name) if name.startswith("@") else name
+
+    def open_folders(self, path: Path) -> list[str]:
+        """Return the folders at a path of which the store has a replica, in an order on which all sites agree."""
+        folders = (each for each in self.by_path.get(path, ()) if self._view.folders[each].is_open)
+        return sorted(folders, key=self.names.__getitem__)
+
+    def was_removed(self, name: str) -> bool:
+        """Return whether a folder that is not in the subtree was deleted or moved away. Otherwise a restore has lost it."""
+        folder, session = self._resolved(name), self._session
+        return folder in self._view.folders or self.lookup.exists(
+            "hierarchy", org=session.org, store=session.store, folder=folder
+        )
+
+    def create(self, paths: Iterable[Path]) -> dict[Path, str]:
+        """Create folders and their ancestors, and return the reason for each that the store refuses."""
+        session, refused = self._session, dict[Path, str]()
+        by_anchor = defaultdict[Path, list[Path]](list)
+        for path in paths:
+            anchor = next(path[:depth] for depth in range(len(path), -1, -1) if path[:depth] in self.by_path)
+            if anchor != path:
+                by_anchor[anchor].append(path)
+        for anchor, wanted in by_anchor.items():
+            relative = [tuple(map(unescape_name, path[len(anchor) :])) for path in wanted]
+            try:
+                ensure_folders(session.context, session.org, session.store, self._parent(anchor), relative, None)
+            except RefusedError as error:
+                refused |= dict.fromkeys(wanted, str(error))
+        if by_anchor:
+            self._load()
+        return refused
+
+    def _parent(self, path: Path) -> str:
+        return (self.open_folders(path) or self.by_path[path])[0]
+
+    def move(self, path: Path, target: Path) -> None:
+        """Give all folders at a path another one. Raise RefusedError if the store refuses."""
+        session, context = self._session, self._session.context
+        for reason in self.create([target[:-1]]).values():
+            raise RefusedError(reason)
+        parent = None if target[:-1] == path[:-1] else self._parent(target[:-1])
+        properties = [(NAME, target[-1]), *([(PARENT, parent)] if parent else [])]
+        rows = []
+        for folder in self.by_path[path]:
+            at = context.default_time(session.org, session.store, folder, parent=parent, is_update=True)
+            edit_id = f"{Action.SET_FOLDER}:{uuid.uuid4().hex}"
+            row = edit_row(session.org, session.store, Action.SET_FOLDER, folder, edit_id, at, time.time_ns())
+            rows.append({**row, "properties": properties})
+            check_edit(context, rows[-1], session.label(path))  # one at a time, because a batch would refuse the shared path
+        context.tables.append("edits", rows_of("edits", rows))
+        self._load()

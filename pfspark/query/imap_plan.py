@@ -1,0 +1,171 @@
+"""The plan of a sync: joins of the mapping, the server's listing and the store's copies (`imap_items`)."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from pyspark.sql import DataFrame, Window
+from pyspark.sql import functions as F
+
+from pfspark.model.constants import MappingKind
+from pfspark.query.imap_items import COPY_KEY, ITEMS, OUTGOING, Status
+from pfspark.spark.dag import rule
+
+LISTING = "id string, uid bigint"
+FETCHED = "id string, uid bigint, identity string, is_new boolean, folder_name string"
+"""An unmapped message. `is_new` is whether it arrived after its mailbox was first mapped."""
+LINKS = (
+    "id string, uid bigint, identity string, occurrence bigint, edit_id string, hash string, stamp string, is_held boolean, "
+    "is_present boolean, is_earlier boolean"
+)
+"""A mapped message. `is_present` is whether the server has it, and `is_earlier` whether an earlier sync mapped it."""
+
+_MESSAGE_KEY = ["id", "uid"]
+
+
+class Step(StrEnum):
+    """What a sync can do about a mapped message or a copy."""
+
+    DELETE = "delete"
+    EXPUNGE = "expunge"
+    FORGET = "forget"
+    """The message is gone, and nothing remains to be done about it."""
+    EMPTIED = "emptied"
+    """The message vanished together with all others, which suggests a fault of the server and not a deletion."""
+
+
+@rule(LINKS)
+def links(mapping: DataFrame, *, listing: DataFrame) -> DataFrame:
+    """Return the mapped messages."""
+    present = listing.withColumn("is_listed", F.lit(True))
+    messages = mapping.where(F.col("kind") == MappingKind.MESSAGE).join(present, _MESSAGE_KEY, "left")
+    return messages.withColumns(
+        {"is_present": F.col("is_listed").isNotNull(), "is_held": F.expr("is_held is true"), "is_earlier": F.lit(True)}
+    )
+
+
+@rule("id string, highest_uid bigint, uid bigint, stamp string")
+def probes(links: DataFrame) -> DataFrame:
+    """Return each mapping's highest UID, and the last of its messages that the server lists.
+
+    A server that was restored from a backup keeps its UIDVALIDITY but assigns the later UIDs again.
+    """
+    uid = F.when(F.expr("is_present and stamp is not null"), F.col("uid"))
+    return links.groupBy("id").agg(
+        F.max("uid").alias("highest_uid"), F.max(uid).alias("uid"), F.max_by("stamp", uid).alias("stamp")
+    )
+
+
+@rule("id string, uid bigint, original_id string")
+def without_item(links: DataFrame, *, copies: DataFrame) -> DataFrame:
+    """Return the present messages whose item the store does not show. It may have expired, or be on its way, or be lost."""
+    orphans = links.where("is_present and edit_id is not null").join(copies, COPY_KEY, "left_anti")
+    return orphans.withColumn("original_id", F.col("edit_id"))
+
+
+@rule(LISTING)
+def never_posted(orphans: DataFrame, *, attempts: DataFrame) -> DataFrame:
+    """Return the messages whose edit was refused or lost, or was not submitted because the sync only pushed."""
+    return orphans.join(attempts.where("is_effective"), "original_id", "left_anti")
+
+
+@rule(amends="rows", needs=("rows", "keys"))
+def except_messages(rows: DataFrame, *, keys: DataFrame) -> DataFrame:
+    """Remove the given messages from a listing or from links."""
+    return rows.join(keys.select(*_MESSAGE_KEY), _MESSAGE_KEY, "left_anti").select(*rows.columns)
+
+
+@rule("id string, messages bigint")
+def present_counts(links: DataFrame) -> DataFrame:
+    """Count the mapped messages that each mailbox has."""
+    return links.where("is_present").groupBy("id").agg(F.count("*").alias("messages"))
+
+
+@rule("id string, uid bigint, occurrence bigint, original_id string, is_new boolean, has_item boolean, is_held boolean")
+def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame) -> DataFrame:
+    """Give each fetched message an occurrence that no other message of its mailbox has, preferably that of an item.
+
+    A deleted copy is matched only in a mailbox that is matched by content, where the deletion has not been applied. The message
+    is then held: neither posted again nor expunged. If it arrives later, a user has put it back, and it becomes a new item.
+    """
+    same = ["id", "identity"]
+    groups = fetched.groupBy(*same).agg(F.count("*").alias("messages"), F.bool_or("is_new").alias("has_new"))
+    used = copies.select(*COPY_KEY, "status", "edit_id").unionByName(
+        links.where("is_present").select(*COPY_KEY, F.lit(True).alias("is_taken")), allowMissingColumns=True
+    )
+    # The lowest free numbers are among as many as there are used numbers and messages.
+    known = used.join(groups, same, "left_semi")
+    sized = groups.join(known.groupBy(*same).agg(F.count("*").alias("used")), same, "left")
+    numbers = F.explode(F.sequence(F.lit(1).cast("bigint"), F.col("messages") + F.coalesce("used", F.lit(0))))
+    slots = (
+        sized.select(*same, numbers.alias("occurrence"))
+        .unionByName(known, allowMissingColumns=True)
+        .groupBy(*COPY_KEY)
+        .agg(*(F.max(name).alias(name) for name in ("status", "edit_id", "is_taken")))
+        .join(groups, same)
+        .withColumn("is_held", F.coalesce(F.col("status").isin(Status.DELETING, Status.DELETED), F.lit(False)))
+        .where("is_taken is null and not (is_held and has_new)")
+    )
+    preference = Window.partitionBy(*same).orderBy(F.col("status").isNull(), "is_held", "occurrence")
+    ranked = fetched.withColumn("rank", F.row_number().over(Window.partitionBy(*same).orderBy("uid")))
+    has_item = F.col("status").isNotNull()
+    new_id = F.concat_ws(":", F.lit("mail"), "folder_name", "identity", "occurrence")
+    return ranked.join(slots.withColumn("rank", F.row_number().over(preference)), [*same, "rank"]).withColumns(
+        {"has_item": has_item, "original_id": F.when(has_item, F.col("edit_id")).otherwise(new_id)}
+    )
+
+
+@rule("original_id string")
+def new_ids(assigned: DataFrame) -> DataFrame:
+    """Return the edit IDs of the messages that have no item at the store."""
+    return assigned.where("not has_item")
+
+
+@rule("id string, uid bigint, occurrence bigint, original_id string, is_held boolean, edit_id string")
+def with_edit_ids(assigned: DataFrame, *, attempts: DataFrame) -> DataFrame:
+    """Add the `edit_id` under which to post each message. It is null if the lake has the mail.
+
+    Mail that the mailbox had from the start is known if its edit is effective, like imported mail, so expired mail stays expired.
+    Mail that arrived later is always posted: the earlier item may have been deleted, and this may be the only copy left.
+    """
+    is_known = F.col("has_item") | (~F.col("is_new") & F.expr("is_effective is true"))
+    next_id = F.concat_ws("~", "original_id", F.col("attempts") + 1)
+    return assigned.join(attempts, "original_id", "left").withColumn("edit_id", F.when(~is_known, next_id))
+
+
+@rule(
+    "step string, id string, uid bigint, identity string, occurrence bigint, edit_id string, hash string, stamp string, "
+    f"is_held boolean, {ITEMS}"
+)
+def steps(links: DataFrame, copies: DataFrame) -> DataFrame:
+    """Return the `Step` for each message or copy that one side has deleted. An item that the store merely lacks causes none."""
+    is_deleted = F.col("status") == Status.DELETED
+    rows = (
+        links.join(copies.drop("edit_id", "outgoing"), COPY_KEY, "left")
+        .withColumn("has_message", F.bool_or("is_present").over(Window.partitionBy(*COPY_KEY)))
+        .withColumn("was_moved", F.bool_or("is_present").over(Window.partitionBy("identity")))
+    )
+    is_missing = F.expr("not has_message and not was_moved") & (F.col("status") == Status.LIVE)
+    is_emptied = rows.agg((~F.bool_or(F.expr("is_present and is_earlier")) & (F.count_if(is_missing) > 1)).alias("is_emptied"))
+    step = (
+        F.when(F.col("is_present"), F.when(is_deleted & ~F.col("is_held"), Step.EXPUNGE))
+        .when(F.col("has_message") | (F.col("status") != Status.LIVE), Step.FORGET)
+        .when(is_missing & (F.col("is_emptied") | F.col("is_held")), Step.EMPTIED)
+        .when(F.col("status") == Status.LIVE, Step.DELETE)
+    )
+    of_messages = rows.crossJoin(F.broadcast(is_emptied)).withColumn("step", step).where("step is not null")
+    late_items = copies.where(is_deleted & (F.size("items") > 0)).select(F.lit(str(Step.DELETE)).alias("step"), "id", "items")
+    return of_messages.unionByName(late_items, allowMissingColumns=True)
+
+
+@rule("id string, step string, messages bigint")
+def step_counts(steps: DataFrame) -> DataFrame:
+    """Count the steps of each kind in each mailbox."""
+    return steps.groupBy("id", "step").agg(F.count("*").alias("messages"))
+
+
+@rule(f"id string, identity string, occurrence bigint, edit_id string, {OUTGOING}")
+def pushes(copies: DataFrame, *, links: DataFrame) -> DataFrame:
+    """Return the copies that their mailbox has never had. Mail that a user removed from it does not come back."""
+    unmapped = copies.where("outgoing is not null").join(links, COPY_KEY, "left_anti")
+    return unmapped.select(*COPY_KEY, "edit_id", "outgoing.*")

@@ -1,0 +1,74 @@
+"""Three sites, each with a Dovecot server and a lake."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tests.support import imap_server
+from tests.support.hosts import THREE, Sites, declaration
+from tests.support.imap_sync import mail, subjects, sync
+
+
+@pytest.mark.integration
+def test_three_servers_agree_after_an_outage_a_deletion_and_lost_lakes(spark, tmp_path):
+    start = datetime.now(UTC) - timedelta(minutes=1)
+    declared = {**declaration(tmp_path, THREE, {"/Shared": ["PFS1", "PFS2", "PFS3"]}), "start": start}
+    with ExitStack() as stack:
+        servers = {host: stack.enter_context(imap_server.running()) for host in THREE}
+        sites = stack.enter_context(Sites(spark, declared, start))
+        for host in THREE:
+            sites.init(host)
+        sites.settle()
+
+        def sync_at(*hosts, **options):
+            return [sync(sites[host], servers[host], THREE[host][0], **options) for host in hosts or THREE]
+
+        def assert_agreement(expected):
+            assert subjects(servers["tokyo"]) == expected
+            first, *others = (
+                {name: Counter(each[1:] for each in mails) for name, mails in server.contents().items()}
+                for server in servers.values()
+            )
+            assert others == [first, first]
+
+        archive = sorted([f"m{number:03}" for number in range(262)] + ["m000"])
+        for host in ("redmond", "paris"):
+            servers[host].append("Archive", *map(mail, archive), received=datetime(2009, 3, 2, tzinfo=UTC))
+        for day, host in enumerate(THREE, 1):
+            servers[host].append("Sales/Büro", mail(host), received=datetime(2026, 1, day, tzinfo=UTC), flags=[r"\Flagged"])
+        assert sync_at() == [{"pulled": 264}, {"pulled": 264}, {"pulled": 1}]
+        sites.step("tokyo")
+        with sites.unreachable("tokyo"):
+            for _ in range(3):
+                sites.step("redmond", "paris")
+        sites.settle()
+        assert sync_at() == [{"known": 264, "pushed": 2}, {"known": 264, "pushed": 2}, {"known": 1, "pushed": 265}]
+        assert_agreement({"Archive": archive, "Sales/Büro": sorted(THREE)})
+
+        def versions():
+            return [sites[host]._context.tables.versions(["edits", "content", "imap_mapping"]) for host in THREE]
+
+        before = versions(), [server.contents() for server in servers.values()]
+        assert sync_at(delete=True) == [{"known": 266}] * 3
+        assert (versions(), [server.contents() for server in servers.values()]) == before
+
+        backup = sites.backup("paris")
+        servers["redmond"].expunge("Archive", "m001")
+        servers["redmond"].rename("Sales/Büro", "Sales/Office")
+        assert sync_at("redmond", delete=True) == [{"known": 265, "deleted": 1}]
+        sites.settle()
+        assert sync_at("paris", "tokyo", delete=True) == [{"known": 265, "expunged": 1}] * 2
+        archive.remove("m001")
+        assert_agreement({"Archive": archive, "Sales/Office": sorted(THREE)})
+
+        sites.roll_back("paris", backup)
+        sites.settle()
+        sites.destroy("tokyo")
+        sites.init("tokyo", rejoin=True)
+        sites.settle()
+        assert sync_at(delete=True) == [{"known": 265}] * 3
+        assert_agreement({"Archive": archive, "Sales/Office": sorted(THREE)})

@@ -1,0 +1,195 @@
+"""One lake and real Dovecot servers, whose contents are read with doveadm."""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from pfspark import cli
+from pfspark.errors import ImapError, UsageError
+from pfspark.lake.sync import contents, pull
+from pfspark.lake.sync.mapping import MappingTable
+from pfspark.model.constants import MappingKind
+from tests.support import imap_server
+from tests.support.imap_sync import items, mail, subjects, sync
+
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("spark")]
+
+ARRIVED = datetime(2009, 3, 2, 9, 15, tzinfo=UTC)
+
+
+class Killed(BaseException):
+    """Ends a sync at once, as a signal would."""
+
+
+def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server, capsys):
+    names = ["Büro", "v1.2", "v1.2/2009", 'say "hi"', "100% *", "R&D"]
+    bodies = [mail("nul", b"a\0b\n"), mail("cr", b"a\rb\n"), mail("twice"), mail("twice"), b"no headers\n"]
+    for name in names:
+        server.append(name, mail("gap"), mail("x"), received=ARRIVED, flags=[r"\Flagged", r"\Seen", "Paid", "2009"])
+        server.expunge(name, "gap")
+    server.append("Bodies", *bodies, received=ARRIVED)
+    server.append("Old/Trash", mail("excluded"))
+    before = server.contents()
+    command = ["sync", server.url, "--store", "A", "--folder", "/Shared", "--lake", lake.where, "--exclude", "Tr*", "--json"]
+    assert cli.run([*command, "--dry-run"]) == 0 and not (lake._context.tables.local_dir / "imap_mapping").exists()
+    planned = capsys.readouterr().out
+    assert cli.run(command) == 0 and capsys.readouterr().out == planned and server.contents() == before
+    zero = {"pushed": 0, "known": 0, "deleted": 0, "expunged": 0, "unkept": 0}
+    assert {"kind": "sync", "folder": "/Shared/Büro", "pulled": 1, **zero} in map(json.loads, planned.splitlines())
+    lake.post("A", "/Shared/Bodies", b"\x89PNG", name="logo.png")
+    lake.post("A", "/Shared/Bodies", mail("posted", b"c\0d\re\n"))
+    lake.round()
+
+    with imap_server.running(layout="maildir++") as target:
+        reported = []
+        assert sync(lake, target, left_out=lambda *each: reported.append(each)) == {"pushed": 12, "unkept": 1}
+        assert [(folder, "'logo.png': it is not mail" in reason) for folder, reason in reported] == [("/Shared/Bodies", True)]
+        copied = target.contents()
+        assert copied.keys() == {"Bodies", *(name.replace(".", "%2E") for name in names)}
+        for name in names:
+            assert [each[1:] for each in copied[name.replace(".", "%2E")]] == [each[1:] for each in before[name]]
+        expected = [body.replace(b"\0", b"\x80") for body in bodies] + [mail("posted", b"c\0d\re\n")]
+        assert sorted(each.body for each in copied["Bodies"]) == sorted(expected)
+        target.reset_uid_validity("Bodies")
+        assert sync(lake, target, "A", "pull") == {"known": 12}
+    secret = imap_server.PASSWORD
+    assert secret not in str(lake._context.tables.arrow("imap_mapping").to_pylist())
+
+
+def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypatch, tmp_path):
+    sent = [f"m{number:02}" for number in range(30)]
+    server.append("A", *(mail(subject, b"a\rb\0\n" * 200) for subject in sent))
+    monkeypatch.setattr(pull, "BATCH_MESSAGES", 12)
+    monkeypatch.setattr("pfspark.imap.connection.COMMAND_UIDS", 6)
+    write = MappingTable.write
+
+    def killed_before_mapping(self, kind, rows, **options):
+        if (rows := list(rows)) and kind == MappingKind.MESSAGE:
+            raise Killed
+        write(self, kind, rows, **options)
+
+    with server.dropping(30_000) as proxy:
+        with pytest.raises(ImapError, match="Run the sync again"):
+            sync(lake, proxy)
+        proxy.after_bytes = None
+        with monkeypatch.context() as patch, pytest.raises(Killed):  # after the edits of the second batch
+            patch.setattr(MappingTable, "write", killed_before_mapping)
+            sync(lake, proxy)
+        assert sync(lake, proxy) == {"known": 24, "pulled": 6}
+    lake.round()
+    assert items(lake) == {"A": sent}
+
+    monkeypatch.setattr(pull, "BATCH_MESSAGES", 100)
+    monkeypatch.setattr(contents, "PAGE_ROWS", 20)  # the bodies are streamed, as in a large push
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        patch.setattr(MappingTable, "write", killed_before_mapping)
+        sync(lake, other, "A", "push")
+    assert subjects(other) == {"A": sent}
+    other.append("A", mail("local"))
+    assert sync(lake, other, "A", "push") == {"known": 30}
+    assert sync(lake, other) == {"known": 30, "pulled": 1}
+    other.mbsync(tmp_path / "copy")
+    assert lake.import_mail(tmp_path / "copy/Public/A", "A", "/Shared/A")["known"] == len(other.contents()["A"]) == 31
+
+
+def test_faults_of_the_server_delete_nothing(lake, server):
+    everything = {"A": ["a1", "a2"], "B": ["b1"]}
+    server.append("A", mail("a1"), mail("a2"))
+    server.append("B", mail("b1"))
+    assert sync(lake, server) == {"pulled": 3}
+    lake.round()
+
+    server.expunge("A", "")
+    server.expunge("B", "")
+    assert sync(lake, server, delete=True) == {"unkept": 3}
+    server.append("B", mail("b2"))
+    restore = server.snapshot()
+    assert sync(lake, server, delete=True) == {"unkept": 3, "pulled": 1}
+    assert sync(lake, server) == {"pushed": 3, "known": 1}
+    everything["B"].append("b2")
+    assert subjects(server) == everything
+
+    restore()  # the UIDs of A are lost, and one of B is assigned again
+    server.append("B", mail("b3 under a used UID"))
+    assert sync(lake, server, delete=True) == {"pushed": 3, "known": 1, "pulled": 1}
+    everything["B"].append("b3 under a used UID")
+    lake.round()
+    server.wipe()
+    server.append("A", mail("a2"))
+    assert sync(lake, server, delete=True) == {"pushed": 4, "known": 1}
+    lake.round()
+    assert subjects(server) == items(lake) == everything
+
+
+def test_moves_renames_and_deletions(lake, server, other):
+    server.append("A", *map(mail, ["moved", "d1", "d2", "stays"]))
+    server.append("B", mail("b"))
+    server.append("B/C", mail("c"))
+    sync(lake, server)
+    lake.round()
+    sync(lake, other)
+
+    server.move("A", "B", "moved")
+    server.expunge("A", "d1")
+    server.rename("B", "D")
+    assert sync(lake, server) == {"pulled": 1, "known": 4}
+    assert sync(lake, server, delete=True, max_delete=1) == {"known": 5, "unkept": 2}
+    assert sync(lake, server, delete=True) == {"known": 5, "deleted": 2}
+    lake.delete("A", "/Shared/A", "d2")
+    lake.round()
+    expected = {"A": ["stays"], "D": ["b", "moved"], "D/C": ["c"]}
+    assert sync(lake, other, delete=True) == {"known": 3, "pushed": 1, "expunged": 3}
+    assert subjects(other) == items(lake) == expected
+
+    server.move("D", "A", "moved")  # back to where it is deleted
+    assert sync(lake, server, delete=True) == {"known": 3, "pulled": 1, "deleted": 1, "expunged": 1}
+    lake.folder_move("A", "/Shared/D/C", "/Shared")
+    lake.folder_delete("A", "/Shared/D")
+    lake.round()
+    assert sync(lake, other, delete=True) == {"known": 2, "pushed": 1, "unkept": 1}
+    assert subjects(other) == {"A": ["moved", "stays"], "C": ["c"], "D": ["b", "moved"]}
+    assert items(lake) == {"A": ["moved", "stays"], "C": ["c"]}
+
+
+def test_items_that_a_store_lacks_are_not_expunged(lake, server):
+    lake.store("B", "S")
+    lake.folder_create("A", "/Shared/Old", ["A"], age_limit="1h")
+    lake.folder_create("A", "/Shared/Moved", ["A"])
+    before = lake.round().round
+    for name in ("Old", "Moved", "Lost"):
+        server.append(name, mail(name))
+    assert sync(lake, server) == {"pulled": 3}
+    lake.round()
+    lake.restore("A", before)
+    assert items(lake) == {}
+    assert sync(lake, server, delete=True) == {"pulled": 3}
+    lake.round()
+    lake.replica_add("A", "/Shared/Moved", "B")
+    lake.replica_remove("A", "/Shared/Moved", "A")
+    lake.run(until=timedelta(hours=2))
+    lake.round(datetime.now(UTC) + timedelta(days=2))
+    assert items(lake) == {"Lost": ["Lost"]}
+    assert sync(lake, server, delete=True) == {"known": 2, "unkept": 1}
+    assert subjects(server) == {name: [name] for name in ("Old", "Moved", "Lost")}
+
+
+def test_server_without_extensions_gets_each_mail_once_and_no_expunge(lake):
+    for subject in ("a", "b"):
+        lake.post("A", "/Shared", mail(subject, b"c\rd\n"), name=subject)
+    lake.round()
+    with imap_server.running(settings="imap_capability = IMAP4rev1") as plain:
+        assert sync(lake, plain) == {"pushed": 2}
+        plain.reset_uid_validity("")
+        assert sync(lake, plain) == {"known": 2}
+        lake.delete("A", "/Shared", "a")
+        lake.round()
+        assert sync(lake, plain, delete=True) == {"known": 2, "unkept": 1}
+        assert subjects(plain) == {"": ["a", "b"]}
+
+
+def test_unknown_mailbox_is_a_usage_error(lake, server):
+    with pytest.raises(UsageError, match="has no mailbox 'Publi%'"):
+        lake.sync_imap(server.url.replace("Public", "Publi%25"), "A", "/Shared")
