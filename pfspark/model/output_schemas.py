@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import STORED_TABLES
 from pfspark.model.table import MESSAGE_TYPES, Column, columns
 
 JsonRecord = dict[str, Any]
@@ -549,7 +549,7 @@ tables | map<string,struct<rows:bigint,digest:string?>?> | row count and SHA-256
         _record(
             "remedy", "a suggested repair for a failed audit check", "audit", """
 what | string | repair type: `take back`, `set aside`, `fetch body`, `replace file`, `read anew`, `new life`, `discard rounds`, \
-`discard writes` or `restore files` (manual)
+`discard writes`, `discard mapping`, `delete mapping rows` or `restore files` (manual)
 target | string | table, file, body or store to repair, or the round to return to
 says | string | reason for the repair
 command | string | command that performs the repair
@@ -581,7 +581,7 @@ verified | boolean | whether the backup was read and checked
 """),
         _record(
             "maintain", "the number of rows removed from each table; tables with none removed are omitted", "maintain",
-            "\n".join(f"{name}? | bigint | number of rows removed from `{name}`" for name in TABLES),
+            "\n".join(f"{name}? | bigint | number of rows removed from `{name}`" for name in STORED_TABLES),
         ),
         _record(
             "row", "a row of the result of a SQL query", "sql", """

@@ -40,7 +40,7 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
     zero = {"pushed": 0, "known": 0, "deleted": 0, "expunged": 0, "unkept": 0}
     assert {"kind": "sync", "folder": "/Shared/Büro", "pulled": 1, **zero} in map(json.loads, planned.splitlines())
     lake.post("A", "/Shared/Bodies", b"\x89PNG", name="logo.png")
-    lake.post("A", "/Shared/Bodies", mail("posted", b"c\0d\re\n"))
+    lake.post("A", "/Shared/Bodies", mail("posted", b"c\0d\re\n"), properties={"keywords": json.dumps(["too long" * 9])})
     lake.round()
 
     with imap_server.running(layout="maildir++") as target:
@@ -127,7 +127,7 @@ def test_faults_of_the_server_delete_nothing(lake, server):
 def test_moves_renames_and_deletions(lake, server, other):
     server.append("A", *map(mail, ["moved", "d1", "d2", "stays"]))
     server.append("B", mail("b"))
-    server.append("B/C", mail("c"))
+    server.append("B/C0", mail("c"))
     sync(lake, server)
     lake.round()
     sync(lake, other)
@@ -135,6 +135,7 @@ def test_moves_renames_and_deletions(lake, server, other):
     server.move("A", "B", "moved")
     server.expunge("A", "d1")
     server.rename("B", "D")
+    server.rename("D/C0", "D/C")
     assert sync(lake, server) == {"pulled": 1, "known": 4}
     assert sync(lake, server, delete=True, max_delete=1) == {"known": 5, "unkept": 2}
     assert sync(lake, server, delete=True) == {"known": 5, "deleted": 2}

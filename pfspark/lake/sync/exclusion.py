@@ -17,6 +17,7 @@ from pyspark.sql import functions as F
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
+from pfspark.model.units import TICK
 from pfspark.query.imap_mapping import current_rows
 from pfspark.spark.conversion import rows_of, to_arrow
 from pfspark.storage import locks, table_creation
@@ -66,7 +67,7 @@ class _Lease:
 
     @contextmanager
     def held(self) -> Iterator[Renew]:
-        if not table_creation.exists(self._tables, IMAP_MAPPING):
+        if not table_creation.has_optional(self._tables, IMAP_MAPPING):
             table_creation.add_tables(self._tables, [IMAP_MAPPING])
         try:
             self._renew()
@@ -75,7 +76,7 @@ class _Lease:
             self._write(deleted=True)
 
     def _write(self, *, deleted: bool) -> None:
-        self._written = max(datetime.now(UTC), self._written)
+        self._written = max(datetime.now(UTC), self._written + TICK)
         self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{**self._row, "deleted": deleted, "at": self._written}]))
 
     def _renew(self) -> None:

@@ -81,9 +81,7 @@ class Pairing:
             if options.pushes and pair.path != tuple(stored["path"]):
                 self._rename_mailbox(pair)
             elif options.pulls and pair.mailbox != stored["mailbox"]:
-                self._tree.move(pair.path, self._mailbox_path(pair))
-                for each in self.pairs.values():
-                    each.path = self._tree.paths.get(each.folder_name, each.path)
+                self._move_folder(pair)
             else:
                 return False
         except ImapRefusedError as error:
@@ -95,6 +93,14 @@ class Pairing:
         # Each pair is renamed at most once, even if the result is not the intended name.
         self._stored[pair.id] = {**stored, "mailbox": pair.mailbox, "path": list(pair.path), "is_changed": True}
         return True
+
+    def _move_folder(self, pair: Pair) -> None:
+        self._tree.move(pair.path, self._mailbox_path(pair))
+        for each in self.pairs.values():
+            stored, path = self._stored[each.id], self._tree.paths.get(each.folder_name, each.path)
+            if path != each.path == tuple(stored["path"]):  # a subfolder that came along must not look renamed by a user
+                self._stored[each.id] = {**stored, "path": list(path), "is_changed": True}
+            each.path = path
 
     def _rename_mailbox(self, pair: Pair) -> None:
         old, delimiter, mailboxes = pair.mailbox or "", self._session.names.delimiter, self._mailboxes

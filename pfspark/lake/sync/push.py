@@ -96,8 +96,7 @@ def _append(session: Session, pair: Pair, entries: list[Entry]) -> list[dict[str
         uids = session.server.append(pair.mailbox, pair.uid_validity, [message for _, message in entries])
     except ImapRefusedError as error:
         if len(entries) == 1:
-            session.report(pair.path, f"{item_label(entries[0][0])}: the server refused it: {error.response}")
-            return []
+            return _after_refusal(session, pair, entries[0], error.response)
         logger.info("Appending %d messages in halves, because the server refused them: %s", len(entries), error.response)
         half = len(entries) // 2
         return _append(session, pair, entries[:half]) + _append(session, pair, entries[half:])
@@ -107,3 +106,14 @@ def _append(session: Session, pair: Pair, entries: list[Entry]) -> list[dict[str
     session.open(pair)
     stamps = session.server.stamps(uids)
     return [{**row, "uid": uid, "stamp": stamps.get(uid)} for (row, _), uid in zip(entries, uids, strict=True)]
+
+
+def _after_refusal(session: Session, pair: Pair, entry: Entry, response: str) -> list[dict[str, Any]]:
+    """Append a refused message without its keywords, whose length and number servers limit, or report it."""
+    row, message = entry
+    system_flags = [flag for flag in message.flags if flag.startswith("\\")]
+    if system_flags == message.flags:
+        session.report(pair.path, f"{item_label(row)}: the server refused it: {response}")
+        return []
+    logger.warning("Pushing %s of %s without its keywords: %s", item_label(row), session.label(pair.path), response)
+    return _append(session, pair, [(row, message._replace(flags=system_flags))])

@@ -37,7 +37,7 @@ def synchronize(
         org = writable_org(context, org, store)
         root = context.resolve_folder(org, store, folder)
         root_path = start_batch(context, org, store, [root]).view.path(root)
-        evaluator = context.current().evaluator
+        lookup = context.current()
     if root_path is None:
         raise UsageError(f"Folder {folder} is deleted at {store}. Choose another folder.")
     secret, tls = Secret.from_environment(), tls_context(ca_file)
@@ -48,9 +48,9 @@ def synchronize(
     ):
         names = server.names(exclude)
         root_key = json.dumps([stable_names(context, org, [root])[root], names.root], ensure_ascii=False)
-        mapping = MappingTable(context.tables, evaluator, scope, dry_run=options.dry_run)
+        mapping = MappingTable(context.tables, lookup, scope, dry_run=options.dry_run)
         session = Session(
-            context, evaluator, org, store, root, root_path, root_key, options, server, names, mapping, renew, left_out
+            context, lookup.evaluator, org, store, root, root_path, root_key, options, server, names, mapping, renew, left_out
         )
         _run(session, progress)
     return {path: {name: session.counts[path][name] for name in COUNTS} for path in sorted({root_path, *session.counts})}
