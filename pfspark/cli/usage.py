@@ -30,7 +30,7 @@ EXAMPLES = {
     "resolve": "hello --store PFS1 --folder /Sales --keep PFS2:4",
     "import": "mail.mbox --store PFS1 --folder /Sales",
     "export": "copy.mbox --store PFS2 --folder /Sales",
-    "sync": "imaps://ann@mail.example.org/Public --store PFS1 --folder /Shared --direction both",
+    "sync": "imaps://ann@mail/Public --store PFS1 --folder /Shared",
     "round": "--dry-run",
     "run": "--until now --lake lake",
     "wait": "--at-most 30m",
