@@ -112,4 +112,5 @@ def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake,
     monkeypatch.setattr(imports, "_import_locally", imports._import_with_spark)
     assert outcome(tmp_path / "spark") == local
     assert local[0][1] == {"posted": 5, "known": 6, "unkept": 0, "deleted": 1} and local[1]
-    assert local[0][2] == {"posted": len(ITEMS), "known": 2, "unkept": 1, "placeholders": 1}
+    assert local[0][2] == {"posted": len(ITEMS), "known": 2, "unkept": 1, "incomplete": 1, "placeholders": 1}
+    assert any("garbled" in str(file) for file, _ in local[1])
