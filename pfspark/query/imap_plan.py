@@ -81,38 +81,54 @@ def present_counts(links: DataFrame) -> DataFrame:
     return links.where("is_present").groupBy("id").agg(F.count("*").alias("messages"))
 
 
+@rule("identity string")
+def removed(links: DataFrame, *, copies: DataFrame) -> DataFrame:
+    """Return the mail that has left a mailbox although its item is live. It may have been moved."""
+    live = copies.where(F.col("status") == Status.LIVE)
+    return links.where("not is_present").join(live, COPY_KEY, "left_semi").select("identity").distinct()
+
+
 @rule("id string, uid bigint, occurrence bigint, original_id string, is_new boolean, has_item boolean, is_held boolean")
-def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame) -> DataFrame:
+def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame, removed: DataFrame) -> DataFrame:
     """Give each fetched message an occurrence that no other message of its mailbox has, preferably that of an item.
 
     A deleted copy is matched only in a mailbox that is matched by content, where the deletion has not been applied. The message
-    is then held: neither posted again nor expunged. If it arrives later, a user has put it back, and it becomes a new item.
+    is then held: neither posted again nor expunged. If it arrives later or was `removed` from another mailbox, a user has put it
+    back, and it becomes a new item.
     """
     same = ["id", "identity"]
-    groups = fetched.groupBy(*same).agg(F.count("*").alias("messages"), F.bool_or("is_new").alias("has_new"))
-    used = copies.select(*COPY_KEY, "status", "edit_id").unionByName(
-        links.where("is_present").select(*COPY_KEY, F.lit(True).alias("is_taken")), allowMissingColumns=True
+    arrivals = fetched.join(removed.withColumn("was_moved", F.lit(True)), "identity", "left")
+    message = F.struct("uid", F.expr("is_new or was_moved is true").alias("is_new"), "folder_name")
+    slot = F.struct(F.col("status").isin(Status.DELETING, Status.DELETED).alias("is_held"), "occurrence", "edit_id", "status")
+    used = copies.select(*same, slot.alias("slot")).unionByName(
+        links.where("is_present").select(*same, F.col("occurrence").alias("taken")), allowMissingColumns=True
     )
-    # The lowest free numbers are among as many as there are used numbers and messages.
-    known = used.join(groups, same, "left_semi")
-    sized = groups.join(known.groupBy(*same).agg(F.count("*").alias("used")), same, "left")
-    numbers = F.explode(F.sequence(F.lit(1).cast("bigint"), F.col("messages") + F.coalesce("used", F.lit(0))))
-    slots = (
-        sized.select(*same, numbers.alias("occurrence"))
-        .unionByName(known, allowMissingColumns=True)
-        .groupBy(*COPY_KEY)
-        .agg(*(F.max(name).alias(name) for name in ("status", "edit_id", "is_taken")))
-        .join(groups, same)
-        .withColumn("is_held", F.coalesce(F.col("status").isin(Status.DELETING, Status.DELETED), F.lit(False)))
-        .where("is_taken is null and not (is_held and has_new)")
+    groups = (
+        used.join(F.broadcast(fetched.select(*same)), same, "left_semi")
+        .unionByName(arrivals.select(*same, message.alias("message")), allowMissingColumns=True)
+        .groupBy(*same)
+        .agg(
+            F.array_sort(F.collect_list("message")).alias("messages"),
+            F.array_sort(F.collect_list("slot")).alias("slots"),
+            F.collect_list("taken").alias("taken"),
+            F.bool_or("message.is_new").alias("has_new"),
+        )
     )
-    preference = Window.partitionBy(*same).orderBy(F.col("status").isNull(), "is_held", "occurrence")
-    ranked = fetched.withColumn("rank", F.row_number().over(Window.partitionBy(*same).orderBy("uid")))
-    has_item = F.col("status").isNotNull()
-    new_id = F.concat_ws(":", F.lit("mail"), "folder_name", "identity", "occurrence")
-    return ranked.join(slots.withColumn("rank", F.row_number().over(preference)), [*same, "rank"]).withColumns(
-        {"has_item": has_item, "original_id": F.when(has_item, F.col("edit_id")).otherwise(new_id)}
+    free = F.filter("slots", lambda each: ~F.array_contains("taken", each.occurrence) & ~(each.is_held & F.col("has_new")))
+    # The lowest unused numbers are among as many as there are used numbers and messages.
+    numbers, amount = F.concat("slots.occurrence", "taken"), F.size("messages")
+    unused = F.array_except(F.sequence(F.lit(1).cast("bigint"), (amount + F.size(numbers)).cast("bigint")), numbers)
+    occurrences = F.slice(F.concat(free.getField("occurrence"), unused), 1, amount)
+    pairs = F.arrays_zip(
+        F.col("messages").alias("message"), F.slice(free, 1, amount).alias("slot"), occurrences.alias("occurrence")
     )
+    has_item = F.col("slot").isNotNull()
+    new_id = F.concat_ws(":", F.lit("mail"), "message.folder_name", "identity", "occurrence")
+    return groups.select(*same, F.inline(pairs)).select(
+        "id", "message.uid", "message.is_new", "occurrence", has_item.alias("has_item"),
+        F.when(has_item, F.col("slot.edit_id")).otherwise(new_id).alias("original_id"),
+        F.expr("slot.is_held is true").alias("is_held"),
+    )  # fmt: skip
 
 
 @rule("original_id string")

@@ -104,7 +104,7 @@ def test_faults_of_the_server_delete_nothing(lake, server):
 
     server.expunge("A", "")
     server.expunge("B", "")
-    assert sync(lake, server, delete=True) == {"unkept": 3}
+    assert sync(lake, server, delete=True, max_delete=100) == {"unkept": 3}
     server.append("B", mail("b2"))
     restore = server.snapshot()
     assert sync(lake, server, delete=True) == {"unkept": 3, "pulled": 1}
@@ -153,6 +153,25 @@ def test_moves_renames_and_deletions(lake, server, other):
     assert sync(lake, other, delete=True) == {"known": 2, "pushed": 1, "unkept": 1}
     assert subjects(other) == {"A": ["moved", "stays"], "C": ["c"], "D": ["b", "moved"]}
     assert items(lake) == {"A": ["moved", "stays"], "C": ["c"]}
+
+
+def test_mail_survives_a_move_to_a_recreated_or_skipped_mailbox(lake, server):
+    server.append("A", mail("back"), mail("hidden"), mail("stays"))
+    server.append("B", mail("back"))
+    server.create("Gone")
+    sync(lake, server)
+    lake.delete("A", "/Shared/B", "back")
+    lake.round()
+    assert sync(lake, server, delete=True) == {"known": 3, "expunged": 1}
+
+    lake.folder_delete("A", "/Shared/Gone")
+    server.move("A", "B", "back")
+    server.reset_uid_validity("B")
+    server.move("A", "Gone", "hidden")
+    assert sync(lake, server, delete=True) == {"known": 1, "pulled": 1, "unkept": 3}
+    assert sync(lake, server, delete=True, exclude="Gone") == {"known": 2, "deleted": 2}
+    lake.round()
+    assert items(lake) == {"A": ["stays"], "B": ["back"]}
 
 
 def test_items_that_a_store_lacks_are_not_expunged(lake, server):

@@ -47,8 +47,8 @@ class Sync:
             direction: `"pull"` changes only the lake, `"push"` only the server, and `"both"` either.
             exclude: Glob patterns for the names or relative paths of subtrees to leave out on both sides.
             delete: Also apply deletions, in the same direction.
-            max_delete: Skip the deletions of a folder that has more than this many. Defaults to 100. Only if it is given are the
-                deletions of a server applied that has lost all its mail at once.
+            max_delete: Skip the deletions of a folder that has more than this many. Defaults to 100. Only a higher limit
+                also applies the deletions of a server that has lost all its mail at once.
             ca_file: PEM file with the certificates to trust instead of those of the system.
             dry_run: Count without changing the lake or the server.
             org: Organization name. Optional if the lake has only one.

@@ -38,7 +38,7 @@ class Deletions:
             self._counts[row["step"]][row["id"]] = row["messages"]
         options = session.options
         self._deletes = options.delete and options.pulls
-        self._is_confirmed = self._deletes and options.max_delete is not None
+        self._is_confirmed = self._deletes and (options.max_delete or 0) > MAX_SYNC_DELETIONS
 
     def forget(self) -> Relation:
         """Unmap the messages that need no deletion, and return the links that remain. An emptied server is then refilled."""
@@ -53,7 +53,7 @@ class Deletions:
             session.report(
                 self._pairs[mapping].path,
                 f"{counted(amount, 'deletion')} skipped, because the server has lost all mapped mail at once. To apply them, "
-                "specify --max-delete. To refill the server, push without --delete",
+                f"raise --max-delete above {MAX_SYNC_DELETIONS}. To refill the server, push without --delete",
                 amount,
             )
         steps = [Step.FORGET, Step.EMPTIED] if refills else [Step.FORGET]
@@ -64,11 +64,18 @@ class Deletions:
         forgotten = session.context.current().where(self._steps, step=steps)
         return session.evaluator.run(imap_plan.except_messages(self._links.node, keys=forgotten.node))
 
-    def apply(self) -> None:
-        """Delete items and expunge messages, as far as the options allow."""
+    def apply(self, unread: Collection[str]) -> None:
+        """Delete items and expunge messages, as far as the options allow. Mail may have been moved to the `unread` mailboxes."""
         session, options = self._session, self._session.options
         steps = [Step.DELETE, Step.EMPTIED] if self._is_confirmed else [Step.DELETE] if self._deletes else []
         to_delete = sum((self._counts[step] for step in steps), Counter[str]())
+        if unread:
+            cause = (
+                f"the mail may have been moved to the mailbox {min(unread)!r}, which is not synchronized. Fix that, or exclude it"
+            )
+            for mapping, amount in to_delete.items():
+                session.report(self._pairs[mapping].path, f"{counted(amount, 'deletion')} skipped, because {cause}", amount)
+            to_delete.clear()
         to_expunge = self._counts[Step.EXPUNGE] if options.delete and options.pushes else Counter[str]()
         limit = MAX_SYNC_DELETIONS if options.max_delete is None else options.max_delete
         allowed = set()
@@ -80,7 +87,7 @@ class Deletions:
                     f"{counted(amount, 'deletion')} skipped, because the limit is {limit:,}. Check them, and raise --max-delete"
                 )
                 session.report(self._pairs[mapping].path, reason, amount)
-        for page in self._pages(steps, allowed):
+        for page in self._pages(steps, allowed & to_delete.keys()):
             self._delete(page)
         for page in self._pages([Step.EXPUNGE], allowed & to_expunge.keys()):
             for mapping, rows in groupby(page, itemgetter("id")):

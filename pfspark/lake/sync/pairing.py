@@ -26,6 +26,7 @@ class Pairing:
         self.pairs: dict[str, Pair] = {}
         self._stored: dict[str, dict[str, Any]] = {}
         self._skipped_mailboxes = {*mailboxes.unreadable}
+        self._excluded_mailboxes: set[str] = set()
         self._keep_mapped()
         if not session.options.dry_run:
             self._follow_renames()
@@ -54,6 +55,7 @@ class Pairing:
                 mailboxes.invalid.append(row)
             elif session.names.is_excluded(path):
                 self._skipped_mailboxes.add(mailbox)
+                self._excluded_mailboxes.add(mailbox)
             else:
                 paired.add(path)
                 self._stored[row["id"]] = row
@@ -190,6 +192,11 @@ class Pairing:
             remedy = "Add one with `pfspark replica add`, or exclude the folder"
             session.report(pair.path, f"{session.store} has no replica of the folder. {remedy}", len(uids))
         return False
+
+    def unread_mailboxes(self) -> set[str]:
+        """Return the mailboxes that may have mail and are neither paired nor excluded."""
+        with_mail = {name for name, listing in self._mailboxes.listings.items() if listing.uids}
+        return self._mailboxes.unreadable | with_mail - {pair.mailbox for pair in self.pairs.values()} - self._excluded_mailboxes
 
     def is_container(self, pair: Pair) -> bool:
         """Return whether the server shows a pair's missing mailbox as a parent of others, or it is the root."""

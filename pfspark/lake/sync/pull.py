@@ -28,7 +28,7 @@ from pfspark.spark.relation import Relation
 
 logger = logging.getLogger(__name__)
 
-BATCH_MESSAGES = 20_000
+BATCH_MESSAGES = 10_000
 BATCH_BYTES = limits.MAX_BYTES
 
 _POST_SCHEMA = MAIL_SCHEMA.append(pa.field("edit_id", pa.string())).append(pa.field("is_first", pa.bool_()))
@@ -56,6 +56,7 @@ class Pull:
             {
                 "unmapped": imap_plan.except_messages(listing.node, keys=self.links.node),
                 "counts": imap_plan.present_counts(known.node),
+                "removed": imap_plan.removed(self.links.node, copies=self._copies.node),
             }
         )
         for row in evaluator.records(results["counts"], ["id"]):
@@ -66,7 +67,7 @@ class Pull:
                 folder = self._pairs[mapping].folders[0]
                 self._targets[mapping] = folder, session.context.default_time(session.org, session.store, folder)
         for batch in self._batches(unmapped):
-            self._commit(batch)
+            self._commit(batch, results["removed"])
             progress(done := done + len(batch), unmapped.estimated_rows)
             batch.clear()
         for mapping, amount in self._held.items():
@@ -113,10 +114,12 @@ class Pull:
                     elif session.options.pulls:
                         session.report(pair.path, f"UID {uid} of the mailbox {pair.mailbox!r}: {problem}")
 
-    def _commit(self, batch: list[dict[str, Any]]) -> None:
+    def _commit(self, batch: list[dict[str, Any]], removed: Relation) -> None:
         session, evaluator = self._session, self._session.evaluator
         fetched = Relation.of(batch, imap_plan.FETCHED)
-        assigned = evaluator.run(imap_plan.assign(fetched.node, links=self.links.node, copies=self._copies.node))
+        assigned = evaluator.run(
+            imap_plan.assign(fetched.node, links=self.links.node, copies=self._copies.node, removed=removed.node)
+        )
         new_ids = evaluator.run(imap_plan.new_ids(assigned.node))
         attempts = duplicates.attempts(session.context, session.org, new_ids.node)
         plan = evaluator.records(imap_plan.with_edit_ids(assigned.node, attempts=attempts), ["id", "uid"])

@@ -71,4 +71,4 @@ def _run(session: Session, progress: Callable[[int, int], object]) -> None:
     links = deletions.forget()
     if session.options.pushes:
         push(session, pairing, session.evaluator.run(imap_plan.pushes(copies.node, links=links.node)), progress)
-    deletions.apply()
+    deletions.apply(pairing.unread_mailboxes())
