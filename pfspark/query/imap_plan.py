@@ -154,7 +154,11 @@ def with_edit_ids(assigned: DataFrame, *, attempts: DataFrame) -> DataFrame:
     f"is_held boolean, {ITEMS}"
 )
 def steps(links: DataFrame, copies: DataFrame) -> DataFrame:
-    """Return the `Step` for each message or copy that one side has deleted. An item that the store merely lacks causes none."""
+    """Return the `Step` for each message or copy that one side has deleted.
+
+    An item that the store merely lacks causes no expunge. If its message is gone too, that is forgotten, or it would delete the
+    item of the same mail when a user at another site puts it back.
+    """
     is_deleted = F.col("status") == Status.DELETED
     rows = (
         links.join(copies.drop("edit_id", "outgoing"), COPY_KEY, "left")
@@ -165,9 +169,9 @@ def steps(links: DataFrame, copies: DataFrame) -> DataFrame:
     is_emptied = rows.agg((~F.bool_or(F.expr("is_present and is_earlier")) & (F.count_if(is_missing) > 1)).alias("is_emptied"))
     step = (
         F.when(F.col("is_present"), F.when(is_deleted & ~F.col("is_held"), Step.EXPUNGE))
-        .when(F.col("has_message") | (F.col("status") != Status.LIVE), Step.FORGET)
+        .when(F.col("has_message") | ~F.col("status").eqNullSafe(Status.LIVE), Step.FORGET)
         .when(is_missing & (F.col("is_emptied") | F.col("is_held")), Step.EMPTIED)
-        .when(F.col("status") == Status.LIVE, Step.DELETE)
+        .otherwise(Step.DELETE)
     )
     of_messages = rows.crossJoin(F.broadcast(is_emptied)).withColumn("step", step).where("step is not null")
     late_items = copies.where(is_deleted & (F.size("items") > 0)).select(F.lit(str(Step.DELETE)).alias("step"), "id", "items")

@@ -168,10 +168,51 @@ def test_mail_survives_a_move_to_a_recreated_or_skipped_mailbox(lake, server):
     server.move("A", "B", "back")
     server.reset_uid_validity("B")
     server.move("A", "Gone", "hidden")
-    assert sync(lake, server, delete=True) == {"known": 1, "pulled": 1, "unkept": 3}
+    server.append("Gone/New", mail("below"))
+    assert sync(lake, server, delete=True) == {"known": 1, "pulled": 1, "unkept": 4}
     assert sync(lake, server, delete=True, exclude="Gone") == {"known": 2, "deleted": 2}
     lake.round()
     assert items(lake) == {"A": ["stays"], "B": ["back"]}
+
+
+def test_renamed_parent_without_messages_leaves_no_folder_behind(lake):
+    with imap_server.running(layout="maildir++") as server:
+        for name in ("x", "y"):
+            server.append(f"Projects/{name}", mail(name))
+        sync(lake, server)
+        server.rename("Projects", "Work")
+        assert sync(lake, server) == {"known": 2}
+        lake.round()
+        assert subjects(server) == items(lake) == {"Work/x": ["x"], "Work/y": ["y"]}
+
+
+def test_moved_mail_stays_on_a_server_that_refuses_its_new_place(lake, server):
+    server.append("A", mail("moved"))
+    sync(lake, server)
+    lake.round()
+    name = "long" * 63 + "é"  # its encoded form exceeds the limit of a file name
+    lake.folder_create("A", f"/Shared/{name}", ["A"])
+    lake.post("A", f"/Shared/{name}", mail("moved"))
+    lake.delete("A", "/Shared/A", "moved")
+    lake.round()
+    assert sync(lake, server, delete=True) == {"known": 1, "unkept": 2}
+    assert subjects(server) == {"A": ["moved"]}
+
+
+def test_expired_mail_that_a_user_puts_back_is_kept(lake, server, other):
+    lake.folder_create("A", "/Shared/Old", ["A"], age_limit="1h")
+    server.append("Old", mail("m"))
+    sync(lake, server)
+    lake.round()
+    sync(lake, other)
+    lake.round(datetime.now(UTC) + timedelta(days=2))
+    for each in (server, other):
+        each.expunge("Old", "m")
+    assert sync(lake, other, delete=True) == {}
+    server.append("Old", mail("m"))
+    assert sync(lake, server, "A", "push") == {}
+    assert sync(lake, server, "A", "pull") == {"pulled": 1}
+    assert sync(lake, other, delete=True) == {}
 
 
 def test_items_that_a_store_lacks_are_not_expunged(lake, server):

@@ -91,7 +91,7 @@ class Deletions:
             self._delete(page)
         for page in self._pages([Step.EXPUNGE], allowed & to_expunge.keys()):
             for mapping, rows in groupby(page, itemgetter("id")):
-                self._expunge(self._pairs[mapping], [row["uid"] for row in rows])
+                self._expunge(self._pairs[mapping], [*rows])
 
     def _pages(self, steps: list[Step], mappings: Collection[str]) -> Iterator[list[dict[str, Any]]]:
         session = self._session
@@ -115,8 +115,14 @@ class Deletions:
             session.context.tables.append("edits", rows_of("edits", edits))
         session.mapping.write(MappingKind.MESSAGE, (row for row in rows if row["uid"] is not None), deleted=True)
 
-    def _expunge(self, pair: Pair, uids: list[int]) -> None:
-        session, remaining, cause = self._session, set(uids), "the user lacks the right"
+    def _expunge(self, pair: Pair, rows: list[dict[str, Any]]) -> None:
+        session = self._session
+        uids = [row["uid"] for row in rows if row["identity"] not in session.unpushed]
+        if kept := len(rows) - len(uids):
+            session.report(
+                pair.path, f"{counted(kept, 'moved email')} not expunged, because the push to its new place failed", kept
+            )
+        remaining, cause = set(uids), "the user lacks the right"
         if session.options.dry_run:
             remaining.clear()
         try:

@@ -27,6 +27,7 @@ class Pairing:
         self._stored: dict[str, dict[str, Any]] = {}
         self._skipped_mailboxes = {*mailboxes.unreadable}
         self._excluded_mailboxes: set[str] = set()
+        self._removed: set[Path] = set()
         self._keep_mapped()
         if not session.options.dry_run:
             self._follow_renames()
@@ -47,6 +48,7 @@ class Pairing:
             row, own_path = mailboxes.mapped[mailbox], session.names.path(mailbox)
             path = tree.paths.get(row["folder"])
             if path is None and own_path not in tree.by_path and tree.was_removed(row["folder"]):
+                self._removed.add(own_path)
                 self._skipped_mailboxes.add(mailbox)
                 if session.options.pulls:
                     remedy = f"Delete the mailbox {mailbox!r}, exclude it, or create the folder again"
@@ -97,12 +99,24 @@ class Pairing:
         return True
 
     def _move_folder(self, pair: Pair) -> None:
-        self._tree.move(pair.path, self._mailbox_path(pair))
+        old, new = pair.path, self._mailbox_path(pair)
+        if reason := self._below_removed(new):
+            raise RefusedError(reason)
+        # A parent that cannot hold messages has no mapping, so its rename shows only in the names of its children.
+        paired = {each.path for each in self.pairs.values()}
+        while old[-1] == new[-1] and not (old[:-1] in paired or self.is_container(old[:-1]) or new[:-1] in self._tree.by_path):
+            old, new = old[:-1], new[:-1]
+        self._tree.move(old, new)
         for each in self.pairs.values():
             stored, path = self._stored[each.id], self._tree.paths.get(each.folder_name, each.path)
             if path != each.path == tuple(stored["path"]):  # a subfolder that came along must not look renamed by a user
                 self._stored[each.id] = {**stored, "path": list(path), "is_changed": True}
             each.path = path
+
+    def _below_removed(self, path: Path) -> str | None:
+        """Return why no folder is created at a path. It would bring back a deleted parent, with all the mail of its mailbox."""
+        parents = (path[:depth] for depth in range(len(path)) if path[:depth] in self._removed)
+        return next((f"its parent {self._session.label(parent)} was deleted or moved" for parent in parents), None)
 
     def _rename_mailbox(self, pair: Pair) -> None:
         old, delimiter, mailboxes = pair.mailbox or "", self._session.names.delimiter, self._mailboxes
@@ -149,6 +163,8 @@ class Pairing:
                 continue
             if other := by_path.get(path) or new.get(path):
                 session.report(path, f"the mailbox {mailbox!r} is skipped, because the folder belongs to {other.mailbox!r}")
+            elif reason := self._below_removed(path):
+                session.report(path, f"the mailbox {mailbox!r} is skipped, because {reason}")
             else:
                 new[path] = Pair(uuid.uuid4().hex, path, mailbox, listing.uid_validity, listing.uid_next)
         for path, reason in ({} if session.options.dry_run else tree.create(new)).items():
@@ -198,11 +214,9 @@ class Pairing:
         with_mail = {name for name, listing in self._mailboxes.listings.items() if listing.uids}
         return self._mailboxes.unreadable | with_mail - {pair.mailbox for pair in self.pairs.values()} - self._excluded_mailboxes
 
-    def is_container(self, pair: Pair) -> bool:
-        """Return whether the server shows a pair's missing mailbox as a parent of others, or it is the root."""
-        return not pair.path or any(
-            self._session.names.path(name)[: len(pair.path)] == pair.path for name in self._mailboxes.names
-        )
+    def is_container(self, path: Path) -> bool:
+        """Return whether the server shows a path, at least as a parent of others, or it is the root."""
+        return not path or any(self._session.names.path(name)[: len(path)] == path for name in self._mailboxes.names)
 
     def create_mailbox(self, pair: Pair) -> None:
         """Create the mailbox of a pair that has none. Raise ImapRefusedError if the server refuses."""

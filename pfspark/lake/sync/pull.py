@@ -125,9 +125,10 @@ class Pull:
         plan = evaluator.records(imap_plan.with_edit_ids(assigned.node, attempts=attempts), ["id", "uid"])
         posts, counts = [], Counter[tuple[str, str]]()
         for message, row in zip(sorted(batch, key=itemgetter("id", "uid")), plan, strict=True):
+            unsubmitted = None if session.options.pulls else row["edit_id"]  # a later pull finds no such edit, and posts the mail
             message.update(
                 occurrence=row["occurrence"],
-                edit_id=row["original_id"],
+                edit_id=unsubmitted or row["original_id"],
                 is_held=row["is_held"],
                 is_present=True,
                 is_earlier=False,

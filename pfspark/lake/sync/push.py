@@ -42,7 +42,9 @@ def push(session: Session, pairing: Pairing, pushes: Relation, progress: Callabl
     for mapping, group in groupby(bodies, lambda each: each[0]["id"]):
         pair = pairs[mapping]
         if mapping in refusals:
-            session.report(pair.path, refusals[mapping], sum(1 for _ in group))
+            identities = [row["identity"] for row, _ in group]
+            session.unpushed.update(identities)
+            session.report(pair.path, refusals[mapping], len(identities))
             continue
         for entries in _commands(session, pair, group):
             session.renew()
@@ -57,7 +59,7 @@ def push(session: Session, pairing: Pairing, pushes: Relation, progress: Callabl
 def _create_mailboxes(session: Session, pairing: Pairing, with_mail: set[str]) -> dict[str, str]:
     """Create mailboxes, parents first. Return the reason for each that has mail and that the server refuses."""
     missing = [pair for pair in pairing.pairs.values() if pair.mailbox is None]
-    wanted = [pair for pair in missing if pair.id in with_mail or not pairing.is_container(pair)]
+    wanted = [pair for pair in missing if pair.id in with_mail or not pairing.is_container(pair.path)]
     refusals = {}
     for pair in sorted(wanted, key=lambda pair: pair.path):
         try:
@@ -77,6 +79,7 @@ def _commands(session: Session, pair: Pair, bodies: Iterable[tuple[dict[str, Any
     size = 0
     for row, body in bodies:
         if body is None:
+            session.unpushed.add(row["identity"])
             session.report(pair.path, f"{item_label(row)}: {UNREADABLE}")
             continue
         message = Message(row["name"], envelope_of(row), body, Delivery.of(row))
@@ -113,6 +116,7 @@ def _after_refusal(session: Session, pair: Pair, entry: Entry, response: str) ->
     row, message = entry
     system_flags = [flag for flag in message.flags if flag.startswith("\\")]
     if system_flags == message.flags:
+        session.unpushed.add(row["identity"])
         session.report(pair.path, f"{item_label(row)}: the server refused it: {response}")
         return []
     logger.warning("Pushing %s of %s without its keywords: %s", item_label(row), session.label(pair.path), response)

@@ -61,6 +61,7 @@ class Session:
         root_key: Identifies the two roots in the mapping.
         renew: Keeps other syncs out for one more batch.
         counts: The `COUNTS` by folder path.
+        unpushed: The identities of the mail that could not be appended.
     """
 
     context: LakeContext
@@ -77,6 +78,7 @@ class Session:
     renew: Callable[[], None]
     left_out: Callable[[str, str], object]
     counts: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
+    unpushed: set[str] = field(default_factory=set)
 
     def label(self, path: Path) -> str:
         """Return the full path of a folder."""
