@@ -369,10 +369,16 @@ def test_single_message_files_round_trip(read_frame, tmp_path, samples, layout):
     frame = read_frame(sources).cache()
     found = {source: row for source, *row in rows(frame, "source", "position", "envelope", "raw", *HEADER_COLUMNS)}
     names = [os.fsencode(source.path).decode("utf-8", "backslashreplace") for source in sources]
-    assert [found[source][:3] for source in names] == [[0, None, sample.raw] for sample in samples]
+    assert [found[source][:3] for source in names] == [
+        [0, None, sample.raw if sample.raw.strip() else None] for sample in samples
+    ]
+    listed = {source: "The file is empty" for source, sample in zip(names, samples, strict=True) if not sample.raw.strip()}
+    assert listed and dict(rows(frame.where("raw is null"), "source", "problem")) == listed
+    samples, names = [sample for sample in samples if sample.raw.strip()], [source for source in names if source not in listed]
     assert header_mismatches(samples, [tuple(found[source][3:]) for source in names]) == {}
 
-    written = write_eml(((row.source, None, row.raw) for row in frame.toLocalIterator()), tmp_path / "out")
+    mails = frame.where("raw is not null").toLocalIterator()
+    written = write_eml(((row.source, None, row.raw) for row in mails), tmp_path / "out")
     out = sorted((tmp_path / "out").iterdir())
     assert written == len(out) == len(samples)
     assert Counter(path.read_bytes() for path in out) == Counter(sample.raw for sample in samples)
