@@ -91,7 +91,7 @@ def test_examples_without_spark(page: str, monkeypatch: pytest.MonkeyPatch, caps
     assert run_examples(page, monkeypatch, capsys)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_examples_with_spark(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -52,7 +52,7 @@ def test_first_round_notebook_converges_and_keeps_gap_history(spark: SparkSessio
     ]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_change_numbers_notebook_reproduces_exchange_table(spark: SparkSession) -> None:
     namespace = run("02_change_numbers.py")
     assert len(namespace["tables"]) == 7
@@ -91,7 +91,7 @@ def test_replicas_notebook_adds_and_removes_without_loss(spark: SparkSession) ->
     assert all(namespace["ends"].values())
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_restore_notebook_reuses_no_number_and_revives_no_folder(spark: SparkSession) -> None:
     namespace = run("05_restore.py")
     assert [numbers for _, numbers in namespace["posted"]] == ["PFS2:1-2", "PFS2:3-5", "PFS2:6-7", "PFS2:8", "PFS2~2:1"]
@@ -148,7 +148,7 @@ def test_databricks_notebook_queries_catalog_lake_as_of_round(spark: SparkSessio
         spark.sql(f"DROP SCHEMA {namespace['schema']} CASCADE")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_sites_notebook_rebuilds_a_lost_lake(spark: SparkSession) -> None:
     namespace = run("09_losing_a_site.py")
     expected = {"invoice": b"Payable in 30 days", "offer": b"Ten units at list price"}

@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[1]
 WHEEL = ("README.md", "conf", "pfspark", "pyproject.toml")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_install_and_demo_work_in_empty_home(tmp_path: Path) -> None:
     """Only the pip cache is reused. The Delta JARs and pfspark's own caches are absent."""
     [command] = re.findall(r"^<!-- command: demo -->\n```bash\n(.+?)\n```$", (ROOT / "README.md").read_text(), re.M | re.S)

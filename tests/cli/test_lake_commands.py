@@ -206,7 +206,7 @@ def test_play_into_a_lake(run: Callable[..., str], tmp_path: Path) -> None:
     assert (tmp_path / "out").read_bytes() == b""
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_play_writes_restore_into_lake(run: Callable[..., str], tmp_path: Path) -> None:
     """Rows that the restore discarded are ignored, so the state read from the tables equals the simulated one."""
     where, file = str(tmp_path / "lake"), tmp_path / "restored.toml"

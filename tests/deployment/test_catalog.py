@@ -157,7 +157,7 @@ def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(catalog_lake: 
     assert tables.list_tables(scratch.PREFIX) == []
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_compacted_files_are_read_after_external_vacuum(
     catalog_lake: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -92,7 +92,7 @@ cluster.run_backfill(sys.argv[1], spark)
 """
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_backfill_through_spark_connect(service, directory, expected, spark):
     run_script(THROUGH_CONNECT, directory, SPARK_REMOTE=service)
     cluster.assert_same_lake(directory, expected, spark)

@@ -74,7 +74,7 @@ def test_recommended_server_settings_match_manual_and_own_session(spark: SparkSe
     assert spark.conf.get(name) == FOR_SMALL_LAKES[name]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_spark_reads_a_lake_table_through_connect(service: str, tmp_path: Path) -> None:
     with Lake.create(tmp_path / "lake") as lake:
         lake.organization(profile="modern")

@@ -51,6 +51,7 @@ for args in {earlier!r}:
     assert {record["kind"] for record in run} <= {"round", "message"}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("spark")  # downloads the Delta jars
 def test_failing_command_writes_results(tmp_path: Path) -> None:
     """After an I/O or Spark error the handler checks the JVM, which is not a child process under spark-submit."""

@@ -91,7 +91,7 @@ def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reade
     assert host_warnings(caplog) == []
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_host_in_a_catalog_schema(spark, tmp_path, caplog):
     schema = "spark_catalog.paris"
     try:

@@ -186,7 +186,7 @@ def test_unreadable_table_of_a_peer_does_not_fail_the_round(sites, table, caplog
     assert sites.bodies("PFS2", "/Sales") == named("a", "b", "c", "local")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_pull_runs_on_executors_without_the_cache(spark, tmp_path, monkeypatch):
     with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"], "/Own": ["PFS1"]})) as sites:
         sites.post("PFS1", "/Sales", "a", "damaged")

@@ -21,11 +21,12 @@ from pfspark.rules.dataframe_ops import in_ranges
 from tests.support.hosts import THREE, Sites, assert_one_meaning_per_number, declaration, named
 from tests.support.lakes import SimulatedCrash
 from tests.support.power import LOSSES, Disk, mixed_loss
+from tests.support.selection import only
 
 FOLDERS = {"/Sales": ["PFS1", "PFS2", "PFS3"], "/Moved": ["PFS1"]}
 EVENTS = ("power_failure", "back_up", "restore", "rejoin", "retire", "move", "maintain", "partition")
 WEIGHTS = (3, 3, 4, 2, 1, 2, 1, 2)
-LENGTH, SEEDS, REGULAR_SEEDS = 6, 30, (1, 2)
+LENGTH, SEEDS = 6, 30
 
 
 @pytest.fixture(scope="module")
@@ -177,9 +178,7 @@ class Story:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(
-    "seed", [pytest.param(each, marks=() if each in REGULAR_SEEDS else pytest.mark.exhaustive) for each in range(1, SEEDS + 1)]
-)
+@pytest.mark.parametrize("seed", only(1, among=range(1, SEEDS + 1)))
 def test_hosts_keep_every_item_through_random_failures(seed, template, tmp_path, pytestconfig):
     with template.copy(tmp_path) as sites:
         story = Story(sites, random.Random(1000 * pytestconfig.getoption("--seed") + seed), tmp_path)

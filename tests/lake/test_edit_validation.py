@@ -240,7 +240,7 @@ def test_duplicate_message_writes_its_body_again(
             lake._context.tables.delete("content", f"hash = '{sha256}'")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_driver_and_executor_imports_write_same_rows(
     copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -288,7 +288,7 @@ def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark
         assert lake.items("PFS2", "/Sales").where("name = 'one'").count() == 1
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_folders_with_same_path_are_distinguished_by_id(
     copy_new_lake: LakeCopier, spark: SparkSession, run: Any, tmp_path: Path
 ) -> None:
@@ -355,7 +355,7 @@ def test_pending_edits_follow_a_folder_after_it_gets_an_id(copy_new_lake: LakeCo
         assert not lake.table("receipts").where("outcome = 'refused'").count()
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_replica_move_validates_source_and_completes(copy_new_lake: LakeCopier, spark: SparkSession, run: Any) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.store("PFS3", "Redmond")
@@ -419,7 +419,7 @@ def test_dependent_edits_stay_ordered_when_clock_is_set_back(
         assert set(outputs["receipts"]["reason"].to_pylist()) == {None}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_far_future_edit_stays_pending_without_blocking(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """The edit does not advance the organization's clock. An external edit with an out-of-range time is refused."""
     with Lake.open(copy_new_lake("lake"), spark, ahead=True) as lake:

@@ -107,7 +107,7 @@ def test_queries_as_of_earlier_round(lake: Lake) -> None:
     assert lake.rounds(as_of=rounds[0]).count() == rounds[0]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_as_of_time_uses_each_organizations_clock(spark: SparkSession, tmp_path: Path) -> None:
     """Two organizations run one after the other over the same hours. Each is shown as it was at the requested time."""
     with Lake.create(tmp_path / "lake", spark) as lake:
@@ -241,7 +241,7 @@ NAMES = [
 ]  # fmt: skip
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_special_characters_in_names_are_preserved(lake: Lake, tmp_path: Path) -> None:
     """Folder and item names replicate unchanged, and are never interpreted as SQL or file paths."""
     at = f"{DAY}20:00:00Z"

@@ -14,6 +14,7 @@ from pfspark.lake.submission import SubmitResult, columns
 from tests.support.hosts import TWO, Sites, declaration
 from tests.support.lakes import DAY, GOLDEN_LAKES
 from tests.support.processes import ROOT, python
+from tests.support.selection import only
 
 NOON = f"{DAY}12:00:00Z"
 ALL = "body string, name string, action string, item string, folder string, at string, edit_id string"
@@ -41,7 +42,7 @@ def visible(lake, store="PFS2"):
     return {(row["path"], row["name"]): lake.read(store, row["folder"], row["item"]) for row in items}
 
 
-@pytest.mark.parametrize("cache_rows", ["", pytest.param("2", marks=pytest.mark.integration)])
+@pytest.mark.parametrize("cache_rows", ["", pytest.param("2", marks=pytest.mark.exhaustive)])
 def test_posts_modifications_and_deletions_replicate(lake, rows, spark, monkeypatch, cache_rows):
     lake.folder_create("PFS1", "/New", ["PFS1", "PFS2"], at=NOON)
     posts = spark.range(0, 6, 1, 3).select(
@@ -217,7 +218,7 @@ def test_default_time_follows_the_creation_of_the_folder(idle_lake_path, spark, 
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("cache_rows", ["", "2"])
+@pytest.mark.parametrize("cache_rows", only("", among=["", "2"]))
 def test_lake_of_an_older_release_gains_the_batch_columns(tmp_path, spark, rows, monkeypatch, cache_rows):
     shutil.unpack_archive(GOLDEN_LAKES[4], tmp_path / "lake")
     batch = rows(*({"body": str(n), "name": f"n{n}"} for n in range(3)))

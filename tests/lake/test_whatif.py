@@ -110,7 +110,7 @@ def format_time(at: datetime) -> str:
     return at.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_variants_are_simulated_together(gap_lake_path: Path, spark: SparkSession) -> None:
     """Variants run in the same rounds. Each reports its first difference from the baseline and the rule that caused it."""
     with Lake.open(gap_lake_path, spark) as lake:
@@ -131,7 +131,7 @@ def test_variants_are_simulated_together(gap_lake_path: Path, spark: SparkSessio
     assert dict(rows["refused"]["refused"]) == {"no_replica_here": 1}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_variant_timeouts_apply_to_existing_gaps(gap_lake_path: Path, spark: SparkSession) -> None:
     """PFS1's request is due in five minutes. The first difference is an event that happens, not one that is only scheduled."""
     with Lake.open(gap_lake_path, spark) as lake:

@@ -23,6 +23,7 @@ def digests(bodies: list[bytes]) -> Counter[str]:
     return Counter(hashlib.sha256(body).hexdigest() for body in bodies)
 
 
+@pytest.mark.exhaustive
 def test_imported_mail_replicates_unchanged_after_outage(spark: SparkSession, tmp_path: Path) -> None:
     # An import lists a blank file instead of posting it.
     raws = [sample.raw for sample in mail_generator.sample_mails(COUNT) if sample.raw.strip()]

@@ -66,7 +66,7 @@ def test_restore_refuses_losses_beyond_preview(lake: Lake, spark: SparkSession) 
 
 
 @pytest.mark.parametrize("target", ["an item", "an item by its edit", "a folder", "a parent", "a parent by its edit"])
-def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> None:
+def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str, pytestconfig: pytest.Config) -> None:
     """The edit was accepted, but the restored store would not know its target and would refuse it permanently."""
     first_at, second_at = f"{DAY}01:10:00Z", f"{DAY}01:15:00Z"
     match target:
@@ -91,6 +91,8 @@ def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> 
     ):
         lake.restore("PFS1", f"{DAY}00:30:00Z", now=f"{DAY}02:00:00Z", again=True)
     assert lake.rounds().where("kind = 'restored'").count() == 0
+    if target != "an item" and not pytestconfig.getoption("--exhaustive"):
+        return  # following the advice takes most of the time, and is the same for every target
     lake.run(f"{DAY}01:30:00Z")
     lake.restore("PFS1", f"{DAY}00:30:00Z", now=f"{DAY}02:00:00Z", again=True)
     lake.run(until_quiet=True)
@@ -182,6 +184,7 @@ def test_repeated_restore_ignores_receipts_undone_by_first(lake: Lake) -> None:
     assert applied(lake, "PFS1") == applied(lake, "PFS2")
 
 
+@pytest.mark.exhaustive
 def test_store_restored_to_before_its_creation_is_backfilled(lake: Lake) -> None:
     """It starts a new incarnation with an empty hierarchy, receives everything again and reuses no change number."""
     lake.folder_create("PFS2", "/Theirs", ["PFS2", "PFS1"], at=f"{DAY}01:30:00Z")

@@ -27,6 +27,7 @@ from pfspark.sim.player import play
 from pfspark.sim.scenario import read
 from pfspark.spark import limits
 from tests.support.output_validation import assert_declared
+from tests.support.selection import only
 
 
 @pytest.fixture(scope="module")
@@ -78,7 +79,7 @@ def test_dataframes_match_json_records(lake: Lake) -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("name", ["state", "ranges", "replicas", "folders", "gaps", "items", "referrals"])
+@pytest.mark.parametrize("name", only("items", among=["state", "ranges", "replicas", "folders", "gaps", "items", "referrals"]))
 def test_uncached_query_scans_delta_and_gives_the_same_rows(
     reference_lake: Lake, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
@@ -95,7 +96,7 @@ def test_uncached_query_scans_delta_and_gives_the_same_rows(
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("kind", ["state", "messages"])
+@pytest.mark.parametrize("kind", only("messages", among=["state", "messages"]))
 def test_uncached_records_are_the_same(
     reference_lake: Lake, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
@@ -150,7 +151,7 @@ def test_gap_due_time_matches_why(lake: Lake) -> None:
         }
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: Path, spark: SparkSession) -> None:
     """A suspended gap has no due time. The pending edit is in a folder that did not exist when it was submitted."""
     with Lake.open(gap_lake_path, spark) as lake:
@@ -177,7 +178,7 @@ def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: P
         assert {record["store"] for record in lake.why_lines(folder="/Sales")} == {"PFS1"}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_request_undone_by_restore_is_not_reported(backfilling_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """`why` and `gaps` report the earlier request. After maintenance its time is still known, but its source is not."""
     org = "The best source has gone silent"
@@ -423,7 +424,7 @@ def test_unknown_folder_id_is_rejected(lake: Lake) -> None:
     assert lake.messages(folder="PFS1:1").count() == lake.messages(folder="/Sales").count() > 0
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_logs_are_read_in_pages(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """The records and their order do not depend on the page size."""
     whole = {name: [*lake.lines(name)] for name in ("messages", "events", "rounds")}

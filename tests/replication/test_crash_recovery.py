@@ -213,7 +213,9 @@ def interrupted_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("command", [apply_config, recover_folder, import_mail, maintain])
+@pytest.mark.parametrize(
+    "command", [pytest.param(apply_config, marks=pytest.mark.exhaustive), recover_folder, import_mail, maintain]
+)
 def test_interrupted_command_can_be_retried(
     interrupted_lake: Path,
     spark: SparkSession,

@@ -75,7 +75,7 @@ def test_uncached_tables_are_delta_scans_with_the_same_rows(
         assert_same_state(cached, {name: state.tables[name]})
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_ledger_lookup_agrees_between_arrow_and_spark(copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
     path = copy_busy_lake("lake")
     with Lake.open(path, spark) as lake:
@@ -97,7 +97,7 @@ def test_ledger_lookup_agrees_between_arrow_and_spark(copy_busy_lake: LakeCopier
         assert [(row["round"], row["restored"]) for row in from_arrow["restores"]] == restores
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_audit_accepts_a_new_store_but_reports_an_altered_state_table(copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_busy_lake("lake"), spark) as lake:
         lake.store("PFS9", "Paris")

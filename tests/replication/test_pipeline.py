@@ -306,7 +306,7 @@ def test_order_and_partitions_do_not_matter(spark: SparkSession, run: Run, parti
     assert not differences(rows, run.outputs)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_uncached_execution_gives_the_same_rows(spark: SparkSession, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the cache off, every non-empty result that Spark computes stays on the executors."""
     on_executors = []

@@ -22,12 +22,13 @@ from pfspark.replication.round_times import last_round_times
 from pfspark.storage import delta_rs
 from pfspark.storage.ledger import HISTORY_TABLES
 from tests.support.lakes import DAY, assert_state_is_consistent, small_disk, two_stores
+from tests.support.selection import only
 
 CHECKED_ROUNDS = ("00:10", "00:30", "00:50")
 """The rounds after which the state is reloaded and compared. `--exhaustive` checks every round."""
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """Covers messages, backfill, conflicts, folder edits, replica removal, a new store and duplicate edits."""
     lake = Lake.create(tmp_path / "lake", spark)
@@ -308,7 +309,7 @@ def test_full_disk_is_reported_and_loses_nothing(new_lake_path: Path, spark: Spa
         lake.close()
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_changing_the_merge_policy_rebuilds_the_trees(spark: SparkSession, tmp_path: Path) -> None:
     """Two stores change one folder concurrently. Merging by property keeps both changes; by object, only the later one."""
     with Lake.create(tmp_path / "lake", spark) as lake:
@@ -336,7 +337,7 @@ def test_changing_the_merge_policy_rebuilds_the_trees(spark: SparkSession, tmp_p
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("reopened", [False, True])
+@pytest.mark.parametrize("reopened", only(True, among=[False, True]))
 def test_configuration_changes_take_effect_in_a_quiet_organization(spark: SparkSession, tmp_path: Path, reopened: bool) -> None:
     """A new age limit expires items (F58), and a store back from retirement requests status (R131), also after reopening."""
     path = tmp_path / "lake"

@@ -45,7 +45,7 @@ def test_idle_round_needs_no_jvm(idle_lake_path: Path, spark: SparkSession) -> N
         assert lake.round(now).counts["changes"] == 1
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_post_needs_no_jvm_after_an_interrupted_round(
     with_spark: Callable[..., str], idle_lake_path: Path, spark: SparkSession
 ) -> None:
@@ -210,7 +210,7 @@ def test_lake_created_without_java_works_with_spark(
     assert posted.startswith("edit post:")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_edits_of_existing_items_look_them_up_with_spark(
     with_spark: Callable[..., str], capsys: pytest.CaptureFixture[str], copy_busy_lake: LakeCopier, spark: SparkSession
 ) -> None:

@@ -275,7 +275,7 @@ def test_scenarios_cover_every_situation(
     assert not [situation for situation, count in seen.items() if not count]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.campaign
 def test_replicas_converge_in_time(pytestconfig: pytest.Config) -> None:
     """Replicas converge within a week and two rounds of healing, plus any clock stall, with Exchange's timeouts.

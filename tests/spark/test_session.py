@@ -133,7 +133,7 @@ def test_excluded_optimizer_rules_exist(spark: SparkSession) -> None:
     assert " AND true" in plan, "the rules are excluded"
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_delta_statements_work_with_excluded_optimizer_rules(spark: SparkSession, tmp_path: Path) -> None:
     """Uses deletion vectors, which Delta writes with typed Dataset plans."""
     table = f"delta.`{tmp_path / 'table'}`"
@@ -198,7 +198,7 @@ def test_session_settings_are_validated_on_every_use(spark: SparkSession, tmp_pa
         assert lake.status()["round"] is not None
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_spark_prints_nothing(tmp_path: Path) -> None:
     """Only the program prints during startup, I/O, a Python worker, failing jobs, a restart and a killed JVM.
 

@@ -208,7 +208,7 @@ def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSessi
     assert Tables.open(spark, gap_lake_path).snapshot(before[-1]["round"]).row.round == before[-1]["round"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """User tables are not compacted. Current and past query results match those of an uncompacted lake."""
     files: list[int] = []

@@ -192,6 +192,7 @@ def test_stalled_maintenance_keeps_rows_of_other_writers(
 # Maintenance and time travel (X15)
 
 
+@pytest.mark.exhaustive
 def test_maintenance_and_time_travel_do_not_change_results(
     copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession
 ) -> None:

@@ -482,6 +482,7 @@ def test_needs_spark_is_decided_from_arguments(monkeypatch: pytest.MonkeyPatch) 
             assert client.run_in_daemon(["why"]) is None
 
 
+@pytest.mark.exhaustive
 def test_concurrent_commands_start_one_daemon(sandbox: Sandbox, gap_lake_path: Path) -> None:
     """Uses a real daemon, which also writes to the client's directory and stops on request."""
     lake_args = ("--lake", str(gap_lake_path))
