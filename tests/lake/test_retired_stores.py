@@ -88,7 +88,6 @@ def test_subfolder_of_deleted_folder_is_recovered(lake: Lake) -> None:
     assert [(row["path"], row["name"]) for row in lake.items("PFS2").collect()] == [("/Old recovered", "kept")]
 
 
-@pytest.mark.exhaustive
 def test_replica_move_does_not_wait_for_retired_store(lake: Lake) -> None:
     """The move completes although PFS1's stale hierarchy still lists PFS2, which has erased its replica."""
     lake.post("PFS2", "/Sales", b"sold", name="sold", at=f"{DAY}07:30:00Z")
