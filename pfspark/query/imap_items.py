@@ -82,7 +82,8 @@ def _versions(held: DataFrame, edits: DataFrame, *, winners: DataFrame, folders:
     rows = ingested.select(*columns).union(waiting.select(*columns)).withColumn("edit_id", original_id("edit_id"))
     item, is_winner = Window.partitionBy("folder", "item"), F.coalesce("is_winner", F.lit(False))
     by_sync_at = F.when(F.col("edit_id").startswith(DELETION_PREFIX), F.col("made_at"))
-    deletion = F.struct("is_pending", by_sync_at.alias("by_sync_at"))
+    # `when` makes the field nullable. Arrow rejects a null struct that has a required field.
+    deletion = F.struct(F.when(is_deletion, F.col("is_pending")).alias("is_pending"), by_sync_at.alias("by_sync_at"))
     return (
         rows.select(
             "folder", "item", "name", "hash", "size", "action", "is_pending", is_winner.alias("is_current"),
