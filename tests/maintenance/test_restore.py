@@ -66,7 +66,7 @@ def test_restore_refuses_losses_beyond_preview(lake: Lake, spark: SparkSession) 
 
 
 @pytest.mark.parametrize("target", ["an item", "an item by its edit", "a folder", "a parent", "a parent by its edit"])
-def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str, pytestconfig: pytest.Config) -> None:
+def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> None:
     """The edit was accepted, but the restored store would not know its target and would refuse it permanently."""
     first_at, second_at = f"{DAY}01:10:00Z", f"{DAY}01:15:00Z"
     match target:
@@ -91,8 +91,6 @@ def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str, pyt
     ):
         lake.restore("PFS1", f"{DAY}00:30:00Z", now=f"{DAY}02:00:00Z", again=True)
     assert lake.rounds().where("kind = 'restored'").count() == 0
-    if target != "an item" and not pytestconfig.getoption("--exhaustive"):
-        return  # following the advice takes most of the time, and is the same for every target
     lake.run(f"{DAY}01:30:00Z")
     lake.restore("PFS1", f"{DAY}00:30:00Z", now=f"{DAY}02:00:00Z", again=True)
     lake.run(until_quiet=True)
