@@ -91,7 +91,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--seed", type=int, default=1, help="seed of the first generated organization (default: 1)")
     group.addoption("--shrink", action="store_true", help="minimize the first failing case of a randomized test (slow)")
     group.addoption("--kills", type=int, default=1, help="number of times to kill a writer at random (default: 1)")
-    group.addoption("--writers", type=int, default=3, help="concurrent writer processes per lake (default: 3)")
+    group.addoption("--writers", type=int, default=2, help="concurrent writer processes per lake (default: 2)")
     group.addoption("--integration", action="store_true", help="also run the integration set")
     group.addoption("--exhaustive", action="store_true", help="also run the integration set and the campaigns")
     group.addoption("--s3", action="store_true", help="also run the tests that start an S3 server on loopback")
@@ -156,7 +156,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadSco
 def spark() -> Iterator[SparkSession]:
     """A session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(prepared, "CAPACITY", 3 * prepared.CAPACITY)
+        patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
         session = open_session(lasting=True, memory=os.environ.get("PFSPARK_MEMORY") or "5g")
         small.enable_plan_cache(session)  # so that no test counts the jobs of the self-check
         remember_results(patch, session)

@@ -349,7 +349,7 @@ def with_folders(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return lake
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("args", "offered"),
     [

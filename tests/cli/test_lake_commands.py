@@ -147,7 +147,7 @@ def test_no_lake(run: Callable[..., str], tmp_path: Path) -> None:
     run("state", "--lake", str(tmp_path), code=1, stderr="is not a lake")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_demo_text_output_matches_tutorial(run: Callable[..., str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "lake").mkdir()
     output = run("demo", "--lake", str(tmp_path / "lake"), stderr="starting Spark")

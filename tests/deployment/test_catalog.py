@@ -132,7 +132,7 @@ def post_and_run_round(lake: Lake) -> None:
     assert lake.round(now=at).round is not None
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_reopened_lake_continues_from_the_state_tables(
     catalog_lake: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -150,7 +150,7 @@ def test_pulled_change_is_not_taken_for_a_report(pulled):
     assert [(each["cause"], each["numbers"]) for each in counted([record])] == [("pulled", 5)]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_why_explains_a_refused_body_and_an_unreachable_source(pulled):
     with pulled.unreachable("redmond"):
         origin, local = found = declared(pulled["paris"].why_lines("broken", folder="/Sales"))
@@ -164,7 +164,7 @@ def test_why_explains_a_refused_body_and_an_unreachable_source(pulled):
     assert all("Host redmond is unreachable" in each["says"] for each in found)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_report_separates_applied_from_refused_changes(reported):
     found = declared(reported["redmond"].why_lines("PFS1:1-9", folder="/Sales", store="PFS2"))
     assert [(each["item"], each["cause"]) for each in found] == [
@@ -173,7 +173,7 @@ def test_report_separates_applied_from_refused_changes(reported):
     assert f"Its last report, received at {format_time(reported.now)}, does not list the change." in found[2]["says"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_trace_of_a_pulled_change_has_only_local_hops(pulled):
     found = declared(pulled["paris"].trace_lines("offer", folder="/Sales"))
     assert [(each["store"], each["what"], each["peer"]) for each in found] == [
@@ -182,7 +182,7 @@ def test_trace_of_a_pulled_change_has_only_local_hops(pulled):
     assert found[0]["says"].endswith(f"(pulled from host redmond; reported as sent at {format_time(pulled.now - ROUND)})")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_trace_of_a_sent_change_ends_with_the_report(reported):
     _, sending, _ = found = declared(reported["redmond"].trace_lines("offer", folder="/Sales"))
     assert [(each["store"], each["what"], each["peer"]) for each in found] == [

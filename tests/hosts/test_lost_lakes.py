@@ -82,21 +82,29 @@ def test_numbers_reused_after_an_unnoticed_rollback_are_withdrawn_at_every_host(
         assert [failed_checks(sites[host]) for host in ("redmond", "tokyo")] == [set(), set()]
 
 
+@pytest.fixture(scope="module")
+def reused(template, tmp_path_factory):
+    """Redmond was rolled back and has reused a change number. Its next round withdraws that change."""
+    with template.copy(tmp_path_factory.mktemp("reused")) as sites:
+        backup = sites.backup("redmond")
+        sites.post("PFS1", "/Sales", "first meaning")
+        sites.step()
+        sites.roll_back("redmond", backup)
+        with sites.unreachable("paris"):
+            sites.post("PFS1", "/Sales", "second meaning")
+            sites.step("redmond")
+    return sites
+
+
 @pytest.mark.parametrize("point", [("after edits", 1), ("after changes", 1), ("before rounds", 2), ("after rounds", 2)])
-def test_withdrawal_survives_a_crash(sites, point):
-    backup = sites.backup("redmond")
-    sites.post("PFS1", "/Sales", "first meaning")
-    sites.step()
-    sites.roll_back("redmond", backup)
-    with sites.unreachable("paris"):
-        sites.post("PFS1", "/Sales", "second meaning")
-        sites.step("redmond")
-    sites["redmond"].close()
-    with pytest.raises(SimulatedCrash), Lake.open(sites.path("redmond"), sites.spark, hook=crash_at(point)) as crashing:
-        crashing.round(sites.now + timedelta(minutes=1))
-    sites.settle()
-    assert_all_hold(sites, "old", "first meaning", "second meaning")
-    assert failed_checks(sites["redmond"]) == set()
+def test_withdrawal_survives_a_crash(reused, tmp_path, point):
+    with reused.copy(tmp_path) as sites:
+        sites["redmond"].close()
+        with pytest.raises(SimulatedCrash), Lake.open(sites.path("redmond"), sites.spark, hook=crash_at(point)) as crashing:
+            crashing.round(sites.now + timedelta(minutes=1))
+        sites.settle()
+        assert_all_hold(sites, "old", "first meaning", "second meaning")
+        assert failed_checks(sites["redmond"]) == set()
 
 
 def test_new_lake_under_a_known_name_is_refused(sites, caplog):

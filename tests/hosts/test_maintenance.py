@@ -210,7 +210,7 @@ def test_last_copy_is_safe_at_a_peer_and_its_edits_cannot_be_resubmitted_there(s
         paris.restore("PFS2", point, again=True, now=sites.now)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_maintenance_after_a_withdrawal_and_a_rejoin(spark, tmp_path):
     mail = write_mailbox(tmp_path / "mail.mbox", "mail")
     with Sites.create(spark, declaration(tmp_path, THREE, {"/Sales": ["PFS1", "PFS2", "PFS3"]})) as sites:

@@ -224,7 +224,7 @@ def test_refused_import_can_be_repeated_at_a_replica(
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("is_local", [True, False], ids=["driver", "executors"])
+@pytest.mark.parametrize("is_local", only(True, among=[True, False]), ids=["driver", "executors"])
 def test_duplicate_message_writes_its_body_again(
     copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
@@ -438,7 +438,7 @@ def test_far_future_edit_stays_pending_without_blocking(copy_new_lake: LakeCopie
         assert lake.status()["edits"] == 0
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: LakeCopier, spark: SparkSession, run: Any) -> None:
     path, now = copy_new_lake("lake"), datetime.now(UTC)
     with Lake.open(path, spark, ahead=True) as lake:
@@ -457,7 +457,7 @@ def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: La
     assert "clock is 1d" in run("status", "--lake", str(path))
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_run_until_now_runs_only_due_work(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.run("now")

@@ -373,7 +373,7 @@ def assert_matches(lake: Lake, declaration: dict[str, Any]) -> None:
         assert set(found["replicas"]) >= set(folder.get("replicas", ()))
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @given(any_organization(), any_organization())
 @settings(max_examples=20, deadline=None)
 def test_second_declaration_replaces_first(spark: SparkSession, one: dict[str, Any], other: dict[str, Any]) -> None:
@@ -619,7 +619,7 @@ def test_prune_keeps_store_with_incoming_folder(incoming_lake: Lake) -> None:
     assert "is due to receive 1 more folder" in str(unseen.says)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_drain_reports_what_blocks_a_shutdown(
     running_lake: Lake, incoming_lake: Lake, capsys: pytest.CaptureFixture[str]
 ) -> None:

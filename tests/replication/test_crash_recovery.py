@@ -1,7 +1,7 @@
 """Crash recovery: after a process stops at a commit or is killed at any time, the next one reaches the same result.
 
-The integration set interrupts a round after each of its commits and a command halfway, and kills a process at `--kills` random
-times. `--exhaustive` covers every commit point, and kills a process at each point of a round.
+The integration set interrupts a round after each of its commits and a command halfway. `--exhaustive` covers every commit
+point, and kills a process at each point of a round and at `--kills` random times.
 """
 
 from __future__ import annotations
@@ -214,7 +214,8 @@ def interrupted_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory:
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    "command", [pytest.param(apply_config, marks=pytest.mark.exhaustive), recover_folder, import_mail, maintain]
+    "command",
+    [*(pytest.param(each, marks=pytest.mark.exhaustive) for each in (apply_config, recover_folder)), import_mail, maintain],
 )
 def test_interrupted_command_can_be_retried(
     interrupted_lake: Path,
@@ -269,7 +270,7 @@ def running_process(path: Path, until: str) -> Iterator[subprocess.Popen[str]]:
         kill(child)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_run_recovers_from_kills_at_random_times(
     copy_busy_lake: LakeCopier, spark: SparkSession, request: pytest.FixtureRequest
 ) -> None:

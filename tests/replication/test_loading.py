@@ -29,7 +29,7 @@ def query_results(lake: Lake) -> dict[str, list[Any]]:
     return {kind: list(lake.lines(kind)) for kind in ("state", "items", "replicas", "folders", "stores", "messages", "rounds")}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_state_is_consistent_after_rounds_a_restore_and_maintenance(copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_busy_lake("lake"), spark) as lake:
         backup = lake.round(f"{DAY}00:20:00Z").round

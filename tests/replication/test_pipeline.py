@@ -328,7 +328,7 @@ def to_arrow(spark: SparkSession, relation: Relation) -> pa.Table:
     return relation.frame(spark).toArrow() if relation.rows is None else relation.rows
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_rules_match_their_declarations(spark: SparkSession, run: Run) -> None:
     """Each rule has its declared columns, and skipping it is safe.
 

@@ -240,7 +240,7 @@ except Exception as error:
     assert {stat.S_IMODE(file.stat().st_mode) for file in tmp_path.rglob("*") if file.is_file()} == {0o640}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_jvm_exits_when_out_of_memory(tmp_path: Path) -> None:
     """Otherwise a job whose result does not fit would hang. The heap size comes from the environment."""
     script = """

@@ -253,7 +253,7 @@ def skewed_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -
     return tables
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("org", "as_of", "round"),
     [
