@@ -72,7 +72,7 @@ LONG = (
     "test_random_organizations", "test_mixed_writers", "test_two_commands", "test_processes", "test_faults", "test_maintenance",
     "test_class_archive", "test_round_writer", "test_whatif", "test_lost_executors", "test_locations", "test_loading",
     "test_new_store", "test_repair", "test_mailbox_through_an_outage", "test_unnoticed_rollback", "test_rounds_run_on_spark",
-    "test_demo",
+    "test_demo", "test_sites", "test_random_failures", "test_sink",
 )  # fmt: skip
 """Files with few but slow tests. They start early, in this order, so the first two go to different xdist workers."""
 INDEPENDENT = ("test_notebooks", "test_formats")

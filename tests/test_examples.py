@@ -62,7 +62,7 @@ def test_examples_run_as_written(file: Path, request: pytest.FixtureRequest) -> 
 @pytest.mark.parametrize(
     ("package", "expected"),
     [
-        (pfspark, ["PFS2 has PFS1:1.", "assigns the change number", "with the steps"]),
+        pytest.param(pfspark, ["PFS2 has PFS1:1.", "assigns the change number", "with the steps"], marks=pytest.mark.exhaustive),
         (pfspark.lake, ["PFS1:1"]),
     ],
     ids=["pfspark", "pfspark.lake"],

@@ -127,7 +127,7 @@ with Lake.open(sys.argv[1], spark) as lake:
 """
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_round_with_killed_jvm_is_not_committed(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """The failure is reported in one line, and the next process runs the round."""
     path = copy_one_round_lake("ended")

@@ -14,10 +14,12 @@ from pathlib import Path
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
+from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 from pfspark.mail import discovery, processes
 from pfspark.spark.runtime.installation import jar_files
+from tests.support.lakes import DAY, LakeCopier
 from tests.support.processes import PFSPARK, ROOT, SHORT_LIVED, SPARK_HOME, environment, spark_submit
 
 pytestmark = pytest.mark.integration
@@ -26,6 +28,18 @@ SCENARIO = ROOT / "conf" / "scenarios" / "post_and_replicate.toml"
 SEPARATOR = "end of a command"
 
 
+def test_round_as_a_batch_job(copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path) -> None:
+    path, script = copy_new_lake("lake"), tmp_path / "submit.py"
+    script.write_text(PFSPARK)
+    command = spark_submit(str(script), "round", "--now", f"{DAY}00:00:00Z", "--lake", str(path))
+    env = environment(PYSPARK_PYTHON=sys.executable, SPARK_HOME=str(SPARK_HOME))
+    done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
+    with Lake.open(path, spark) as lake:
+        assert [(item["store"], item["name"]) for item in lake.lines("items")] == [("PFS1", "first")]
+
+
+@pytest.mark.exhaustive
 def test_play_round_and_run_as_batch_jobs(spark: object, tmp_path: Path) -> None:
     """The commands share one job, to start one JVM. Depends on `spark`, which downloads the Delta jars."""
     lake = ("--lake", str(tmp_path / "lake"), "--json")

@@ -142,7 +142,7 @@ def test_nothing_missing_comes_with_a_warning_about_an_unreachable_host(sent, ca
     assert "Host redmond is unreachable" in caplog.text
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_pulled_change_is_not_taken_for_a_report(pulled):
     [record] = declared(pulled["redmond"].why_lines(folder="/Sales", store="PFS2"))
     assert causes([record]) == [("PFS2", "/Sales", "PFS1:1-5", "pulled", False)]
@@ -192,7 +192,7 @@ def test_trace_of_a_sent_change_ends_with_the_report(reported):
     assert sending["until"] is None
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_logs_show_pulled_messages_as_incoming(pulled):
     lake = pulled["paris"]
     refusals = [each for each in declared(pulled.said) if each["kind"] == "refused"]
@@ -211,7 +211,7 @@ def test_logs_show_pulled_messages_as_incoming(pulled):
     assert list(streamed) == list(lake.lines("messages"))
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_local_items_are_read_without_any_peer(pulled, monkeypatch, tmp_path):
     lake = pulled["paris"]
     monkeypatch.setenv(TIMEOUT_VARIABLE, "invalid")  # any attempt to read a peer fails

@@ -64,6 +64,7 @@ def test_rollback_is_noticed_before_a_number_is_reused(sites, caplog):
     assert_state_is_consistent(sites["redmond"])
 
 
+@pytest.mark.exhaustive
 def test_numbers_reused_after_an_unnoticed_rollback_are_withdrawn_at_every_host(spark, tmp_path):
     with settled(spark, tmp_path, THREE) as sites:
         backup = sites.backup("redmond")

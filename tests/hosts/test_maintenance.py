@@ -108,7 +108,7 @@ def test_repair_fetches_a_damaged_body_once_a_peer_is_reachable(sites, caplog):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("damage", ["flipped", "truncated", "deleted"])
+@pytest.mark.parametrize("damage", [pytest.param("flipped", marks=pytest.mark.exhaustive), "truncated", "deleted"])
 def test_repair_command_recovers_from_a_disk_error(sites, capsys, damage):
     path = file_with_noise(sites, "paris")
     if damage == "deleted":

@@ -385,7 +385,7 @@ def test_single_message_files_round_trip(read_frame, tmp_path, samples, layout):
     frame.unpersist()
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_range_and_batch_sizes_do_not_affect_rows(read_frame, batches, spark, tmp_path):
     raws = [mail_generator.in_mbox(sample.raw) for sample in mail_generator.sample_mails(400) if len(sample.raw) < 10_000]
     mail_generator.write_mbox(tmp_path / "box", raws)

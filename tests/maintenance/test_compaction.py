@@ -218,7 +218,7 @@ def test_folder_retention_overrides_policy(spark: SparkSession) -> None:
     assert {*kept} == {f"{org} {folder} {age}" for (org, folder), days in expected.items() for age in range(days + 1)}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     root = golden_lake(4, tmp_path)
     (root / "_base").mkdir()

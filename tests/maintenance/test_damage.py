@@ -189,7 +189,7 @@ def test_repair_does_not_discard_the_last_copy_of_a_pulled_change(template, spar
         assert sites.bodies("PFS2", "/Sales") == named("old", "last copy")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_audit_names_the_items_that_differ_between_hosts(template, tmp_path, run, capsys):
     """The hosts hold the same numbers, so they count as in sync."""
     from deltalake import DeltaTable

@@ -18,6 +18,7 @@ from tests.support.lakes import (
     crash_at,
     stored_state,
 )
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -65,9 +66,11 @@ def test_restore_refuses_losses_beyond_preview(lake: Lake, spark: SparkSession) 
     assert applied(lake, "PFS1") == "PFS1:1" and lake.status()["round"] > number
 
 
-@pytest.mark.parametrize("target", ["an item", "an item by its edit", "a folder", "a parent", "a parent by its edit"])
-def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> None:
-    """The edit was accepted, but the restored store would not know its target and would refuse it permanently."""
+TARGETS = ["an item", "an item by its edit", "a folder", "a parent", "a parent by its edit"]
+
+
+def submit_dependent_edit(lake: Lake, target: str) -> None:
+    """Leave an edit pending at PFS1 whose target was created after 00:30."""
     first_at, second_at = f"{DAY}01:10:00Z", f"{DAY}01:15:00Z"
     match target:
         case "an item":
@@ -85,12 +88,23 @@ def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> 
         lake.post("PFS1", "/New", b"new", at=second_at)
     elif target == "a parent":
         lake.folder_create("PFS1", "/New/One", ["PFS1"], at=second_at)
+
+
+@pytest.mark.parametrize("target", TARGETS)
+def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> None:
+    """The edit was accepted, but the restored store would not know its target and would refuse it permanently."""
+    submit_dependent_edit(lake, target)
     with pytest.raises(
         RefusedError,
         match=r"pending at PFS1, which did not have PFS1:.* at the restore point and would reject it\. Nothing was changed",
     ):
         lake.restore("PFS1", f"{DAY}00:30:00Z", now=f"{DAY}02:00:00Z", again=True)
     assert lake.rounds().where("kind = 'restored'").count() == 0
+
+
+@pytest.mark.parametrize("target", only("a parent by its edit", among=TARGETS))
+def test_dependent_edit_is_resubmitted_once_it_has_been_ingested(lake: Lake, target: str) -> None:
+    submit_dependent_edit(lake, target)
     lake.run(f"{DAY}01:30:00Z")
     lake.restore("PFS1", f"{DAY}00:30:00Z", now=f"{DAY}02:00:00Z", again=True)
     lake.run(until_quiet=True)
@@ -162,6 +176,7 @@ def test_interrupted_restore_loses_nothing(lake: Lake, spark: SparkSession, poin
         assert sorted(row["outcome"] for row in receipts) == ["applied"] * 2 + ["refused"] * (0 if is_committed else 2)
 
 
+@pytest.mark.exhaustive
 def test_repeated_restore_ignores_receipts_undone_by_first(lake: Lake) -> None:
     """Restore to after the first restore, whose status requests are still open, and then to before it."""
     lake.run(f"{DAY}08:00:00Z")
@@ -265,6 +280,7 @@ def test_restore_recovers_deleted_bodies(lake: Lake, tmp_path: Path) -> None:
         lake.export_mail("PFS1", "/Alone", tmp_path / "gone")
 
 
+@pytest.mark.exhaustive
 def test_maintenance_changes_no_query_result(lake: Lake) -> None:
     """Uncommitted rows, superseded backfill events and bodies are removed. Current and past results stay the same."""
     # round 2 was only opened: uncommitted

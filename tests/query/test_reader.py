@@ -78,8 +78,8 @@ def test_dataframes_match_json_records(lake: Lake) -> None:
     assert gap["heard"].astimezone(UTC) == gap["at"].astimezone(UTC) and gap["due"] > gap["heard"]
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("name", only("items", among=["state", "ranges", "replicas", "folders", "gaps", "items", "referrals"]))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("name", ["state", "ranges", "replicas", "folders", "gaps", "items", "referrals"])
 def test_uncached_query_scans_delta_and_gives_the_same_rows(
     reference_lake: Lake, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
@@ -198,7 +198,7 @@ def test_request_undone_by_restore_is_not_reported(backfilling_lake: Lake, tmp_p
             assert f"requested BEST:1 from {'another store' if maintained else first['peer']} (attempt 1)" in record["says"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_diff_reports_changes_between_rounds(lake: Lake) -> None:
     """The diff is symmetric, and agrees with the state after each round."""
     last = lake.rounds().agg({"round": "max"}).collect()[0][0]
@@ -297,7 +297,7 @@ def backfilling_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFacto
         yield lake
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_request_goes_to_best_candidate(backfilling_lake: Lake) -> None:
     """Candidates are sorted by ascending keys. Each is asked only for ranges that earlier ones do not offer."""
     contested = set()
@@ -352,7 +352,7 @@ def test_ranges_work_with_cnset_functions(lake: Lake) -> None:
     assert cntext.parse(from_records["PFS2", "/Sales"])["PFS2"] == ((1, 2),)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_queries_filter_by_store_folder_and_organization(lake: Lake) -> None:
     for name in ("state", "gaps", "folders", "stores", "events"):
         of_one = rows(getattr(lake, name)(store="PFS1", org="main"))
@@ -378,7 +378,7 @@ def test_queries_filter_by_store_folder_and_organization(lake: Lake) -> None:
     assert {row["at"].minute for row in rows(lake.state(as_of=4))} == {5}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_filtered_queries_match_unfiltered_ones(reference_lake: Lake) -> None:
     """The filtered queries read only the selected rows. The hierarchy has no items and no referrals."""
     all_items, referrals = rows(reference_lake.items()), [*reference_lake.refer()]

@@ -38,6 +38,7 @@ from tests.support.lakes import (
     stored_state,
 )
 from tests.support.processes import kill, start_python
+from tests.support.selection import only
 
 BUSY, NEXT = f"{DAY}00:20:00Z", f"{DAY}00:25:00Z"
 FIRST_POINT, LAST_POINT = ("before rounds", 1), ("after rounds", 2)
@@ -213,10 +214,7 @@ def interrupted_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(
-    "command",
-    [*(pytest.param(each, marks=pytest.mark.exhaustive) for each in (apply_config, recover_folder)), import_mail, maintain],
-)
+@pytest.mark.parametrize("command", only(import_mail, among=[apply_config, recover_folder, import_mail, maintain]))
 def test_interrupted_command_can_be_retried(
     interrupted_lake: Path,
     spark: SparkSession,

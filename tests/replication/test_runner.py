@@ -22,14 +22,10 @@ from pfspark.replication.round_times import last_round_times
 from pfspark.storage import delta_rs
 from pfspark.storage.ledger import HISTORY_TABLES
 from tests.support.lakes import DAY, assert_state_is_consistent, small_disk, two_stores
-from tests.support.selection import only
-
-CHECKED_ROUNDS = ("00:10", "00:30", "00:50")
-"""The rounds after which the state is reloaded and compared. `--exhaustive` checks every round."""
 
 
 @pytest.mark.exhaustive
-def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path) -> None:
     """Covers messages, backfill, conflicts, folder edits, replica removal, a new store and duplicate edits."""
     lake = Lake.create(tmp_path / "lake", spark)
     soon = ["5m", "5m", "5m"]
@@ -78,8 +74,7 @@ def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path,
         for name, count in result.counts.items():
             row_totals[name] += count
         row_totals["backfill_array"] += result.world["backfill_array"].num_rows
-        if clock in CHECKED_ROUNDS or request.config.getoption("--exhaustive"):
-            assert_state_is_consistent(lake)
+        assert_state_is_consistent(lake)
     assert set(row_totals) == {*HISTORY_TABLES, "backfill_array"}
     assert all(row_totals.values())
     steps = {row["step"] for row in lake.table("backfill").select("step").collect()}
@@ -132,7 +127,7 @@ def test_directory_change_stays_pending_until_its_organization_runs(spark: Spark
     lake.close()
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_two_rounds_requested_at_one_time_get_distinct_times(copy_new_lake: Callable[[str], Path], spark: SparkSession) -> None:
     """The clock always advances, so the second round's messages get their own IDs and are delivered."""
     path, at = copy_new_lake("lake"), f"{DAY}00:05:00Z"
@@ -336,8 +331,8 @@ def test_changing_the_merge_policy_rebuilds_the_trees(spark: SparkSession, tmp_p
             assert_state_is_consistent(lake)
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("reopened", only(True, among=[False, True]))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("reopened", [False, True])
 def test_configuration_changes_take_effect_in_a_quiet_organization(spark: SparkSession, tmp_path: Path, reopened: bool) -> None:
     """A new age limit expires items (F58), and a store back from retirement requests status (R131), also after reopening."""
     path = tmp_path / "lake"

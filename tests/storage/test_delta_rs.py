@@ -167,7 +167,7 @@ def test_delta_rs_write_failure_raises_lake_error(tables: Tables, monkeypatch: p
         tables.append("state", rows_of("state", [], ["round"]), 8)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both paths exclude uncommitted rows and rows of later rounds."""
     snapshot = gap_lake.answers(5).snapshot
