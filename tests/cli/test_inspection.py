@@ -36,6 +36,7 @@ def lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(where)
 
 
+@pytest.mark.exhaustive
 def test_event_log_of_replica_removal(run: Callable[..., str], lake: str) -> None:
     """D1-D10 as logged by two servers. A lost message does not appear in the recipient's log."""
     records = run_json(run, "log", "events", "--lake", lake)

@@ -113,7 +113,7 @@ def test_remote_store_is_listed(created):
     assert [(each["store"], each["host"]) for each in created["redmond"].lines("stores", store="PFS2")] == [("PFS2", "paris")]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_why_says_that_the_other_host_has_not_pulled(sent):
     lake = sent["redmond"]
     local, remote = found = declared(lake.why_lines("offer", folder="/Sales"))
@@ -128,14 +128,14 @@ def test_why_says_that_the_other_host_has_not_pulled(sent):
     assert (unlisted["folder"], unlisted["cause"]) == ("/Home", "not_listed")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_unknown_item_mentions_unread_rounds(sent):
     for query in (sent["paris"].why_lines, sent["paris"].trace_lines):
         with pytest.raises(UsageError, match=r"Unknown item.* at another host \(redmond\).*Host redmond has 1 unread round"):
             query("offer", folder="/Sales")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_nothing_missing_comes_with_a_warning_about_an_unreachable_host(sent, caplog):
     with sent.unreachable("redmond"):
         assert list(sent["paris"].why_lines(folder="/Sales", store="PFS2")) == []

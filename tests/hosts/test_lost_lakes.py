@@ -11,7 +11,6 @@ from pfspark.errors import RefusedError
 from pfspark.lake import Lake
 from tests.support.hosts import THREE, TWO, Sites, assert_one_meaning_per_number, declaration, named
 from tests.support.lakes import SimulatedCrash, assert_state_is_consistent, crash_at, failed_checks
-from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -121,7 +120,8 @@ def test_new_lake_under_a_known_name_is_refused(sites, caplog):
     assert (sites.bodies("PFS1", "/Sales"), sites.bodies("PFS2", "/Sales")) == (named("impostor"), named("old"))
 
 
-@pytest.mark.parametrize("is_reachable", only(False, among=[True, False]))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("is_reachable", [True, False])
 def test_lake_rejoins_twice_above_every_known_incarnation(sites, is_reachable):
     lives = [1]
     for name in ("second life", "third life"):

@@ -167,7 +167,7 @@ def test_message_from_a_store_that_the_peer_does_not_host_is_refused(sites):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("table", ["messages", "content"])
+@pytest.mark.parametrize("table", [pytest.param("messages", marks=pytest.mark.exhaustive), "content"])
 def test_unreadable_table_of_a_peer_does_not_fail_the_round(sites, table, caplog):
     before = {*(sites.path("redmond") / table).glob("*.parquet")}
     sites.post("PFS1", "/Sales", "c")

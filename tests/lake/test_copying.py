@@ -82,7 +82,7 @@ def test_recovered_copy_of_unnamed_item_has_no_name() -> None:
     assert row["name"] is None
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_resolve_conflict_then_recover_deleted_folder(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.create(tmp_path / "lake", spark) as lake:
         two_stores(lake, "it")

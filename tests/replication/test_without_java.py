@@ -179,7 +179,7 @@ def test_edit_after_an_import_is_ordered_after_it(with_spark: Callable[..., str]
     assert names == ["mail 0", "mail 1", "mail 2", "later"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_lake_created_without_java_works_with_spark(
     with_spark: Callable[..., str], without_java: Path, spark: SparkSession, tmp_path: Path
 ) -> None:

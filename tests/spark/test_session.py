@@ -452,7 +452,7 @@ def test_sweep_removes_directories_of_killed_processes(tmp_path: Path, monkeypat
             kill(child)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_interrupt_during_startup_leaves_no_jvm(tmp_path: Path) -> None:
     """After an early Ctrl-C, the JVM could not report its port and would run forever."""
     command = [sys.executable, "-c", "from pfspark.spark.session import open_session; open_session()"]

@@ -32,7 +32,7 @@ def check_cancellation(spark, timeout_s):
     assert watched.wait(timeout_s) and watched.future.result()
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_stalled_job_is_cancelled_and_a_slow_one_is_not(spark):
     check_cancellation(spark, 5)
 
