@@ -12,7 +12,6 @@ from pfspark.lake import Lake
 DAY = "2026-01-05T"
 
 
-@pytest.mark.exhaustive
 @pytest.mark.rule("R86", "R131", "R139")
 def test_new_store_backfills_hierarchy_then_content(spark: SparkSession, tmp_path: Path) -> None:
     """PFS3 starts just as PFS1 adds a replica there, and the hierarchy message about that replica is lost."""
