@@ -28,12 +28,16 @@ SCENARIO = ROOT / "conf" / "scenarios" / "post_and_replicate.toml"
 SEPARATOR = "end of a command"
 
 
+def submit(script: Path, *args: str) -> subprocess.CompletedProcess[str]:
+    """Run a script with spark-submit, in the script's directory."""
+    env = environment(PYSPARK_PYTHON=sys.executable, SPARK_HOME=str(SPARK_HOME))
+    return subprocess.run(spark_submit(str(script), *args), env=env, cwd=script.parent, capture_output=True, text=True)
+
+
 def test_round_as_a_batch_job(copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path) -> None:
     path, script = copy_new_lake("lake"), tmp_path / "submit.py"
     script.write_text(PFSPARK)
-    command = spark_submit(str(script), "round", "--now", f"{DAY}00:00:00Z", "--lake", str(path))
-    env = environment(PYSPARK_PYTHON=sys.executable, SPARK_HOME=str(SPARK_HOME))
-    done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True)
+    done = submit(script, "round", "--now", f"{DAY}00:00:00Z", "--lake", str(path))
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
     with Lake.open(path, spark) as lake:
         assert [(item["store"], item["name"]) for item in lake.lines("items")] == [("PFS1", "first")]
@@ -52,9 +56,7 @@ for args in {earlier!r}:
     print({SEPARATOR!r}, flush=True)
 {PFSPARK}
 """)
-    env = environment(PYSPARK_PYTHON=sys.executable, SPARK_HOME=str(SPARK_HOME))
-    command = spark_submit(str(script), "run", "--until", "2026-02-03", *lake)
-    done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True)
+    done = submit(script, "run", "--until", "2026-02-03", *lake)
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
     played, one_round, run = (
         [json.loads(line) for line in output.splitlines() if line.startswith("{")] for output in done.stdout.split(SEPARATOR)
@@ -79,9 +81,7 @@ SparkSession.builder.getOrCreate()
 sys.stdout = open(os.devnull)  # read-only, so printing the round raises an OSError
 {PFSPARK}
 """)
-    command = spark_submit(str(script), "round", "--json", "--lake", str(tmp_path / "lake"), "--results", str(results))
-    env = environment(PYSPARK_PYTHON=sys.executable, SPARK_HOME=str(SPARK_HOME))
-    done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True)
+    done = submit(script, "round", "--json", "--lake", str(tmp_path / "lake"), "--results", str(results))
     assert "Traceback" not in done.stdout + done.stderr
     written = json.loads(results.read_text())
     assert (done.returncode, written["exit_code"], written["status"], written["message"]) == (1, 1, "error", "not writable")
