@@ -90,10 +90,7 @@ def submit_dependent_edit(lake: Lake, target: str) -> None:
         lake.folder_create("PFS1", "/New/One", ["PFS1"], at=second_at)
 
 
-@pytest.mark.parametrize("target", TARGETS)
-def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> None:
-    """The edit was accepted, but the restored store would not know its target and would refuse it permanently."""
-    submit_dependent_edit(lake, target)
+def assert_restore_is_refused(lake: Lake) -> None:
     with pytest.raises(
         RefusedError,
         match=r"pending at PFS1, which did not have PFS1:.* at the restore point and would reject it\. Nothing was changed",
@@ -102,9 +99,17 @@ def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> 
     assert lake.rounds().where("kind = 'restored'").count() == 0
 
 
-@pytest.mark.parametrize("target", only("a parent by its edit", among=TARGETS))
-def test_dependent_edit_is_resubmitted_once_it_has_been_ingested(lake: Lake, target: str) -> None:
+@pytest.mark.parametrize("target", TARGETS)
+def test_restore_refuses_to_invalidate_pending_edit(lake: Lake, target: str) -> None:
+    """The edit was accepted, but the restored store would not know its target and would refuse it permanently."""
     submit_dependent_edit(lake, target)
+    assert_restore_is_refused(lake)
+
+
+@pytest.mark.parametrize("target", only("a parent by its edit", among=TARGETS))
+def test_refused_restore_succeeds_once_the_edit_is_ingested(lake: Lake, target: str) -> None:
+    submit_dependent_edit(lake, target)
+    assert_restore_is_refused(lake)
     lake.run(f"{DAY}01:30:00Z")
     lake.restore("PFS1", f"{DAY}00:30:00Z", now=f"{DAY}02:00:00Z", again=True)
     lake.run(until_quiet=True)

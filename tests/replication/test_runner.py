@@ -127,7 +127,7 @@ def test_directory_change_stays_pending_until_its_organization_runs(spark: Spark
     lake.close()
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_two_rounds_requested_at_one_time_get_distinct_times(copy_new_lake: Callable[[str], Path], spark: SparkSession) -> None:
     """The clock always advances, so the second round's messages get their own IDs and are delivered."""
     path, at = copy_new_lake("lake"), f"{DAY}00:05:00Z"
