@@ -258,7 +258,7 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.storage.ledger", "spark.sparkContext.setJobGroup('a', 'b')", "uses sparkContext: Spark Connect lacks"),
         ("pfspark.storage.ledger", "from delta.tables import DeltaTable", "imports delta.tables.DeltaTable: Spark Connect"),
         ("pfspark.storage.ledger", "x = frame.rdd", "uses rdd: Spark Connect lacks"),
-        ("pfspark.lake.imports", "x = frame.persist()", "serverless compute refuses Caching and checkpoints"),
+        ("pfspark.lake.importing.mail", "x = frame.persist()", "serverless compute refuses Caching and checkpoints"),
         ("pfspark.storage.ledger", "spark.conf.set('spark.a', 'b')", "calls conf.set: serverless compute refuses Session"),
         ("pfspark.storage.ledger", "spark.sql('CACHE TABLE x')", "in SQL: serverless compute refuses it"),
         ("pfspark.query.gaps", "x = frame.localCheckpoint()", "serverless compute refuses Caching"),

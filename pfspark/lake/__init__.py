@@ -22,18 +22,18 @@ from types import TracebackType
 
 from pfspark.errors import PfsparkError
 from pfspark.lake import display
+from pfspark.lake.configuration.directory import Directory
+from pfspark.lake.configuration.organizations import Organizations
 from pfspark.lake.context import LakeContext
 from pfspark.lake.diagnostics import Diagnostics
-from pfspark.lake.directory import Directory
-from pfspark.lake.documents import Documents
 from pfspark.lake.exports import Exports
 from pfspark.lake.folders import Folders
 from pfspark.lake.former_members import WithFormerMembers
 from pfspark.lake.hosts import HostQueries
-from pfspark.lake.imports import Imports
+from pfspark.lake.importing.documents import Documents
+from pfspark.lake.importing.mail import Imports
 from pfspark.lake.items import Items
 from pfspark.lake.maintenance import Maintenance
-from pfspark.lake.organizations import Organizations
 from pfspark.lake.queries import DataFrameQueries
 from pfspark.lake.record_queries import RecordQueries, status_records
 from pfspark.lake.replicas import Replicas

@@ -17,9 +17,9 @@ from pfspark.config.files.properties import encode_properties
 from pfspark.config.files.values import path_segment
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying, name_warnings
+from pfspark.lake.configuration.planning import unique_folder
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.edits import check_edit, start_batch, submit_batch, submit_edit
-from pfspark.lake.planning import unique_folder
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
 from pfspark.model.paths import escape_name, slash_path, unescape_name

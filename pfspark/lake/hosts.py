@@ -6,8 +6,8 @@ import logging
 from dataclasses import replace
 
 from pfspark.errors import RefusedError
+from pfspark.lake.configuration.host_planning import Hosting
 from pfspark.lake.context import LakeContext
-from pfspark.lake.host_planning import Hosting
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import hosts as host_queries

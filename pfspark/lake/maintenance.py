@@ -21,7 +21,7 @@ from pfspark.storage import certificates
 from pfspark.storage.tables import Tables
 
 if TYPE_CHECKING:
-    from pfspark.maintenance.remedy import Remedy
+    from pfspark.maintenance.repair.remedy import Remedy
 
 logger = logging.getLogger(__name__)
 
@@ -152,7 +152,8 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
         RefusedError: If a repair may lose data, and that was not accepted.
         OtherWriterError: If another writer holds the lake.
     """
-    from pfspark.maintenance import mapping_repair, repair
+    from pfspark.maintenance import repair
+    from pfspark.maintenance.repair import imap_mapping
 
     def apply(head: Head) -> tuple[None, dict[str, str]]:
         return None, repair.apply(head, remedies, partial(context.runner.exchange.peers, head))
@@ -162,7 +163,7 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
             raise RefusedError(f"{remedy.says} Nothing was changed. To accept the loss, run: {remedy.command}")
     context.runner.exchange.reset()
     _repair_files(context, remedies, accept_loss=accept_loss)
-    mapping_repair.apply(context.tables, context.runner.materializer, remedies)
+    imap_mapping.apply(context.tables, context.runner.materializer, remedies)
     in_round = (repair.ROLL_BACK_TABLE, repair.REPLACE_BODY, repair.FETCH_BODY, repair.REBUILD_TABLE)
     if any(remedy.what in in_round for remedy in remedies):
         run_maintenance_round(context.runner, apply)
@@ -174,15 +175,16 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
 
 def _repair_files(context: LakeContext, remedies: Sequence[Remedy], *, accept_loss: bool) -> None:
     """Apply the repairs of damaged files. They need no round, and no round can start before them."""
-    from pfspark.maintenance import damage_repair, repair
+    from pfspark.maintenance import repair
     from pfspark.maintenance.hosts import content_files
+    from pfspark.maintenance.repair import damaged_files
 
     runner = context.runner
-    discards = [each for each in remedies if each.what in (damage_repair.DISCARD_ROUNDS, damage_repair.DISCARD_WRITES)]
+    discards = [each for each in remedies if each.what in (damaged_files.DISCARD_ROUNDS, damaged_files.DISCARD_WRITES)]
     files = [each for each in remedies if each.what == repair.REPLACE_FILE]
     if discards:
         context.close()
-        damage_repair.apply(context.tables, runner.materializer, discards)
+        damaged_files.apply(context.tables, runner.materializer, discards)
     if files:
         head = runner.head()
         if not accept_loss and all(peer.snapshot is None for peer in runner.exchange.peers(head)):

@@ -1,7 +1,7 @@
 """Make a local lake with damaged files readable again, by setting aside the commits that depend on them.
 
 The ledger and the tables that rounds write return to the last round that is intact in all of them. A user table keeps its
-versions: it loses only the damaged commits and files. `maintenance.damage_repair` decides whether that loses data.
+versions: it loses only the damaged commits and files. `maintenance.repair.damaged_files` decides whether that loses data.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake, context
 from pfspark.lake.edits import validate_edit
-from pfspark.lake.import_history import stable_names
+from pfspark.lake.importing.mail_history import stable_names
 from pfspark.model.constants import MAX_FOLDER_DEPTH, PARENT
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.folder_refs import all_paths

@@ -23,7 +23,7 @@ from pfspark import cli
 from pfspark.config.escaping import UNSAFE_CHARACTERS
 from pfspark.errors import RefusedError, ScenarioError, UsageError
 from pfspark.lake import Lake
-from pfspark.lake.planning import Plan
+from pfspark.lake.configuration.planning import Plan
 from tests.support.output_validation import assert_declared
 
 START = "2026-01-05T00:00:00Z"

@@ -11,7 +11,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from pfspark import Lake
-from pfspark.lake import imports
+from pfspark.lake.importing import mail as imports
 from pfspark.mail import Kind, Source, files, mbox, rows, split_mbox, write_eml, write_mbox
 from tests.mail.test_identity import GOLDEN, ITEMS, msg_files
 

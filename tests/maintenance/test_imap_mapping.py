@@ -15,7 +15,8 @@ import pytest
 from pfspark.errors import DamageError, LakeError, RefusedError
 from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs
-from pfspark.maintenance import mapping_repair, mapping_rows
+from pfspark.maintenance import mapping_rows
+from pfspark.maintenance.repair import imap_mapping
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.spark.checkpoint import CHECKPOINTS
 from pfspark.spark.conversion import rows_of
@@ -306,9 +307,9 @@ def test_catalog_table_without_its_log_is_dropped(spark):
     table_creation.create(tables, IMAP_MAPPING, timedelta(days=1))
     location = spark.sql(f"DESCRIBE DETAIL {tables.name(IMAP_MAPPING)}").first()["location"].removeprefix("file:")
     shutil.rmtree(Path(location) / LOG)
-    remedies = mapping_repair.plan(tables, CHECKPOINTS)
+    remedies = imap_mapping.plan(tables, CHECKPOINTS)
     assert [each.what for each in remedies] == ["discard mapping"]
-    mapping_repair.apply(tables, CHECKPOINTS, remedies)
+    imap_mapping.apply(tables, CHECKPOINTS, remedies)
     assert tables.list_tables(IMAP_MAPPING) == []
 
 

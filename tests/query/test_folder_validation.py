@@ -20,7 +20,7 @@ from pfspark.config.files import organization
 from pfspark.config.policy import load_profile
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError
-from pfspark.lake import planning
+from pfspark.lake.configuration import planning
 from pfspark.model.constants import DELETED, HIERARCHY, MAX_FOLDER_DEPTH, NAME, PARENT, ROOT, Action, Listing, Reason
 from pfspark.query.store_view import StoreView
 from pfspark.replication import pipeline

@@ -91,8 +91,8 @@ def init(
 def _init_from(file: str, lake: str | None, org: str | None, *, host: str | None, rejoin: bool, json: bool) -> None:
     from pfspark.config.files import organization, values
     from pfspark.config.files.documents import organization_document
-    from pfspark.lake import host_planning
-    from pfspark.lake.planning import validate_new
+    from pfspark.lake.configuration import host_planning
+    from pfspark.lake.configuration.planning import validate_new
 
     document, source = organization_document(file)
     declared = organization.read(document, source, {})
@@ -107,7 +107,7 @@ def _init_from(file: str, lake: str | None, org: str | None, *, host: str | None
     hosting = host_planning.plan(declared, None, {}, where=location, directory=directory, host=host, rejoin=rejoin)
     validate_new(declared, name, hosting)  # validate before creating anything
     with progress.activity("creating the lake"), _open_or_create(where) as opened:
-        from pfspark.lake.organizations import plan_declaration
+        from pfspark.lake.configuration.organizations import plan_declaration
 
         _expect_new(opened, name)
         plan = plan_declaration(opened._context, document, label=source, org=name, host=host, rejoin=rejoin)
@@ -143,7 +143,7 @@ def add_store(
     """Add a store. It joins replication in the next round."""
     settings = _store_settings(version, preferred, interval, size_limit, schedule)
     with options.open_lake(lake) as opened:
-        from pfspark.lake.organizations import unlinked_sites
+        from pfspark.lake.configuration.organizations import unlinked_sites
 
         if name in _store_names(opened, org):
             raise UsageError(f"Store {name!r} already exists. Use `pfspark store set` to update it.")
@@ -160,7 +160,7 @@ def set_store(
     """Update a store. Omitted settings keep their values."""
     settings = _store_settings(version, preferred, interval, size_limit, schedule)
     with options.open_lake(lake) as opened:
-        from pfspark.lake.organizations import retirement_blocker
+        from pfspark.lake.configuration.organizations import retirement_blocker
 
         stores = _store_names(opened, org)
         if name not in stores:
@@ -205,7 +205,7 @@ def remove_link(
 ) -> None:
     """Remove a link, restoring the default cost of 1 and no delay."""
     with options.open_lake(lake) as opened:
-        from pfspark.lake.directory import remove_link
+        from pfspark.lake.configuration.directory import remove_link
 
         remove_link(opened._context, one, other, org=org, both=not one_way)
 

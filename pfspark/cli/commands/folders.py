@@ -148,7 +148,7 @@ def show(
     """Show a folder's replica list and properties at each store."""
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
-        from pfspark.lake.organizations import folder_records
+        from pfspark.lake.configuration.organizations import folder_records
 
         multi_org = options.selects_several_orgs(opened, org)
         records = folder_records(opened._context, path, store=store, as_of=when, org=org)

@@ -15,7 +15,7 @@ from pfspark.model.constants import PlanAction
 
 if TYPE_CHECKING:
     from pfspark.lake import Lake
-    from pfspark.lake.planning import Plan
+    from pfspark.lake.configuration.planning import Plan
 
 PANEL = "Organizations"
 
@@ -43,7 +43,7 @@ def apply(
         file
     )  # A pipe can be read only once, and a bad file should fail before the lake opens.
     with options.open_lake(lake, "planning") as opened:
-        from pfspark.lake.organizations import plan_declaration
+        from pfspark.lake.configuration.organizations import plan_declaration
 
         plan = plan_declaration(opened._context, document, label=source, store=store, prune=prune, org=org, at=at, host=host)
         apply_plan(opened, plan, json=json, dry_run=dry_run)
@@ -51,7 +51,7 @@ def apply(
 
 def apply_plan(lake: Lake, plan: Plan, *, json: bool, dry_run: bool = False) -> None:
     """Print a plan, then apply it unless `dry_run` is set."""
-    from pfspark.lake.organizations import commit_plan
+    from pfspark.lake.configuration.organizations import commit_plan
 
     records = (record for record in plan.lines() if json or record["what"] != PlanAction.SAME)
     screen.print_records(records, json=json)
@@ -96,7 +96,7 @@ def show(
 
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
-        from pfspark.lake.organizations import declaration_record, export_declaration
+        from pfspark.lake.configuration.organizations import declaration_record, export_declaration
 
         if json:
             screen.print_json(declaration_record(opened._context, store=store, as_of=when, org=org))
@@ -126,7 +126,7 @@ def set_options(
     if not overrides and profile is None:
         raise UsageError("Nothing to set. Specify NAME=VALUE or --profile. Run `pfspark org show` to list the options.")
     with options.open_lake(lake) as opened:
-        from pfspark.lake.organizations import update_options
+        from pfspark.lake.configuration.organizations import update_options
 
         update_options(opened._context, overrides, profile, org=org)
 
@@ -135,7 +135,7 @@ def set_options(
 def suspend(lake: options.LakeName = None, org: options.Org = None) -> None:
     """Suspend content replication. Hierarchy replication continues."""
     with options.open_lake(lake) as opened:
-        from pfspark.lake.directory import set_suspended
+        from pfspark.lake.configuration.directory import set_suspended
 
         set_suspended(opened._context, org)
 
@@ -144,6 +144,6 @@ def suspend(lake: options.LakeName = None, org: options.Org = None) -> None:
 def resume(lake: options.LakeName = None, org: options.Org = None) -> None:
     """Resume content replication."""
     with options.open_lake(lake) as opened:
-        from pfspark.lake.directory import set_suspended
+        from pfspark.lake.configuration.directory import set_suspended
 
         set_suspended(opened._context, org, False)

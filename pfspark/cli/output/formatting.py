@@ -339,7 +339,7 @@ def _diff(record: JsonRecord) -> Sequence[Part]:
 
 
 def _store(record: JsonRecord) -> Sequence[Part]:
-    from pfspark.lake.planning import format_store
+    from pfspark.lake.configuration.planning import format_store
 
     marks = [flag for flag in ("preferred", "retired") if record[flag]] + [f"host {record['host']}"] * bool(record["host"])
     settings = format_store(record)

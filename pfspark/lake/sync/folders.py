@@ -12,7 +12,7 @@ from pfspark.imap.names import Path
 from pfspark.lake.copying import edit_row
 from pfspark.lake.edits import check_edit
 from pfspark.lake.folders import ensure_folders
-from pfspark.lake.import_history import stable_names
+from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.sync.session import Session
 from pfspark.model.constants import NAME, PARENT, Action
 from pfspark.model.paths import unescape_name

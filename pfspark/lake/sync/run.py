@@ -12,7 +12,7 @@ from pfspark.imap.connection import connect
 from pfspark.imap.endpoint import Endpoint, Secret, tls_context
 from pfspark.lake.context import LakeContext
 from pfspark.lake.edits import start_batch
-from pfspark.lake.import_history import stable_names
+from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.submission.bulk import writable_org
 from pfspark.lake.sync.contents import read_copies
 from pfspark.lake.sync.deletions import Deletions

@@ -19,11 +19,12 @@ from pfspark.config.files.documents import Document, organization_document
 from pfspark.config.policy import DEFAULT_ORG, differences, differences_text, expand_groups, load_profile, override
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake import host_planning, name_warnings, planning
+from pfspark.lake import name_warnings
+from pfspark.lake.configuration import host_planning, planning
+from pfspark.lake.configuration.directory import links_of
+from pfspark.lake.configuration.planning import OrganizationState, Plan
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.directory import links_of
 from pfspark.lake.hosts import check_hierarchy_is_current, check_peers
-from pfspark.lake.planning import OrganizationState, Plan
 from pfspark.lake.record_queries import query_records
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, Action, ReplicaStatus

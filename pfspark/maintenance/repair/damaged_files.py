@@ -16,7 +16,7 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.errors import LakeError, RefusedError
-from pfspark.maintenance.remedy import Remedy, repair_command
+from pfspark.maintenance.repair.remedy import Remedy, repair_command
 from pfspark.maintenance.restore import RestorePlan
 from pfspark.model.constants import HIERARCHY, MAX_TIME, Action, Outcome
 from pfspark.model.keys import EDIT_KEY, ORIGIN_KEY, STORE_KEY

@@ -20,7 +20,7 @@ from pfspark.errors import MailError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
-from pfspark.lake.import_history import earlier_keys, stable_names
+from pfspark.lake.importing.mail_history import earlier_keys, stable_names
 from pfspark.model.constants import Action
 from pfspark.model.paths import escape_name, slash_path
 
@@ -163,7 +163,7 @@ def _import_locally(context: LakeContext, org: str, request: Request, posting: m
 def _import_with_spark(
     context: LakeContext, org: str, request: Request, posting: mail.Import | None, progress: Progress
 ) -> Counts:
-    from pfspark.lake.import_with_spark import import_messages
+    from pfspark.lake.importing.mail_on_executors import import_messages
 
     return import_messages(context, org, request, posting, progress)
 

@@ -10,8 +10,8 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import DamageError
 from pfspark.maintenance import mapping_rows
-from pfspark.maintenance.damage_repair import RESTORE_FILES
-from pfspark.maintenance.remedy import Remedy, repair_command
+from pfspark.maintenance.repair.damaged_files import RESTORE_FILES
+from pfspark.maintenance.repair.remedy import Remedy, repair_command
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.model.units import counted
 from pfspark.spark.checkpoint import Materializer

@@ -2,7 +2,7 @@
 
 A plan contains only the first kind of repair that is needed, in this order: undo changes by external writers and replace damaged
 bodies; rebuild state tables from the history; start new incarnations of the stores whose replication state is wrong. A host also
-fetches missing bodies from its peers. Damaged files come before anything else: see `damage_repair` and `hosts.content_files`.
+fetches missing bodies from its peers. Damaged files come before anything else: see `damaged_files` and `hosts.content_files`.
 The repairs of the IMAP mapping depend on no others, and are added to any plan.
 """
 
@@ -20,7 +20,6 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.errors import DamageError, LakeError
-from pfspark.maintenance import damage_repair, mapping_repair
 from pfspark.maintenance.audit import summaries
 from pfspark.maintenance.audit_invariants import (
     BODIES_PRESENT,
@@ -35,7 +34,8 @@ from pfspark.maintenance.hosts import content_files
 from pfspark.maintenance.hosts.bodies import fetch
 from pfspark.maintenance.hosts.copies import PeerSource
 from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tables
-from pfspark.maintenance.remedy import Remedy, repair_command
+from pfspark.maintenance.repair import damaged_files, imap_mapping
+from pfspark.maintenance.repair.remedy import Remedy, repair_command
 from pfspark.maintenance.retention import hashes_except
 from pfspark.maintenance.state_comparison import disagreements
 from pfspark.model.keys import STORE_KEY
@@ -85,7 +85,7 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
         or [*_new_incarnations(inputs)]
     )
     # A body that no peer has would otherwise block the later kinds of repair forever.
-    return [*remedies, *_missing_bodies(inputs), *mapping_repair.plan(tables, materializer)]
+    return [*remedies, *_missing_bodies(inputs), *imap_mapping.plan(tables, materializer)]
 
 
 def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Remedy]:
@@ -94,8 +94,8 @@ def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Reme
         tables.check_ledger_rollback()
     remedies: list[Remedy] = []
     try:
-        remedies += damage_repair.plan(tables) or _damaged_files(AuditInputs(tables.snapshot(), materializer))
-        remedies += mapping_repair.plan(tables, materializer)
+        remedies += damaged_files.plan(tables) or _damaged_files(AuditInputs(tables.snapshot(), materializer))
+        remedies += imap_mapping.plan(tables, materializer)
     except (LakeError, *SPARK_ERRORS) as error:
         logger.warning("No %srepair can be planned: %s", "further " if remedies else "", short_cause(error))
     return remedies
@@ -243,7 +243,7 @@ def refill_content(head: Head, read_peers: PeerSource) -> None:
     needed = evaluator.run(_absent_hashes(*needed_bodies(head, datetime.now(UTC)), content=content_of(snapshot).node))
     if needed.is_empty:
         return
-    unused = damage_repair.read_files(tables, "content", file_repair.unused_files(tables.local_dir / "content"))
+    unused = damaged_files.read_files(tables, "content", file_repair.unused_files(tables.local_dir / "content"))
     if not (intact := evaluator.run(_intact_bodies(unused.node, hashes=needed.node))).is_empty:
         tables.append("content", evaluator.frame(intact) if intact.rows is None else intact.rows)
     fetch(evaluator, snapshot, evaluator.run(hashes_except(needed.node, others=(intact.node,))), read_peers())

@@ -55,7 +55,7 @@ class Documents:
             UsageError: If the organization, store or folder is unknown, or the driver or executors cannot read the directory.
             RefusedError: If the store is retired or has no replica of a folder that has files. Nothing is imported.
         """
-        from pfspark.lake.document_import import DocumentImport  # Other commands need not load the mail modules.
+        from pfspark.lake.importing.document_steps import DocumentImport  # Other commands need not load the mail modules.
 
         context = self._context
         tree = Tree(directory, lake=context.tables.local_dir)

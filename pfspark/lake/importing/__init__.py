@@ -1,0 +1,1 @@
+"""Import mail and directory trees of documents into a lake."""
