@@ -22,7 +22,7 @@ from pfspark.model.units import did_you_mean
 TOPICS = (
     "concepts", "tutorial", "python-api", "dataframes", "import-export", "outlook", "outlook-items", "mail-export", "search",
     "documents", "imap", "troubleshooting", "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
-    "operations", "backups", "performance", "architecture",
+    "operations", "backups", "performance", "architecture", "testing",
 )  # fmt: skip
 """The pages in `pfspark/docs`, in reading order."""
 TOPIC_LIST = f"Manual topics: {', '.join(TOPICS)}."
