@@ -204,7 +204,7 @@ def test_within_and_without_partition_rows(computed: dict[str, list[Any]], name:
 
 # --- vectors ----------------------------------------------------------------------------------------------------------
 
-UUID = "u3E11FA47-71CA-11E1-9E33-C80AA9429562"  # labels start with a store name; V25-V27 use the bare UUID
+UUID = "u3E11FA47-71CA-11E1-9E33-C80AA9429562"  # labels start with a store name; MySQL's examples use the bare UUID
 VECTORS = [  # operation, left set, right set, expected result
     ("union", "A:1-17", "A:14-21", "A:1-21"),  # merging vectors of gromox t_id1-t_id7
     ("union", "A:14-21", "A:1-17", "A:1-21"),
@@ -217,10 +217,10 @@ VECTORS = [  # operation, left set, right set, expected result
     ("subtract", "A:66589-66596", "A:66589", "A:66590-66596"),  # 0x1041D-24: its first, its last, then 20 and 21
     ("subtract", "A:66590-66596", "A:66596", "A:66590-66595"),
     ("subtract", "A:66590-66595", "A:66592:66593", "A:66590-66591:66594-66595"),
-    ("subtract", f"{UUID}:21-57", f"{UUID}:21", f"{UUID}:22-57"),  # V26
+    ("subtract", f"{UUID}:21-57", f"{UUID}:21", f"{UUID}:22-57"),
     ("subtract", f"{UUID}:21-57", f"{UUID}:20-25", f"{UUID}:26-57"),
     ("subtract", f"{UUID}:21-57", f"{UUID}:23-24", f"{UUID}:21-22:25-57"),
-    ("union", "A:1-11", "A:17", "A:1-11:17"),  # V27: {[1,12),[17,18)}
+    ("union", "A:1-11", "A:17", "A:1-11:17"),  # in PostgreSQL: {[1,12),[17,18)}
     ("subtract", "PFS1:1-17,PFS2:1-28", "PFS1:1-11:17,PFS2:1-20,PFS3:1-31", "PFS1:12-16,PFS2:21-28"),  # R95
     ("subtract", "A:1-3,B:5", "A:1-3,B:5", ""),
     ("intersect", "A:1-3,B:5", "B:1-4,C:5", ""),
@@ -258,7 +258,7 @@ def test_vectors(vector_results: dict[int, str], index: int) -> None:
 
 
 def test_subsets(spark: SparkSession) -> None:
-    """V25: 23 and 23-25 are within 21-57, and 20-25 is not. An empty inner set has no row."""
+    """23 and 23-25 are within 21-57, and 20-25 is not. An empty inner set has no row."""
     pairs = [
         (0, "A:21-57", "A:23"),
         (1, "A:21-57", "A:23-25"),

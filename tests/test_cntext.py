@@ -107,9 +107,9 @@ def test_any_text_is_a_set_or_a_cnset_error(text: str) -> None:
         ("PFS1:11-19:71-79:41-49", "PFS1:11-19:41-49:71-79"),  # t_id6
         ("PFS1:11-19:71-79:41-49:20-40", "PFS1:11-49:71-79"),
         ("PFS1:11-19:71-79:41-49:20-40:50-70", "PFS1:11-79"),  # t_id7
-        ("PFS1:10-20:30-40", "PFS1:10-20:30-40"),  # V10: a set is never compacted over numbers it lacks
+        ("PFS1:10-20:30-40", "PFS1:10-20:30-40"),  # a set is never compacted over numbers it lacks
         ("PFS1:1-11, 17", "PFS1:1-11:17"),  # R38
-        ("FID1-123:PFS1:1-11, 17", "PFS1:1-11:17"),  # F97
+        ("FID1-123:PFS1:1-11, 17", "PFS1:1-11:17"),
         ("FID1-123:PFS1:211", "PFS1:211"),  # R32
         ("FID1-123:PFS1~2:211", "PFS1~2:211"),
         ("FID1-1A:PFS1:12-16, FID1-1A:PFS2:21-28", "PFS1:12-16,PFS2:21-28"),
@@ -131,19 +131,19 @@ def test_text_forms(text: str, canonical: str) -> None:
 
 
 def test_values_are_inclusive_ranges() -> None:
-    assert parse("PFS1:1-11:17") == {"PFS1": ((1, 11), (17, 17))}  # V27, inclusive in place of half-open
+    assert parse("PFS1:1-11:17") == {"PFS1": ((1, 11), (17, 17))}  # ranges are inclusive, not half-open
 
 
 @pytest.mark.parametrize(
     ("operation", "a", "b", "result"),
     [
-        ("contains", "A:21-57", "A:23", "true"),  # V25
+        ("contains", "A:21-57", "A:23", "true"),
         ("contains", "A:21-57", "A:23-25", "true"),
         ("contains", "A:21-57", "A:20-25", "false"),
         ("contains", "A:21-57", "B:23", "false"),
         ("contains", "", "", "true"),
         ("contains", "", "A:1", "false"),
-        ("subtract", "A:21-57", "A:21", "A:22-57"),  # V26
+        ("subtract", "A:21-57", "A:21", "A:22-57"),
         ("subtract", "A:21-57", "A:20-25", "A:26-57"),
         ("subtract", "A:21-57", "A:23-24", "A:21-22:25-57"),
         ("subtract", "PFS1:1-17,PFS2:1-28", "PFS1:1-11:17,PFS2:1-20", "PFS1:12-16,PFS2:21-28"),  # R95
@@ -164,7 +164,7 @@ def test_set_operations(operation: str, a: str, b: str, result: str) -> None:
     ("text", "cnset"),
     [
         ("12-1B67,12-1B69", {"PFS1": ((0x1B67, 0x1B69),)}),
-        ("12-1B67,12-1B67 12-1B69,12-1B69", {"PFS1": ((0x1B67, 0x1B67), (0x1B69, 0x1B69))}),  # V40
+        ("12-1B67,12-1B67 12-1B69,12-1B69", {"PFS1": ((0x1B67, 0x1B67), (0x1B69, 0x1B69))}),
         ("6e-2F506,6E-2f506 1-1,1-1791E", {"PFS3": ((0x2F506, 0x2F506),), "PFS2~2": ((1, 0x1791E),)}),
         ("{0}", {}),
         ("  ", {}),

@@ -37,7 +37,7 @@ CHANGE_MESSAGE_TYPES = (
 
 
 class Flag(StrEnum):
-    """Message flags that qualify the type. Exchange logs do not show them (F62)."""
+    """Message flags that qualify the type. Exchange logs do not show them."""
 
     DELETE_PENDING = "delete_pending"
     """Marks a status request from a delete-pending replica, or the status that answers such a request."""
@@ -48,7 +48,7 @@ class Flag(StrEnum):
 
 
 class Entry(StrEnum):
-    """Entry types of the replication state table (R79-R81, F60)."""
+    """Entry types of the replication state table (R79-R81)."""
 
     APPLIED = "applied"
     EMPTY = "empty"
@@ -66,7 +66,7 @@ class BackfillStep(StrEnum):
 
 
 class ReplicaStatus(StrEnum):
-    """The lifecycle states of a replica (D1-D10)."""
+    """The lifecycle states of a replica."""
 
     ACTIVE = "active"
     DELETE_PENDING = "delete pending"
@@ -75,7 +75,7 @@ class ReplicaStatus(StrEnum):
 
 
 LIVE = (ReplicaStatus.ACTIVE, ReplicaStatus.DELETE_PENDING)
-"""The statuses in which a replica takes part in replication. From `delete now` on, it is inactive (D8)."""
+"""The statuses in which a replica takes part in replication. From `delete now` on, it is inactive."""
 
 
 class Listing(StrEnum):
@@ -83,11 +83,11 @@ class Listing(StrEnum):
 
     LISTED = "listed"
     REMOVED = "removed"
-    """Removed from the list. Other stores record the replica as delete pending (D4)."""
+    """Removed from the list. Other stores record the replica as delete pending."""
     LEAVING = "leaving"
     """Removed. The replica writes this itself when a whole-object merge has undone its removal. Lists show `removed`."""
     GONE = "gone"
-    """The removed replica has reported that it no longer holds any content (D9)."""
+    """The removed replica has reported that it no longer holds any content."""
 
 
 class Action(StrEnum):
@@ -273,9 +273,9 @@ class TaskKind(StrEnum):
     REPEAT = "repeat"
     """Status is repeated while a peer is reported to lack changes that this replica has."""
     EXPIRE = "expire"
-    """Items may exceed their age limit by the next nightly maintenance (F56-F58)."""
+    """Items may exceed their age limit by the next nightly maintenance."""
     ERASE = "erase"
-    """The replica is erased in the next nightly maintenance (D8)."""
+    """The replica is erased in the next nightly maintenance."""
     NEWS = "news"
     """The organization's policy, stores or links have changed."""
 
@@ -306,7 +306,7 @@ PARENT = "parent"
 REPLICA_PREFIX = "replica:"
 """The folder properties that the rules read. A replica list has one property per store, named with `REPLICA_PREFIX`."""
 PRIORITIES = ("not urgent", "normal", "urgent")
-"""The transport priorities of replication messages, set per folder. The default is normal (F48)."""
+"""The transport priorities of replication messages, set per folder. The default is normal."""
 REINGESTED_PREFIX = "again:"
 """The ID prefix of an edit that a restore submits again (`losses.new_ids`)."""
 WHOLE_OBJECT = "*"

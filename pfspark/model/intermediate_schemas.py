@@ -33,8 +33,8 @@ sender | string | label of the sender's replica
 about | string | label of the replica that the row describes
 label | string | label of the replica that assigns the change number
 entry | string | applied, empty, reported or sent, as in state
-relayed | boolean | whether the range was reported by a third store (C3)
-life | bigint | incarnation of the replica; starts at 1 and increases after an erasure or restore (F8)
+relayed | boolean | whether the range was reported by a third store
+life | bigint | incarnation of the replica; starts at 1 and increases after an erasure or restore
 standing | string | {one_of(ReplicaStatus)}
 now | timestamp | current time on the organization's clock
 at | timestamp | time of the round on the organization's clock; for an edit or message, its creation time
@@ -57,10 +57,10 @@ all_properties | array<{PROPERTY}> | all properties of the folder after the edit
 size | bigint | body size in bytes
 hash | string | SHA-256 of the body
 made_at | timestamp | time of the modification
-predecessors | array<{PREDECESSOR}> | predecessor change list: the highest preceding change number for each origin (F12)
+predecessors | array<{PREDECESSOR}> | predecessor change list: the highest preceding change number for each origin
 current_name | string | current name of the item
 deleted | boolean | whether the visible version is a deletion
-dominated | boolean | whether the store holds a version derived from this one (F27)
+dominated | boolean | whether the store holds a version derived from this one
 version | string | change number with its origin, such as PFS2:21
 losers | array<string> | other versions that no later change supersedes
 conflict | boolean | whether there are losing versions
@@ -76,13 +76,13 @@ carries | array<{RANGE}> | change numbers included in the message
 asks | array<{RANGE}> | change numbers requested by the message
 status | array<{STATUS_RANGE}> | the sender's CNSet and the peer state reported to the sender
 responders | array<string> | stores that must respond; empty for all
-flags | array<string> | message flags (F62)
+flags | array<string> | message flags
 bytes | bigint | size in bytes
 recipients | array<{RECIPIENT}> | each recipient and its delivery time
 peers | array<string> | recipient stores
 folder_id | string | ID of the folder at the time of the edit
 delays | map<string,bigint> | message delay in seconds, for each store that has one
-priority | string | {", ".join(PRIORITIES)} (F48)
+priority | string | {", ".join(PRIORITIES)}
 outcome | string | {one_of(Outcome)}
 counts | {CHANGE_COUNTS} | for a message with changes, how many it included and how many were new to the recipient
 requester | string | requesting store; null for updates sent to all peers
@@ -97,7 +97,7 @@ in_array | bigint | 1 if the range is in the backfill array
 heard | timestamp | when the gap was detected; for a peer, the time of its last message
 attempt | bigint | number of backfill requests so far
 asked | timestamp | time of the last request for the range, or to the peer; null if none
-suspended | boolean | whether content replication is suspended (F69)
+suspended | boolean | whether content replication is suspended
 due | timestamp | due time; null if nothing is scheduled
 since | timestamp | when the timer started
 send_now | boolean | whether the message is sent in this round

@@ -48,7 +48,7 @@ org | string | organization name
 profile | string | exchange_2000, exchange_2003, exchange_2007 or modern
 options | string | options that differ from the profile, as JSON
 start | timestamp | time from which replication cycles are counted
-suspended | boolean | whether content replication is suspended for the whole organization (F69)
+suspended | boolean | whether content replication is suspended for the whole organization
 at | timestamp | time of the configuration change
 host | string | name of this lake among the organization's hosts; null if the organization runs in one lake
 hosts | string | location of each host's lake, as JSON; null if the organization runs in one lake
@@ -138,7 +138,7 @@ object | string | ID of the changed item or folder, which is the change number t
 action | string | {one_of(Action)}
 name | string | name of the item
 properties | array<{PROPERTY}> | all properties (R27, R28), each with the stamp of the change that set it
-predecessors | array<{PREDECESSOR}> | predecessor change list: the highest preceding change number for each origin (F12)
+predecessors | array<{PREDECESSOR}> | predecessor change list: the highest preceding change number for each origin
 size | bigint | size in bytes of the body or, for a hierarchy change, of the properties
 hash | string | SHA-256 of the body
 made_at | timestamp | time of the user's edit; for a hierarchy change, the time in its stamp
@@ -162,9 +162,9 @@ asks | array<{RANGE}> | change numbers requested by the message
 status | array<{STATUS_RANGE}> | the sender's CNSet and the peer state reported to the sender (R48)
 recipients | array<{RECIPIENT}> | each recipient, its delivery time and, if the delivery is lost or refused in transit, the reason
 responders | array<string> | stores that must respond to a status request (R120)
-flags | array<string> | {one_of(Flag)} (F62)
+flags | array<string> | {one_of(Flag)}
 bytes | bigint | total size of the included bodies in bytes
-priority | string | {", ".join(PRIORITIES)}: as set on the folder (F48)
+priority | string | {", ".join(PRIORITIES)}: as set on the folder
 {_ROUND_COLUMNS.strip()}
 """),
         ),
@@ -200,7 +200,7 @@ about | string | label of the replica that the range describes; the store's own 
 origin | string | label of the replica that assigned the change numbers
 cn_min | bigint | first change number in the range
 cn_max | bigint | last change number in the range, inclusive
-relayed | boolean | whether the range was reported by a third store (C3)
+relayed | boolean | whether the range was reported by a third store
 {_ROUND_COLUMNS.strip()}
 """),
         ),
@@ -212,7 +212,7 @@ relayed | boolean | whether the range was reported by a third store (C3)
 org | string | organization name
 store | string | store name
 folder | string | folder ID
-life | bigint | incarnation of the replica; starts at 1 and increases after an erasure or restore (F8)
+life | bigint | incarnation of the replica; starts at 1 and increases after an erasure or restore
 standing | string | replica status: {one_of(ReplicaStatus)}
 {_ROUND_COLUMNS.strip()}
 """),

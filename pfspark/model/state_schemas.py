@@ -16,27 +16,27 @@ _VIEWS = by_name(
 org | string | organization name
 now | timestamp | current time on the organization's clock
 start | timestamp | time from which replication cycles are counted
-suspended | boolean | whether content replication is suspended (F69)
-night | boolean | whether this is the first round at or after a nightly maintenance time (F56)
+suspended | boolean | whether content replication is suspended
+night | boolean | whether this is the first round at or after a nightly maintenance time
 interval_s | bigint | replication interval in seconds
 size_limit | bigint | message size limit in bytes (R53)
-folders_per_hierarchy_message | bigint | maximum number of folders per message; null to limit only the size (F53)
-relay_status | boolean | whether status includes the state reported by peers (C3)
+folders_per_hierarchy_message | bigint | maximum number of folders per message; null to limit only the size
+relay_status | boolean | whether status includes the state reported by peers
 hierarchy_merge | string | object or property
 source_keys | array<string> | sort keys of backfill sources in order (R98-R102, R108-R113)
 full_match_first | boolean | whether a source with all missing changes outranks the sort order (R114-R118)
 backfill_local_s | array<bigint> | timeouts of the first request, first retry and later retries (R91)
 backfill_remote_s | array<bigint> | the same timeouts if no store in the site has the changes
-delete_pending_timeout_s | bigint | timeout of the first request if a delete-pending replica has the changes (D6)
-answer_when | string | has_more or always (C4)
+delete_pending_timeout_s | bigint | timeout of the first request if a delete-pending replica has the changes
+answer_when | string | has_more or always
 responders_list_change | string | all, three_and_oldest or three (R120, R130)
 responders_restore | string | the same, after a restore or at start-up (R132)
 status_after_s | bigint | seconds from the last change to the unsolicited status (R136)
 status_clock_s | array<bigint> | seconds of the day at which unsolicited status may be sent; empty for any time (R137)
 status_again_s | array<bigint> | first and longest interval between status repeats; empty to disable them
-removal_rule | string | one_holds_all or union_holds_all (C5)
-maintenance_s | bigint | second of the day of the nightly maintenance (F56)
-age_limit_s | bigint | seconds after which items expire if the folder sets no limit; null for never (F57)
+removal_rule | string | one_holds_all or union_holds_all
+maintenance_s | bigint | second of the day of the nightly maintenance
+age_limit_s | bigint | seconds after which items expire if the folder sets no limit; null for never
 """),
             "runner",
         ),

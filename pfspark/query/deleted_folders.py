@@ -45,7 +45,7 @@ def with_bodies(versions: DataFrame, *, content: DataFrame) -> DataFrame:
 def versions_to_copy(versions: DataFrame, *, winners_only: bool) -> DataFrame:
     """Select the item versions to copy, and number them (`position`) in order of item and change number.
 
-    Versions that lost a conflict are included unless `winners_only` is set, as when the last writer wins (F29).
+    Versions that lost a conflict are included unless `winners_only` is set, as when the last writer wins.
     """
     kept = items.winning_versions(versions) if winners_only else versions.where("not dominated")
     item = F.split("object", ":")

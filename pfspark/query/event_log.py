@@ -48,7 +48,7 @@ def replids(replicas: Iterable[Row], changes: Iterable[Row] = ()) -> dict[str, i
     """Assign each origin a REPLID, starting at 2, in order of first appearance.
 
     An origin first appears with a replica's incarnation or with one of its change numbers. Ties within a round are ordered by
-    label, so the table as of an earlier round is a prefix of any later one. All stores share one table, unlike real servers (F4).
+    label, so the table as of an earlier round is a prefix of any later one. All stores share one table, unlike real servers.
 
     Args:
         replicas: Rows with `store`, `life` and `round`.
@@ -70,8 +70,8 @@ def replids(replicas: Iterable[Row], changes: Iterable[Row] = ()) -> dict[str, i
 def event(row: Row, changes: Sequence[Row], names: FolderNames) -> Event:
     """Convert a row from `source.read_events` to an event, given the changes that its message carries.
 
-    A version that is superseded within the message is not listed (V38); concurrent item versions all are. Events for incoming
-    content list no items (V43).
+    A version that is superseded within the message is not listed; concurrent item versions all are. Events for incoming
+    content list no items.
     """
     at, store = _utc(row["at"]), row["store"]
     if row["message_id"] is None:
@@ -140,7 +140,7 @@ def _deletion_entries(rows: Iterable[Row]) -> tuple[DeletionEntry, ...]:
 
 
 def _precedence(row: Row) -> tuple[Any, ...]:
-    """Return a sort key by which a deletion wins, and otherwise the latest change (F31)."""
+    """Return a sort key by which a deletion wins, and otherwise the latest change."""
     return row["action"] == Action.DELETE_FOLDER, row["made_at"], _cn_key(row)
 
 

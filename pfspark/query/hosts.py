@@ -141,7 +141,7 @@ def unread_stores(state: ReplicationState, org: str) -> dict[str, str]:
 
 
 def kept_replicas(state: ReplicationState, org: str, peers: Sequence[Peer]) -> int:
-    """Count the released replicas that cannot be erased, because no readable host has a copy of all their changes (D8)."""
+    """Count the released replicas that cannot be erased, because no readable host has a copy of all their changes."""
     evaluator = state.evaluator
     released = evaluator.run(_released(state.restricted(organizations([org])).node("replicas")))
     if released.is_empty:

@@ -122,7 +122,7 @@ def visible_items(state: ReplicationState, only: DataFrame | None = None) -> Dat
 
 
 def last_writer_only(state: ReplicationState, defaults: Mapping[str, int]) -> DataFrame:
-    """Return the folders (org, store, folder) that report no conflicts, because the last writer wins (F30, Q23).
+    """Return the folders (org, store, folder) that report no conflicts, because the last writer wins.
 
     `defaults` has each organization's conflict method for the folders that set none.
     """

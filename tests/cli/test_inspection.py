@@ -38,7 +38,7 @@ def lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> str:
 
 @pytest.mark.exhaustive
 def test_event_log_of_replica_removal(run: Callable[..., str], lake: str) -> None:
-    """D1-D10 as logged by two servers. A lost message does not appear in the recipient's log."""
+    """A replica removal as logged by two servers. A lost message does not appear in the recipient's log."""
     records = run_json(run, "log", "events", "--lake", lake)
     assert [(record["at"][11:16], record["store"], record["event"], record["type"]) for record in records] == [
         ("20:00", "PFS1", 3020, "0x4"),

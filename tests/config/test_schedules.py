@@ -28,8 +28,8 @@ from pfspark.errors import UsageError
     [
         ("Always", ALWAYS),
         ("never", NEVER),
-        ("Sun.11:30 PM-Mon.1:30 AM", ((1410, 1530),)),  # F84
-        ("6.22:00-6.22:15", ((10_080 - 120, 10_080 - 105),)),  # F84
+        ("Sun.11:30 PM-Mon.1:30 AM", ((1410, 1530),)),
+        ("6.22:00-6.22:15", ((10_080 - 120, 10_080 - 105),)),
         ("Saturday.23:30-Sunday.01:30", ((0, 90), (WEEK - 30, WEEK))),
         ("Mon.8:07-Mon.9:14", ((1920, 1980),)),  # minutes round down
         ("Mon.8:00-Mon.9:00,Mon.9:00-Mon.10:00", ((1920, 2040),)),

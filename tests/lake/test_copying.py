@@ -1,4 +1,4 @@
-"""Conflict resolution (F34) and recovery of deleted folders under a new ID (R141, R149)."""
+"""Conflict resolution and recovery of deleted folders under a new ID (R141, R149)."""
 
 from __future__ import annotations
 

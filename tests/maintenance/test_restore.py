@@ -1,4 +1,4 @@
-"""Restoring a store: the new incarnation, backfilled changes, lost changes and resubmitted edits (R132, F8)."""
+"""Restoring a store: the new incarnation, backfilled changes, lost changes and resubmitted edits (R132)."""
 
 from __future__ import annotations
 

@@ -72,7 +72,7 @@ def build_events(messages: Any = (), receipts: Any = (), changes: Any = (), repl
 
 
 def test_hierarchy_lists_each_folder_once_with_its_last_change() -> None:
-    """As in V38, two changes of a folder give one entry. A deleted folder is listed with its deletion's change number."""
+    """As in Exchange, two changes of a folder give one entry. A deleted folder is listed with its deletion's change number."""
     parent = [{"name": "parent", "value": "PFS1:1"}]
     top = [{"name": "parent", "value": ""}, {"name": "name", "value": "x"}]
     in_hierarchy = {"folder": HIERARCHY}

@@ -334,7 +334,7 @@ def test_changing_the_merge_policy_rebuilds_the_trees(spark: SparkSession, tmp_p
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("reopened", [False, True])
 def test_configuration_changes_take_effect_in_a_quiet_organization(spark: SparkSession, tmp_path: Path, reopened: bool) -> None:
-    """A new age limit expires items (F58), and a store back from retirement requests status (R131), also after reopening."""
+    """A new age limit expires items, and a store back from retirement requests status (R131), also after reopening."""
     path = tmp_path / "lake"
     lake = Lake.create(path, spark)
     two_stores(lake)

@@ -1,4 +1,4 @@
-"""A store that was silently rolled back detects this from a peer's status, and starts a new incarnation (F8)."""
+"""A store that was silently rolled back detects this from a peer's status, and starts a new incarnation."""
 
 from __future__ import annotations
 

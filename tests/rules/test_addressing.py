@@ -105,7 +105,7 @@ def test_one_backfill_request_per_folder_and_source(spark: SparkSession) -> None
 
 @pytest.mark.rule("R69", "R70", "R130", "R135", "R136")
 def test_status_replies_and_requests_have_the_right_recipients(spark: SparkSession) -> None:
-    """Replies go to the requester and unsolicited status to all holders. A delete-pending request is flagged (F62)."""
+    """Replies go to the requester and unsolicited status to all holders. A delete-pending request is flagged."""
     answered = frame_of(spark, [(*ME, "B", ["acknowledge"])], f"{KEY}, peer string, flags array<string>")
     answers = addressing.status_replies(answered, peers(spark, F="C"))
     assert summarize(answers) == {

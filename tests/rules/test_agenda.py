@@ -1,4 +1,4 @@
-"""Tests of scheduled tasks: due times, cancellation and nightly maintenance (F56)."""
+"""Tests of scheduled tasks: due times, cancellation and nightly maintenance."""
 
 from __future__ import annotations
 

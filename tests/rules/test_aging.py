@@ -1,4 +1,4 @@
-"""Tests of age limits and item expiry (F56-F58)."""
+"""Tests of age limits and item expiry."""
 
 from __future__ import annotations
 

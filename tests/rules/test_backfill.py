@@ -69,7 +69,7 @@ def clock(spark: SparkSession, suspended: Mapping[str, bool] = NOT_SUSPENDED) ->
 
 @pytest.mark.rule("R88", "R89", "R90")
 def test_reported_ranges_that_are_not_held_become_gaps(spark: SparkSession) -> None:
-    """A new gap gets the current time. An existing one keeps its time, and stays when no peer reports it (Q10)."""
+    """A new gap gets the current time. An existing one keeps its time, and stays when no peer reports it."""
     ranges = [
         {"source_count": 1},
         {"source_count": 1, "applied": 1},
@@ -113,7 +113,7 @@ def gaps_and_empty(spark: SparkSession) -> tuple[Mapping[str, list[Row]], ...]:
 
 @pytest.mark.parametrize(("standing", "count"), EXPECTED_COUNTS.items())
 def test_only_live_replicas_track_gaps(gaps_and_empty: tuple[Mapping[str, list[Row]], ...], standing: str, count: int) -> None:
-    """The other replicas record no empty ranges either (D8)."""
+    """The other replicas record no empty ranges either."""
     assert [len(rows[standing]) for rows in gaps_and_empty] == [count, count]
 
 
@@ -196,7 +196,7 @@ def requested(spark: SparkSession) -> Mapping[str, list[Row]]:
 @pytest.mark.rule("R94")
 @pytest.mark.parametrize("case", DUE_CASES)
 def test_gap_is_requested_when_due(requested: Mapping[str, list[Row]], case: str) -> None:
-    """While content is suspended, only a delete-pending replica is asked (D7, F69)."""
+    """While content is suspended, only a delete-pending replica is asked."""
     *_, expected = DUE_CASES[case]
     assert bool(requested[case]) == expected
 
@@ -235,14 +235,14 @@ def next_due(spark: SparkSession) -> Mapping[str, list[Row]]:
 @pytest.mark.rule("R94")
 @pytest.mark.parametrize("case", NEXT)
 def test_requested_gap_is_next_due_at_its_retry_time(next_due: Mapping[str, list[Row]], case: str) -> None:
-    """Suspended content stays due. The hierarchy is never suspended (F69)."""
+    """Suspended content stays due. The hierarchy is never suspended."""
     [row] = next_due[case]
     assert row["due"] == (NOW + timedelta(seconds=NEXT[case][-1])).replace(tzinfo=None)
 
 
 @pytest.mark.rule("R67", "R68", "R96", "R129")
 def test_response_has_all_requested_content_that_is_held(spark: SparkSession) -> None:
-    """Each requester gets its own response, without the empty ranges (Q13)."""
+    """Each requester gets its own response, without the empty ranges."""
     range_type = "struct<origin:string,cn_min:bigint,cn_max:bigint>"
     rows = [("o", "PFS1", "F", "PFS2", [("A", 1, 10)]), ("o", "PFS1", "F", "PFS3", [("A", 8, 20), ("B", 1, 1)]),
              ("o", "PFS1", "F", "PFS4", [("B", 1, 9)])]  # fmt: skip

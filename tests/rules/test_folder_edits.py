@@ -130,7 +130,7 @@ Verdict = Reason | bool
 ON, OFF = True, False
 NO_FOLDER, GONE_FOLDER = Reason.UNKNOWN_FOLDER, Reason.FOLDER_DELETED
 CASES: dict[str, list[tuple[Edit, Verdict]]] = {
-    # replica lists (R14, Q26, R148)
+    # replica lists (R14, R148)
     "add a replica": [(update("A", P3="listed"), ON)],
     "remove own replica, then the last": [(update("A", P1="removed"), OFF), (update("A", P2="removed"), Reason.LAST_REPLICA)],
     "remove peer, then the last": [(update("A", P2="removed"), ON), (update("A", P1="removed"), Reason.LAST_REPLICA)],
@@ -355,7 +355,7 @@ def test_a_change_carries_all_properties_of_its_folder(spark: SparkSession) -> N
 
 
 def test_new_stamp_is_later_than_existing_stamps(spark: SparkSession) -> None:
-    """The last edit wins even if the clock moved back (F31). An automatic edit is stamped after its decision."""
+    """The last edit wins even if the clock moved back. An automatic edit is stamped after its decision."""
     ahead, decided = NOW + timedelta(days=1), NOW - timedelta(hours=2)
     held = tree(spark, ahead, A={"name": "Sales"})
     automatic = {"position": -5, "edit_id": "itself", "caused_at": decided, "properties": {"replica:P1": "gone"}}

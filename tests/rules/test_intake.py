@@ -128,7 +128,7 @@ def test_resubmission_without_a_new_incarnation_is_a_duplicate(spark: SparkSessi
 
 
 def test_null_properties_of_a_folder_edit_become_empty(spark: SparkSession) -> None:
-    """Null properties would make the replica list null and let the last replica be removed (Q26). A post keeps null."""
+    """Null properties would make the replica list null and let the last replica be removed. A post keeps null."""
     cases = {name: {"action": name, "properties": None} for name in ("set_folder", "delete_folder", "post")}
     explicit = {"said": {"action": "set_folder", "properties": {"description": "x"}}}
     found = {row["edit_id"]: row["properties"] for row in ingest(spark, edits(spark, cases | explicit)).collect()}

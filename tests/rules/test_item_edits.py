@@ -98,7 +98,7 @@ def test_blocks_are_numbered_like_one_sequence(
 
 @pytest.mark.rule("R32")
 def test_predecessors_include_held_versions_and_the_previous_edit(spark: SparkSession) -> None:
-    """A post has no predecessors, and a refused edit produces no change (F12)."""
+    """A post has no predecessors, and a refused edit produces no change."""
     held = [("B", 4), ("C", 2)]
     edits = validated(
         spark,
@@ -160,7 +160,7 @@ def validate_with_folder_edits(spark: SparkSession) -> DataFrame:
 
 @pytest.mark.rule("R22")
 def test_item_edit_is_validated_at_its_position(spark: SparkSession) -> None:
-    """Only the folder edits that precede an item edit affect it (D2). A new folder is referenced by its edit."""
+    """Only the folder edits that precede an item edit affect it. A new folder is referenced by its edit."""
     validated = validate_with_folder_edits(spark).collect()
     no_replica = Reason.NO_REPLICA_HERE
     assert {row["edit_id"]: (row["folder"], row["reason"]) for row in validated} == {

@@ -1,4 +1,4 @@
-"""Tests of item versions, conflict resolution and lineage (F12, F26-F32)."""
+"""Tests of item versions, conflict resolution and lineage."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests of releasing, announcing and erasing removed replicas (D1-D10)."""
+"""Tests of releasing, announcing and erasing removed replicas."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def released(spark: SparkSession) -> dict[str, bool]:
 @pytest.mark.rule("R139")
 @pytest.mark.parametrize("case", ANSWERED)
 def test_replica_is_released_when_its_content_is_safe(released: dict[str, bool], case: str) -> None:
-    """Depending on the policy, one peer or all replying peers together must hold everything (C5)."""
+    """Depending on the policy, one peer or all replying peers together must hold everything."""
     *_, expected = ANSWERED[case]
     assert released[case] == expected
 
@@ -125,7 +125,7 @@ def erased(spark: SparkSession) -> Mapping[str, list[Row]]:
 
 @pytest.mark.parametrize("case", ERASE_CASES)
 def test_last_copy_is_not_erased(erased: Mapping[str, list[Row]], case: str) -> None:
-    """An empty change needs no other copy (D8)."""
+    """An empty change needs no other copy."""
     held, expected = ERASE_CASES[case]
     assert [(row["store"], row["standing"]) for row in erased[case + OTHER_EMPTY]] == [("OVER", "erased")] * expected
     assert len(erased[case + A1_EMPTY]) == (expected or held.get("STAYS") == (2, 9))

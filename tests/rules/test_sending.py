@@ -129,7 +129,7 @@ def minutes(count: float) -> timedelta:
 
 @pytest.mark.rule("R4")
 def test_hierarchy_ignores_the_schedule(spark: SparkSession) -> None:
-    """Never and closed hours hold back only content (F44, F45). A malformed schedule is ignored."""
+    """Never and closed hours hold back only content. A malformed schedule is ignored."""
     expected = {NEVER: False, CLOSED: False, OPEN: True, None: True, "ten": True}
     found = cycles(spark, *(Case(store=schedule) for schedule in expected))
     assert [case[HIERARCHY][1] for case in found] == [True] * 5
@@ -158,7 +158,7 @@ def test_changes_are_sent_in_the_first_cycle_after_ingestion(spark: SparkSession
 
 @pytest.mark.rule("R43")
 def test_content_is_sent_in_the_first_cycle_with_an_open_schedule(spark: SparkSession) -> None:
-    """The folder's schedule overrides the store's, and Never sends nothing (F42, F43, Q21; F69, Q22)."""
+    """The folder's schedule overrides the store's, and Never sends nothing."""
     week = 7 * 24 * 60
     due = {
         Case(store=CLOSED): 8 * 60,
@@ -182,7 +182,7 @@ def test_content_is_sent_in_the_first_cycle_with_an_open_schedule(spark: SparkSe
 
 @pytest.mark.rule("R43")
 def test_delete_pending_replica_ignores_schedule_and_suspension(spark: SparkSession) -> None:
-    """Suspension holds back the content of other replicas, but not the hierarchy (D7)."""
+    """Suspension holds back the content of other replicas, but not the hierarchy."""
     expected = {
         Case(PENDING, folder=NEVER): True,
         Case(PENDING, folder=CLOSED): True,
@@ -256,7 +256,7 @@ def test_only_own_numbers_count_as_returned(spark: SparkSession) -> None:
 
 
 def test_unsent_ranges_are_hidden_unless_delete_pending(spark: SparkSession) -> None:
-    """Ranges that are sent in this round are no longer hidden, but were not advertised before it (F60, D7)."""
+    """Ranges that are sent in this round are no longer hidden, but were not advertised before it."""
     pending = ranges(spark, *((store, SALES, store, 1, 2) for store in ("P1", "P2", "P3")))
     statuses = replicas(spark, P1=ACTIVE, P2=ACTIVE, P3=PENDING)
     deferred = ranges(spark, ("P1", SALES, "P1", 1, 2), ("P3", SALES, "P3", 1, 2)).select("org", "store", "folder")

@@ -71,7 +71,7 @@ def ranges(rows: DataFrame, *columns: str) -> set[tuple[object, ...]]:
 
 @pytest.mark.rule("R48", "R75", "R77", "R83", "R106", "R145")
 def test_store_records_new_reports_about_peers(spark: SparkSession) -> None:
-    """A range is relayed unless its holder reports it too (C3). Own and outdated reports are ignored (Q12)."""
+    """A range is relayed unless its holder reports it too. Own and outdated reports are ignored."""
     reported = "reported"
     accepted, statuses = make_messages(
         spark,
@@ -126,7 +126,7 @@ def expand(found: set[tuple[Any, ...]]) -> dict[tuple[object, ...], set[int]]:
 
 
 def test_unknown_own_numbers_start_a_new_incarnation(spark: SparkSession) -> None:
-    """Only a live replica's current incarnation is checked, and only against its highest applied number (F8)."""
+    """Only a live replica's current incarnation is checked, and only against its highest applied number."""
     reports = {"BEHIND": ("ME~2", 6, 7), "HELD": ("ME~2", 1, 5), "OLDER": ("ME", 1, 99), "OTHER": ("B", 1, 99),
              "NOTHING": ("ME~2", 1, 1), "GOING": ("ME~2", 9, 9), "LEAVING": ("ME~2", 9, 9)}  # fmt: skip
     rows: list[Any] = [("o", name, "ME", "B", name, "B", [], []) for name in reports]
@@ -195,7 +195,7 @@ def test_gained_ranges_are_merged_per_replica(spark: SparkSession) -> None:
 
 
 def test_unsent_ranges_are_not_advertised(spark: SparkSession) -> None:
-    """Without hidden ranges, the whole applied set is advertised (F60)."""
+    """Without hidden ranges, the whole applied set is advertised."""
     applied = frame_of(spark, [(*ME, "ME", 1, 9), (*ME, "A", 1, 9), ("o", "ME", "G", "ME", 1, 9)], RANGES)
     found = state.advertised(applied, unadvertised=frame_of(spark, [(*ME, "ME", 6, 9)], RANGES))
     assert ranges(found, "folder", "origin") == {("F", "ME", 1, 5), ("F", "A", 1, 9), ("G", "ME", 1, 9)}
@@ -206,7 +206,7 @@ def test_unsent_ranges_are_not_advertised(spark: SparkSession) -> None:
 
 @pytest.mark.rule("R7", "R48")
 def test_status_includes_peer_reports_only_when_relaying(spark: SparkSession) -> None:
-    """The status covers only the message's folder (C3, F61)."""
+    """The status covers only the message's folder."""
     senders = [(org, "ME", "F", "ME~2") for org in ("relays", "silent")]
     numbers = frame_of(spark, [(org, "ME", folder, "A", 1, 9) for org in ("relays", "silent") for folder in ("F", "G")], RANGES)
     reports = [(org, "ME", "F", "A", "B", "B", True, False, "reported", 1, 5) for org in ("relays", "silent")]
@@ -256,7 +256,7 @@ def test_record_writes_each_range_under_its_entry(spark: SparkSession) -> None:
 
 
 def test_peer_incarnations_are_read_from_every_label(spark: SparkSession) -> None:
-    """The highest incarnation above the first is kept, and messages from older ones are dropped (F8)."""
+    """The highest incarnation above the first is kept, and messages from older ones are dropped."""
     labels = {"S": "S~3", "T": "T~2", "O": "O~4", "C": "C~5", "K": "K~6"}
     rows = [
         ("o", "m0", "ME", "S", "F", labels["S"], [(labels["C"], 1, 1)], [(labels["K"], 1, 1)]),

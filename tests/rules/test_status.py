@@ -61,13 +61,13 @@ def reply_flags(spark: SparkSession, requests: Iterable[Request]) -> dict[Reques
 
 @pytest.mark.rule("R135", "R138")
 def test_request_is_answered_if_the_requester_lacks_changes(spark: SparkSession) -> None:
-    """Other requests are answered only with `answer_when = always` (C4)."""
+    """Other requests are answered only with `answer_when = always`."""
     expected = {Request(recorded=9): [], Request(recorded=10): None, Request(recorded=10, when="always"): []}
     assert reply_flags(spark, expected) == expected
 
 
 def test_delete_pending_requester_is_always_answered(spark: SparkSession) -> None:
-    """Only an active replica that holds all of the requester's changes acknowledges (F62)."""
+    """Only an active replica that holds all of the requester's changes acknowledges."""
     expected = {
         Request(recorded=10, is_delete_pending=True): ["delete_pending", "acknowledge"],
         Request(recorded=10, is_delete_pending=True, shows=11): ["delete_pending"],

@@ -44,7 +44,7 @@ Removal:
   it responded can provide proof, and numbers settled as empty in that round need none. A response is proof only in the round in
   which it is received, so several responses combine only within one round. A replica without proof asks again.
 - A delete-pending request is repeated at the backfill timeouts to stores that have not responded, and `delete_pending_timeout`
-  after a response that lacks changes (D7 back to D5). Stores that leave the replica list are no longer asked, and stores that
+  after a response that lacks changes. Stores that leave the replica list are no longer asked, and stores that
   rejoin it are asked from the start. A replica that is itself delete pending responds with a plain status.
 - A replica that is listed again before erasure becomes active in the same incarnation and requests status. A delete-now replica
   accepts and answers nothing.
@@ -169,7 +169,7 @@ class Change:
         return self.made_at, label_key(self.number[0]), self.number[1]
 
     def covers(self, other: Change) -> bool:
-        """Return whether this change is derived from `other`, directly or indirectly (F27)."""
+        """Return whether this change is derived from `other`, directly or indirectly."""
         return self.predecessors.get(other.number[0], 0) >= other.number[1]
 
 
@@ -276,11 +276,11 @@ class Replica:
 
     @property
     def advertised(self) -> Numbers:
-        """The advertised CNSet (F60). A delete-pending replica also advertises its unsent changes."""
+        """The advertised CNSet. A delete-pending replica also advertises its unsent changes."""
         return self.applied - self.unsent if self.status == ReplicaStatus.ACTIVE else self.applied
 
     def mark_delete_now(self) -> None:
-        """Enter the delete-now status (D8): wait for maintenance and make no more requests."""
+        """Enter the delete-now status: wait for maintenance and make no more requests."""
         self.status = ReplicaStatus.DELETE_NOW
         self.array, self.status_requests, self.repeat_due = {}, {}, None
 
@@ -467,7 +467,7 @@ class Simulation:
         return ()
 
     def restore(self, server: Server, backup: tuple[Any, ...]) -> None:
-        """Restore a store from a backup. Every replica starts a new incarnation and requests status (R132, F8)."""
+        """Restore a store from a backup. Every replica starts a new incarnation and requests status (R132)."""
         contacts = server.contacts
         server.replicas, server.contacts = backup
         for name, contact in contacts.items():
@@ -503,11 +503,11 @@ class Simulation:
             else:
                 server.inbox.append(message)
                 contact = server.contacts[message.sender]
-                contact.last_received = self.now  # R105, Q9: any message makes the sender available again
+                contact.last_received = self.now  # R105: any message makes the sender available again
                 contact.active |= message.type in CHANGE_MESSAGE_TYPES
 
     def _is_deferred(self, server: Server, message: Message) -> bool:
-        """Return whether suspension defers a message: a content request, unless its recipient is delete pending (F69)."""
+        """Return whether suspension defers a message: a content request, unless its recipient is delete pending."""
         replica = server.replicas.get(message.folder)
         delete_pending = replica is not None and replica.status_before == ReplicaStatus.DELETE_PENDING
         asks_content = message.type == MessageType.BACKFILL_REQUEST and message.folder != HIERARCHY
@@ -558,7 +558,7 @@ class Simulation:
         return None if replica and replica.live else Reason.NO_REPLICA_HERE
 
     def record_reported(self, server: Server) -> None:
-        """Record the state that messages report for their senders and relay for other stores (R75-R78, Q11, Q12)."""
+        """Record the state that messages report for their senders and relay for other stores (R75-R78)."""
         for message in server.inbox:
             incarnations = server.replicas[message.folder].incarnations
             numbers = [message.carries, message.asks, *(held for held, _ in message.status.values())]
@@ -609,7 +609,7 @@ class Simulation:
         if folder == HIERARCHY:
             raise Refused(Reason.UNKNOWN_FOLDER)
         reason = self._refusal_reason(server, folder)
-        if reason or server.replicas[folder].status != ReplicaStatus.ACTIVE:  # D2: clients are refused
+        if reason or server.replicas[folder].status != ReplicaStatus.ACTIVE:  # clients are refused
             raise Refused(reason or Reason.NO_REPLICA_HERE)
         replica = server.replicas[folder]
         if step.verb == "post":
@@ -628,7 +628,7 @@ class Simulation:
         if heads[0].action == Action.DELETE:
             raise Refused(Reason.ITEM_DELETED)
         predecessors: dict[str, int] = {}
-        for head in heads:  # F12, F29: derived from all undominated versions, which resolves a conflict
+        for head in heads:  # derived from all undominated versions, which resolves a conflict
             for origin, cn in (*head.predecessors.items(), head.number):
                 predecessors[origin] = max(cn, predecessors.get(origin, 0))
         size = step.args.get("size", 0)
@@ -667,7 +667,7 @@ class Simulation:
                 if args["replica"] not in listed:
                     raise Refused(Reason.NOT_LISTED)
                 if len(listed) == 1:
-                    raise Refused(Reason.LAST_REPLICA)  # Q26
+                    raise Refused(Reason.LAST_REPLICA)
                 values = {REPLICA_PREFIX + args["replica"]: Listing.REMOVED}
         action = Action.DELETE_FOLDER if step.verb == "delete_folder" else Action.SET_FOLDER
         self._change_folder(server, folder, action, values)
@@ -694,7 +694,7 @@ class Simulation:
     def _change_folder(
         self, server: Server, folder: str, action: Action, values: Mapping[str, Any], stamped: datetime | None = None
     ) -> None:
-        """Record a folder change. Passing `stamped`, the time of the triggering decision, makes it automatic (D9)."""
+        """Record a folder change. Passing `stamped`, the time of the triggering decision, makes it automatic."""
         replica = server.replicas[HIERARCHY]
         made_at = stamped or max(self.now, self._newest_stamp(server, folder) + TICK)
         number = self._next_number(replica)
@@ -737,12 +737,12 @@ class Simulation:
                     self._send_request(server, folder, source, asks, offers)
 
     def _due(self, server: Server, folder: str, number: Number, offers: Mapping[str, Numbers]) -> datetime:
-        """Return when a number is next requested. This is recomputed in every round (Q7, Q8, Q10)."""
+        """Return when a number is next requested. This is recomputed in every round."""
         replica = server.replicas[folder]
         entry = replica.array[number]
         holders = [name for name in offers if number in offers[name]]
         if entry.requested_at is None and not set(holders) <= set(self.listed(server, folder)):
-            return entry.detected_at + self.policy.delete_pending_timeout  # D6
+            return entry.detected_at + self.policy.delete_pending_timeout
         local = any(self._same_site(server, name) for name in holders)
         return (entry.requested_at or entry.detected_at) + self._timeout(local, entry.attempt)
 
@@ -822,7 +822,7 @@ class Simulation:
         }[key]
 
     def answer(self, server: Server) -> None:
-        """Answer the backfill and status requests of current incarnations (R135, R67-R70, Q13)."""
+        """Answer the backfill and status requests of current incarnations (R135, R67-R70)."""
         received = [message for message in server.inbox if server.replicas[message.folder].live]
         requests = [m for m in received if m.label == server.replicas[m.folder].current_label(m.sender)]
         asks: dict[tuple[str, str], Numbers] = {}
@@ -850,7 +850,7 @@ class Simulation:
                     if delete_pending and replica.status == ReplicaStatus.ACTIVE:
                         flags.add(Flag.DELETE_PENDING)
                         if message.status[message.label][0] <= replica.applied:
-                            flags.add(Flag.ACKNOWLEDGE)  # F62
+                            flags.add(Flag.ACKNOWLEDGE)
         for (folder, peer), flags in answers.items():
             server.outbox.append(Message(MessageType.STATUS, folder, (peer,), flags=frozenset(flags)))
 
@@ -891,7 +891,7 @@ class Simulation:
         return request.requested_at + wait <= self.now
 
     def _poll_delete_pending(self, server: Server, folder: str, replica: Replica) -> None:
-        """Poll the remaining replicas until one of them holds all changes (D5-D7)."""
+        """Poll the remaining replicas until one of them holds all changes."""
         if replica.responder_rule:  # restarted: responses sent in the meantime were lost
             replica.status_requests, replica.responder_rule = {}, ""
         replica.pending_since = replica.pending_since or self.now
@@ -910,7 +910,7 @@ class Simulation:
         self._request_status(server, folder, to_request, to_request, Flag.DELETE_PENDING)
 
     def collect_proofs(self, server: Server) -> None:
-        """Record the remaining replicas' responses to delete-pending requests (D7)."""
+        """Record the remaining replicas' responses to delete-pending requests."""
         for message in sorted(server.inbox, key=lambda message: message.at):
             replica = server.replicas[message.folder]
             is_response = message.type == MessageType.STATUS and Flag.DELETE_PENDING in message.flags
@@ -968,7 +968,7 @@ class Simulation:
         return list(dict.fromkeys([*chosen, oldest]))
 
     def _listed_at(self, server: Server, folder: str, name: str) -> datetime:
-        """Return when a replica was added, according to the replica list (Q5)."""
+        """Return when a replica was added, according to the replica list."""
         return self.scenario.start if folder == HIERARCHY else server.tree[folder].properties[REPLICA_PREFIX + name][1][0]
 
     def _send_unsolicited_status(self, server: Server, folder: str, replica: Replica) -> None:
@@ -1001,7 +1001,7 @@ class Simulation:
             server.outbox.append(Message(MessageType.STATUS, folder, tuple(to)))
 
     def complete_removals(self, server: Server) -> None:
-        """Move delete-pending replicas with proof to delete now, and mark them gone in the replica list (D7-D9).
+        """Move delete-pending replicas with proof to delete now, and mark them gone in the replica list.
 
         The entry is marked gone again if a store that did not know resets it to removed.
         """
@@ -1024,7 +1024,7 @@ class Simulation:
         server.tree = self.hierarchy_at(server)
 
     def _set_own_listing(self, server: Server, folder: str, listing: Listing, decided: datetime) -> None:
-        """Change the store's own list entry automatically, stamped just after the triggering decision (D9)."""
+        """Change the store's own list entry automatically, stamped just after the triggering decision."""
         values = {REPLICA_PREFIX + server.name: listing}
         self._change_folder(server, folder, Action.SET_FOLDER, values, stamped=decided + TICK)
 
@@ -1047,7 +1047,7 @@ class Simulation:
         interval = store.interval or self.policy.interval
         schedule = parse_schedule(store.schedule or "always")
         if folder == HIERARCHY:
-            schedule = parse_schedule("always")  # F44, F45: no schedule applies to the hierarchy, not even Never
+            schedule = parse_schedule("always")  # no schedule applies to the hierarchy, not even Never
         elif own := server.tree[folder].text("schedule"):
             schedule = parse_schedule(own)
         if not schedule and replica.status != ReplicaStatus.DELETE_PENDING:
@@ -1062,7 +1062,7 @@ class Simulation:
         return False
 
     def _send_changes(self, server: Server, folder: str, type: MessageType, to: tuple[str, ...], numbers: Numbers) -> None:
-        """Pack changes next-fit in number order. An update above the size limit is sent alone (R49-R54, V34)."""
+        """Pack changes next-fit in number order. An update above the size limit is sent alone (R49-R54)."""
         limit = self.directory[server.name].size_limit or self.policy.size_limit
         if folder != HIERARCHY and (own := server.tree[folder].text("size_limit")):
             limit = int(own)
@@ -1082,7 +1082,7 @@ class Simulation:
             server.outbox.append(Message(type, folder, to, carries, bytes=sum(size for _, size in batch)))
 
     def _size(self, server: Server, change: Change) -> int:
-        """Return the body size of a change as sent, which is 0 for deletions and superseded versions (Q14)."""
+        """Return the body size of a change as sent, which is 0 for deletions and superseded versions."""
         if change.folder == HIERARCHY:
             return change.size
         held = self._held(server.replicas[change.folder], change.folder, change.object)
@@ -1131,12 +1131,12 @@ class Simulation:
                 yield timedelta(seconds=int(draw(purpose) * (int(late.total_seconds()) + 1)))
 
     def _priority(self, server: Server, folder: str) -> JsonRecord:
-        """Return the `priority` field of a message record, which is omitted for normal priority (F48)."""
+        """Return the `priority` field of a message record, which is omitted for normal priority."""
         priority = server.tree[folder].text("priority") if folder in server.tree else None
         return {"priority": priority} if priority not in (None, "normal") else {}
 
     def maintain(self, server: Server) -> None:
-        """Run the nightly maintenance: expire items and erase delete-now replicas (F56, F58, D8)."""
+        """Run the nightly maintenance: expire items and erase delete-now replicas."""
         is_night = self.night < self._last_maintenance()
         expirable = {
             folder for folder, replica in server.replicas.items() if folder != HIERARCHY and (replica.has_age_limit or is_night)
@@ -1216,7 +1216,7 @@ class Simulation:
         return merged
 
     def refresh(self, server: Server) -> None:
-        """Recompute the store's hierarchy, and update the status of its replicas from it (D2, R87, A1)."""
+        """Recompute the store's hierarchy, and update the status of its replicas from it (R87)."""
         server.tree = self.hierarchy_at(server)
         for folder, view in server.tree.items():
             listed = view.listing.get(server.name) == Listing.LISTED
@@ -1256,7 +1256,7 @@ class Simulation:
         return reported - replica.applied if replica.live else NONE
 
     def heads(self, replica: Replica, folder: str, item: str) -> list[Change]:
-        """Return an item's undominated versions, winner first (F27-F31). Empty if the replica lacks the item."""
+        """Return an item's undominated versions, winner first. Empty if the replica lacks the item."""
         held = self._held(replica, folder, item)
         heads = [change for change in held if not any(other.covers(change) for other in held)]
         return sorted(heads, key=lambda change: (change.action != Action.DELETE, *change.stamp), reverse=True)
@@ -1312,7 +1312,7 @@ class Simulation:
         self._restart_status_timer(replica)
 
     def _restart_status_timer(self, replica: Replica) -> None:
-        """Restart the timer of the unsolicited status (R136, R137, Q27)."""
+        """Restart the timer of the unsolicited status (R136, R137)."""
         due = self.now + self.policy.status_after
         if clock := self.policy.status_clock:
             days = [due, due + timedelta(days=1)]
@@ -1321,7 +1321,7 @@ class Simulation:
         replica.status_due = due
 
     def _held_back(self, folder: str, replica: Replica) -> bool:
-        """Return whether suspension holds back a replica's content. Delete-pending replicas are exempt (F69, Q22)."""
+        """Return whether suspension holds back a replica's content. Delete-pending replicas are exempt."""
         return self.suspended and folder != HIERARCHY and replica.status != ReplicaStatus.DELETE_PENDING
 
     def _folder_id(self, ref: tuple[str, Any]) -> str:

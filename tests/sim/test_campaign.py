@@ -95,7 +95,7 @@ def organization(seed: int, rounds: int) -> Scenario:
 
 
 def poisoned(scenario: Scenario) -> Scenario:
-    """Add invalid edits to most scenarios. Scenario files reject them, but external writers can submit them (X11)."""
+    """Add invalid edits to most scenarios. Scenario files reject them, but external writers can submit them."""
     rng = random.Random(f"{scenario.seed} poison")
     steps = list(scenario.steps)
     last = max(step.number for step in steps)

@@ -1114,7 +1114,7 @@ KEPT_FOR_EVER = register(
 
 
 def test_initial_folder_can_opt_out_of_policy_age_limit(scenario_records: RecordsByOrg) -> None:
-    """An age limit of `none` overrides the policy's (F58)."""
+    """An age limit of `none` overrides the policy's."""
     records = scenario_records[KEPT_FOR_EVER]
     assert [record["folder"] for record in records if record["kind"] == "item"] == ["/K"]
     assert first_difference(records, list(oracle.play(SCENARIOS[KEPT_FOR_EVER]))) is None

@@ -66,7 +66,7 @@ def test_worked_tables_match_in_every_cell(worked: tuple[bool, list[JsonRecord]]
     table = states(records, moment)
     expected = TABLES[MOMENTS[moment]].split()
     if not relayed and MOMENTS[moment] == "T6":
-        expected[6] = "10|20|30"  # PFS3 received no report about PFS2 (C3)
+        expected[6] = "10|20|30"  # PFS3 received no report about PFS2
     known = [table[f"PFS{by}"]["reported"][f"PFS{of}"] for of, by in ("12", "13", "21", "23", "31", "32")]
     assert [*(table[f"PFS{n}"]["applied"] for n in (1, 2, 3)), *known] == [cell(each) for each in expected]
     sent = SENT.get(MOMENTS[moment], "17|28|31").split("|")
@@ -111,7 +111,7 @@ def silent_source(site: str) -> list[JsonRecord]:
 @pytest.mark.parametrize(
     ("site", "hours"),
     [("R", [6, 18, 42, 66, 90, 114, 138, 162, 186]), ("P", [12, 36, 84, 132, 180])],
-    ids=["V28", "V29"],
+    ids=["local", "remote"],
 )
 def test_retry_times_for_unresponsive_source(site: str, hours: list[int]) -> None:
     requests = [elapsed(line) for line in silent_source(site) if line["kind"] == "message" and line["type"] == "0x8"]
@@ -121,7 +121,7 @@ def test_retry_times_for_unresponsive_source(site: str, hours: list[int]) -> Non
 @pytest.mark.parametrize(
     ("delay", "requests"),
     [("6h1m", []), ("6h2m", []), ("6h3m", ["6h2m 0x8 PFS1>PFS2 PFS3:1"])],
-    ids=["V30, at 5:59", "at 6:00", "at 6:01"],
+    ids=["at 5:59", "at 6:00", "at 6:01"],
 )
 def test_number_arriving_before_timeout_is_not_requested(delay: str, requests: list[str]) -> None:
     """PFS1 learns of the number from PFS2 at 2m, while PFS3's own message is delayed."""
@@ -148,7 +148,7 @@ def test_number_arriving_before_timeout_is_not_requested(delay: str, requests: l
         ("exchange_2007", ["0m", "23h"], ["1d23h"]),
         ("exchange_2007", ["0m"], ["1d"]),
     ],
-    ids=["V31", "V32", "V33", "once"],
+    ids=["before the check", "after the check", "timer restarted", "once"],
 )
 def test_unsolicited_status_times(profile: str, posts: list[str], expected: list[str]) -> None:
     steps = [(moment, *post("PFS1")) for moment in posts]
@@ -274,13 +274,13 @@ def test_removing_a_replica_d1_to_d10() -> None:
         "2h 0x10 EX02>EX01",
     ]
     assert messages(records, "0x2") == ["1h 0x2 EX01>EX02 EX01:2", "2h15m 0x2 EX01>EX02 EX01:3"]
-    assert refused(records) == [("EX01", "edit", 5, "no_replica_here")]  # D2
+    assert refused(records) == [("EX01", "edit", 5, "no_replica_here")]
     lists = {(elapsed(x), x["store"]): x["replicas"] for x in records if x["kind"] == "folder"}
-    assert lists["1h15m", "EX02"] == {"EX01": "delete pending", "EX02": "active"}  # D4
+    assert lists["1h15m", "EX02"] == {"EX01": "delete pending", "EX02": "active"}
     assert lists["2h15m", "EX02"] == {"EX01": "delete pending", "EX02": "active"}
-    assert lists["2h15m", "EX01"] == lists["2h30m", "EX02"] == {"EX02": "active"}  # D9, D10
+    assert lists["2h15m", "EX01"] == lists["2h30m", "EX02"] == {"EX02": "active"}
     statuses = {moment: states(records, moment)["EX01"]["standing"] for moment in ("1h15m", "2h15m")}
-    assert statuses == {"1h15m": "delete pending", "2h15m": "delete now"}  # D2, D8
+    assert statuses == {"1h15m": "delete pending", "2h15m": "delete now"}
     assert list(states(records, "1d2h")) == ["EX02"]  # erased by maintenance
     assert states(records, "1d2h")["EX02"]["applied"] == "EX01:1-10,EX02:1-9"
 
@@ -863,7 +863,7 @@ def test_request_received_during_suspension_is_answered_after_resume() -> None:
 
 
 def test_restored_store_starts_new_incarnation_and_backfills_own_changes() -> None:
-    """One change that no peer holds is lost, and its number is not reused (F8)."""
+    """One change that no peer holds is lost, and its number is not reused."""
     steps = [
         ("0m", *post("P1", count=2)),
         ("1h", *post("P1", count=2)),

@@ -94,7 +94,7 @@ def refused(at: str, store: str, subject: str, step: int | None, reason: str) ->
 
 
 EXPECTED_RECORDS: dict[str, list[dict[str, Any]]] = {
-    "conflict_of_two_stores": [  # the later modification wins (F31); the third is derived from both
+    "conflict_of_two_stores": [  # the later modification wins; the third is derived from both
         {
             "at": "2026-01-05T01:00:00Z",
             "kind": "item",
@@ -182,7 +182,7 @@ EXPECTED_RECORDS: dict[str, list[dict[str, Any]]] = {
     ],
     "replica_removed": [
         message("05T20:30", "0x20", "PFS1", "PFS2", "/Sales", "", "", 0),
-        message("05T21:00", "0x8", "PFS2", "PFS1", "/Sales", "", "PFS1:6-8", 0),  # 5m after the gap was detected at 20:45 (D6)
+        message("05T21:00", "0x8", "PFS2", "PFS1", "/Sales", "", "PFS1:6-8", 0),  # 5m after the gap was detected at 20:45
         message("05T21:15", "0x80000004", "PFS1", "PFS2", "/Sales", "PFS1:6-8", "", 3072),
         refused("05T23:00", "PFS2", "edit", 6, "last_replica"),
     ],

@@ -46,8 +46,8 @@ def variant_text(text: str, name: str, relayed: bool, preferred: bool) -> str:
 
 # --- the grid ---------------------------------------------------------------------------------------------------------
 
-# Table W, as computed by R48 and R72-R78. `a|b|c` means PFS1:1-a,PFS2:1-b,PFS3:1-c. At T1 and T3 the edit is made but not yet
-# sent (C7). known(2,1) is PFS2's record of PFS1.
+# The state tables, as computed by R48 and R72-R78. `a|b|c` means PFS1:1-a,PFS2:1-b,PFS3:1-c. At T1 and T3 the edit is made but
+# not yet sent. known(2,1) is PFS2's record of PFS1.
 STEPS = {"T0": "0m", "T1": "15m", "T2": "1h15m", "T3": "1h30m", "T4": "2h15m", "T5": "4h15m", "T6": "5h15m"}
 CELLS = """
 applied(1) applied(2) applied(3)  sent(1) sent(2) sent(3)
@@ -111,7 +111,7 @@ GAPS = "PFS1:12-16,PFS2:21-28"
 @pytest.mark.rule("R91", "R94", "R95", "R96", "R103")
 @pytest.mark.parametrize("name", VARIANTS)
 def test_gaps_are_detected_requested_and_filled(scenario_records: RecordsByOrg, name: str) -> None:
-    """R95, C3: PFS3 knows one source without relaying, and otherwise two that differ only in name and preference."""
+    """R95: PFS3 knows one source without relaying, and otherwise two that differ only in name and preference."""
     relayed, preferred = VARIANTS[name]
     records = scenario_records[name]
     assert {store: state(records, "5h15m", store)["missing"] for store in ("PFS1", "PFS2", "PFS3")} == {
@@ -236,7 +236,7 @@ VECTORS = {
     ("name", "hours"), [("V28", (6, 18, 42, 66, 90, 114)), ("V29", (12, 36, 84, 132, 180))], ids=["V28", "V29"]
 )
 def test_each_timeout_starts_at_previous_request(scenario_records: RecordsByOrg, name: str, hours: tuple[int, ...]) -> None:
-    """V28, V29: a gap detected at 45m is never answered, by a source in the same site or in another."""
+    """A gap detected at 45m is never answered, by a source in the same site or in another."""
     detected = timedelta(minutes=45)
     expected = [f"{show_duration(detected + timedelta(hours=hour))} 0x8 PFS2>PFS1 PFS1:1" for hour in hours]
     assert messages(scenario_records[name], "0x8") == expected
@@ -252,7 +252,7 @@ def test_each_timeout_starts_at_previous_request(scenario_records: RecordsByOrg,
 def test_change_arriving_within_first_timeout_is_not_requested(
     scenario_records: RecordsByOrg, name: str, requests: list[str]
 ) -> None:
-    """V30: the gap is detected at 16m. The change arrives a minute before, at, or a minute after the timeout."""
+    """The gap is detected at 16m. The change arrives a minute before, at, or a minute after the timeout."""
     assert messages(scenario_records[name], "0x8") == requests
     assert scenario_records[name][-1]["converged"]
 
@@ -260,7 +260,7 @@ def test_change_arriving_within_first_timeout_is_not_requested(
 @pytest.mark.rule("R137")
 @pytest.mark.parametrize(("name", "at"), [("V31", "24h15m"), ("V32", "36h15m")])
 def test_unsolicited_status_is_sent_at_fixed_times(scenario_records: RecordsByOrg, name: str, at: str) -> None:
-    """V31, V32: Exchange 2003 checks at 00:15 and 12:15 whether the last change is a day old."""
+    """Exchange 2003 checks at 00:15 and 12:15 whether the last change is a day old."""
     sent = messages(scenario_records[name], "0x10", sender="PFS1", folder="/F")
     assert sent[:1] == [f"{show_duration(duration(at))} 0x10 PFS1>PFS2"]
 
@@ -291,7 +291,7 @@ def test_end_record_is_last_when_clock_is_ahead(scenario_records: RecordsByOrg) 
 
 @pytest.mark.rule("R136")
 def test_each_change_postpones_unsolicited_status(scenario_records: RecordsByOrg) -> None:
-    """V33: changes at 0h and 23h produce one status at 47h. PFS2 receives them, and sends its status, 15m later."""
+    """Changes at 0h and 23h produce one status at 47h. PFS2 receives them, and sends its status, 15m later."""
     assert messages(scenario_records["V33"], "0x10", folder="/F") == [
         f"{show_duration(duration('47h0m'))} 0x10 PFS1>PFS2",
         f"{show_duration(duration('47h15m'))} 0x10 PFS2>PFS1",
@@ -300,7 +300,7 @@ def test_each_change_postpones_unsolicited_status(scenario_records: RecordsByOrg
 
 @pytest.mark.rule("R50", "R53", "R54")
 def test_changes_fill_messages_up_to_the_limit(scenario_records: RecordsByOrg) -> None:
-    """V34: six 50KB changes fill a message and a seventh starts another. An oversized change goes alone (R54, Q16)."""
+    """Six 50KB changes fill a message and a seventh starts another. An oversized change goes alone (R54)."""
     sent = [(line["folder"], line["carries"], line["bytes"]) for line in scenario_records["V34"] if line["kind"] == "message"]
     assert sent == [
         ("/Big", "PFS1:1", 51_200),
@@ -314,6 +314,6 @@ def test_changes_fill_messages_up_to_the_limit(scenario_records: RecordsByOrg) -
 
 @pytest.mark.rule("R37", "R40", "R49", "R50", "R51", "R52")
 def test_folders_and_the_hierarchy_never_share_a_message(scenario_records: RecordsByOrg) -> None:
-    """V35: five changes in F, three in G and two folder renames produce three messages in one cycle (R49-R52)."""
+    """Five changes in F, three in G and two folder renames produce three messages in one cycle (R49-R52)."""
     sent = [(line["type"], line["folder"], line["carries"]) for line in scenario_records["V35"] if line["kind"] == "message"]
     assert sent == [("0x2", "1-1", "PFS1:5-6"), ("0x4", "/F", "PFS1:1-5"), ("0x4", "/G", "PFS1:1-3")]

@@ -44,7 +44,7 @@ def query_results(lake: Lake, as_of: int | str | None = None) -> dict[str, list[
     return {kind: [{**record, "round": None} for record in lake.lines(kind, as_of)] for kind in QUERIES}
 
 
-# Concurrent writers (X13, X14)
+# Concurrent writers
 
 
 CONTENDING = """
@@ -189,7 +189,7 @@ def test_stalled_maintenance_keeps_rows_of_other_writers(
     assert failed_checks(slow) == set()
 
 
-# Maintenance and time travel (X15)
+# Maintenance and time travel
 
 
 @pytest.mark.exhaustive
@@ -231,7 +231,7 @@ def test_maintenance_and_time_travel_do_not_change_results(
     assert failed_checks(maintained) == set()
 
 
-# Tampering (X10)
+# Tampering
 
 
 ITEMS_OF_PFS1_AT_PFS2 = "store = 'PFS2' AND folder != '1-1' AND entry = 'applied' AND origin = 'PFS1'"
@@ -270,7 +270,7 @@ def test_audit_detects_tampering(
     assert {name for name, entry in certificate["tables"].items() if entry != before[name]} <= {table}
 
 
-# Read-only locations (X12) and other format versions (X18)
+# Read-only locations and other format versions
 
 
 @pytest.mark.parametrize(("part", "rounds"), [("", 0), ("changes", 1)], ids=["the lake", "a table"])

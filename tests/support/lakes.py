@@ -28,7 +28,7 @@ LakeCopier = Callable[[str], Path]
 GOLDEN_LAKES = {
     int(file.stem.rpartition("_")[2]): file for file in (Path(__file__).parents[1] / "golden").glob("lake_of_format_*.zip")
 }
-"""One archived lake per storage format (X18).
+"""One archived lake per storage format.
 
 Each has two stores and a folder. PFS1 was disconnected while a mail was replicated, and has just detected that it lacks PFS2:1.
 """

@@ -77,8 +77,6 @@ def hidden_versions(versions: DataFrame, *, winners: DataFrame, state_log: DataF
 
     `version` is the version that superseded, beat or deleted each one. Among several derived versions, the visible one is
     preferred, then the earliest.
-
-    Source: F27, F28.
     """
     number = F.struct("origin", "cn")
     visible = winners.select(*ITEM_KEY, "deleted", number.alias("winner"))

@@ -107,7 +107,7 @@ def _sort_key(row: JsonRecord) -> tuple[Any, ...]:
 
 
 def _send_trigger(row: JsonRecord, since: datetime | None, cycle: timedelta | None) -> str | None:
-    """Return the trigger of an unsolicited message: `cycle`, `schedule` or `late` (R43, F42-F44).
+    """Return the trigger of an unsolicited message: `cycle`, `schedule` or `late` (R43).
 
     `late` means that the store was down or suspended. The result is None for other hops, or if the tables do not show it.
     """

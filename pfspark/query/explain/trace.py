@@ -157,7 +157,7 @@ def detection_hops(numbers: DataFrame, backfill_events: DataFrame, messages: Dat
 
 
 def apply_hops(numbers: DataFrame, own_state: DataFrame) -> DataFrame:
-    """Return when each store applied the numbers (R75) or recorded them without content (F56).
+    """Return when each store applied the numbers (R75) or recorded them without content.
 
     A replica's own changes are left out, unless they are from another incarnation.
     """
@@ -169,7 +169,7 @@ def apply_hops(numbers: DataFrame, own_state: DataFrame) -> DataFrame:
 
 
 def supersede_hops(numbers: DataFrame, changes: DataFrame, own_state: DataFrame) -> DataFrame:
-    """Return when each store first held a version derived from the numbers (F27). `reason` is that version's number."""
+    """Return when each store first held a version derived from the numbers. `reason` is that version's number."""
     item_key = list(OBJECT_KEY)
     traced_versions = cnset.within(changes, numbers, ORIGIN_KEY).select(*item_key, "origin", "cn")
     later = changes.select(
@@ -189,7 +189,7 @@ def supersede_hops(numbers: DataFrame, changes: DataFrame, own_state: DataFrame)
 
 
 def rollback_hops(numbers: DataFrame, state: DataFrame, restores: DataFrame) -> DataFrame:
-    """Return when a restore reset a store to a point before it had the numbers (F8)."""
+    """Return when a restore reset a store to a point before it had the numbers."""
     by_restore = Window.partitionBy(*STORE_KEY).orderBy("restored")
     resets = (
         restores.select(*STORE_KEY, "to", "restored", F.inline("turns").alias("turn_org", "now"))
