@@ -32,10 +32,13 @@ from tests.support.lake_fixtures import (
     partitioned_lake_path,
     reference_lake,
     run,
+    three_hosts_template,
+    two_hosts,
+    two_hosts_template,
 )
 from tests.support.selection import is_selected
 from tests.support.shared_run import scenario_records, scenario_rows, scenario_run, scoped_records, scoped_run
-from tests.support.step_results import remember_results
+from tests.support.step_results import no_result_cache, remember_results
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -53,6 +56,7 @@ __all__ = [
     "idle_lake_template",
     "lake",
     "new_lake_path",
+    "no_result_cache",
     "one_round_lake_path",
     "partitioned_lake_path",
     "reference_lake",
@@ -64,6 +68,9 @@ __all__ = [
     "scoped_run",
     "server",
     "service",
+    "three_hosts_template",
+    "two_hosts",
+    "two_hosts_template",
 ]  # fmt: skip
 """The shared fixtures, which are defined in `tests/support`."""
 

@@ -10,9 +10,11 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
+from tests.support.templates import built_once
 
 START = datetime(2026, 1, 5, tzinfo=UTC)
 THREE = {"redmond": ["PFS1"], "paris": ["PFS2"], "tokyo": ["PFS3"]}
@@ -141,6 +143,20 @@ class Sites:
         content = {row["hash"]: row["body"] for row in lake._context.tables.arrow("content").to_pylist()}
         rows = lake.items(store, folder).where("not deleted").select("name", "hash").collect()
         return sorted((row["name"], content.get(row["hash"])) for row in rows)
+
+
+def settled_hosts(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory, stores: Mapping[str, Sequence[str]]) -> Sites:
+    """Return the template in which every store has the item "old" in /Sales, and no work is pending."""
+    folders = {"/Sales": [store for names in stores.values() for store in names]}
+
+    def build(root: Path) -> None:
+        with Sites.create(spark, declaration(root, stores, folders)) as sites:
+            sites.post("PFS1", "/Sales", "old")
+            sites.settle()
+        (root / "now").write_text(sites.now.isoformat())
+
+    root = built_once(tmp_path_factory, " ".join(stores), build)
+    return Sites(spark, declaration(root, stores, folders), datetime.fromisoformat((root / "now").read_text()))
 
 
 def assert_one_meaning_per_number(sites: Sites, hosts: Sequence[str] = ()) -> None:

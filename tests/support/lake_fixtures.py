@@ -1,4 +1,4 @@
-"""Shared lake fixtures, built once and copied by tests that modify them, and a fixture that runs CLI commands."""
+"""Shared lake fixtures, built once per run and copied by tests that modify them, and a fixture that runs CLI commands."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from pyspark.sql import SparkSession
 
 from pfspark import cli
 from pfspark.lake import Lake
+from tests.support.hosts import THREE, TWO, Sites, settled_hosts
 from tests.support.lakes import DAY, GOLDEN_LAKES, LakeCopier, copy_and_run, two_stores
 from tests.support.output_validation import assert_declared
+from tests.support.templates import built_once
 
 
 @pytest.fixture
@@ -36,12 +38,17 @@ def run(spark: SparkSession, capsys: pytest.CaptureFixture[str], monkeypatch: py
     return run
 
 
+def _continued(
+    tmp_path_factory: pytest.TempPathFactory, name: str, source: Path, spark: SparkSession, action: Callable[[Lake], object]
+) -> Path:
+    """Return the template that results from applying `action` to a copy of `source`."""
+    return built_once(tmp_path_factory, name, lambda path: copy_and_run(source, path, spark, action))
+
+
 @pytest.fixture(scope="session")
 def new_lake_path(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A lake with two stores and pending edits, before its first round. Tests modify only copies."""
-    path = tmp_path_factory.mktemp("begun") / "lake"
-    two_stores(Lake.create(path, spark))
-    return path
+    return built_once(tmp_path_factory, "new", lambda path: two_stores(Lake.create(path, spark)))
 
 
 @pytest.fixture
@@ -53,8 +60,7 @@ def copy_new_lake(new_lake_path: Path, tmp_path: Path) -> LakeCopier:
 @pytest.fixture(scope="session")
 def one_round_lake_path(new_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """`new_lake_path` after its first round, with one folder and one item."""
-    path = tmp_path_factory.mktemp("one round") / "lake"
-    return copy_and_run(new_lake_path, path, spark, lambda lake: lake.round(f"{DAY}00:00:00Z"))
+    return _continued(tmp_path_factory, "one round", new_lake_path, spark, lambda lake: lake.round(f"{DAY}00:00:00Z"))
 
 
 @pytest.fixture
@@ -66,8 +72,7 @@ def copy_one_round_lake(one_round_lake_path: Path, tmp_path: Path) -> LakeCopier
 @pytest.fixture(scope="session")
 def idle_lake_template(one_round_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """`one_round_lake_path` after running until no work is pending."""
-    path = tmp_path_factory.mktemp("at rest") / "lake"
-    return copy_and_run(one_round_lake_path, path, spark, lambda lake: lake.run(until_quiet=True))
+    return _continued(tmp_path_factory, "idle", one_round_lake_path, spark, lambda lake: lake.run(until_quiet=True))
 
 
 @pytest.fixture
@@ -77,18 +82,18 @@ def idle_lake_path(idle_lake_template: Path, tmp_path: Path) -> Path:
 
 
 @pytest.fixture(scope="session")
-def partitioned_lake_path(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def partitioned_lake_path(new_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A lake in which PFS1 replicated one item, then posted and modified another while it was disconnected."""
-    path = tmp_path_factory.mktemp("begun") / "lake"
-    with Lake.create(path, spark) as lake:
-        two_stores(lake)
+
+    def build(lake: Lake) -> None:
         lake.run(f"{DAY}00:30:00Z")
         lake.post("PFS1", "/Sales", b"mine", name="mine", at=f"{DAY}01:00:00Z")
         lake.post("PFS2", "/Sales", b"yours", name="yours", at=f"{DAY}01:00:00Z")
         lake.round(f"{DAY}01:00:00Z", cut=["PFS1"])
         lake.modify("PFS1", "/Sales", "mine", b"mine, better", at=f"{DAY}01:05:00Z")
         lake.round(f"{DAY}01:05:00Z", cut=["PFS1"])
-    return path
+
+    return _continued(tmp_path_factory, "partitioned", new_lake_path, spark, build)
 
 
 @pytest.fixture
@@ -117,8 +122,8 @@ def gap_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> I
 @pytest.fixture(scope="session")
 def busy_lake_path(new_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A lake whose next round, at 00:20, writes to every table: PFS2 detects a missed item and creates a folder."""
-    path = Path(shutil.copytree(new_lake_path, tmp_path_factory.mktemp("troubled") / "lake"))
-    with Lake.open(path, spark) as lake:
+
+    def build(lake: Lake) -> None:
         lake.run(f"{DAY}00:05:00Z")
         lake.post("PFS1", "/Sales", b"missed", name="missed", at=f"{DAY}00:10:00Z")
         lake.round(f"{DAY}00:10:00Z")
@@ -126,18 +131,37 @@ def busy_lake_path(new_lake_path: Path, spark: SparkSession, tmp_path_factory: p
         lake.round(f"{DAY}00:15:00Z", cut=["PFS2"])
         lake.post("PFS2", "/Sales", b"own", name="own", at=f"{DAY}00:20:00Z")
         lake.folder_create("PFS2", "/Sales/West", ["PFS1", "PFS2"], at=f"{DAY}00:20:00Z")
-    return path
+
+    return _continued(tmp_path_factory, "busy", new_lake_path, spark, build)
 
 
 @pytest.fixture(scope="session")
 def reference_lake(busy_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Lake:
     """`busy_lake_path` run on without faults, as the expected result for any of its rounds."""
-    with Lake.open(shutil.copytree(busy_lake_path, tmp_path_factory.mktemp("undisturbed") / "lake"), spark) as lake:
-        lake.run(until=f"{DAY}00:45:00Z")
-    return lake
+    path = _continued(tmp_path_factory, "undisturbed", busy_lake_path, spark, lambda lake: lake.run(until=f"{DAY}00:45:00Z"))
+    return Lake.open(path, spark)
 
 
 @pytest.fixture
 def copy_busy_lake(busy_lake_path: Path, tmp_path: Path) -> LakeCopier:
     """A function that copies `busy_lake_path`."""
     return lambda name: Path(shutil.copytree(busy_lake_path, tmp_path / name))
+
+
+@pytest.fixture(scope="session")
+def two_hosts_template(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Sites:
+    """Redmond and Paris, which have replicated the item "old" in /Sales. Tests use only its `copy`."""
+    return settled_hosts(spark, tmp_path_factory, TWO)
+
+
+@pytest.fixture(scope="session")
+def three_hosts_template(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Sites:
+    """The same as `two_hosts_template`, with Tokyo."""
+    return settled_hosts(spark, tmp_path_factory, THREE)
+
+
+@pytest.fixture
+def two_hosts(two_hosts_template: Sites, tmp_path: Path) -> Iterator[Sites]:
+    """A private copy of `two_hosts_template`."""
+    with two_hosts_template.copy(tmp_path) as sites:
+        yield sites

@@ -21,6 +21,7 @@ from pfspark.storage.delta_log import Log
 from pfspark.storage.ledger import HISTORY_TABLES, ROUND_TABLES, USER_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
+from tests.support import step_results
 
 LakeCopier = Callable[[str], Path]
 """A function that copies a lake to a directory with the given name."""
@@ -144,6 +145,9 @@ def failed_checks(lake: Lake) -> set[str]:
 
 class SimulatedCrash(BaseException):
     """Simulates the death of a process while letting the test inspect the result."""
+
+    def __init__(self) -> None:
+        assert step_results.results is None, "a test of a crash needs the `no_result_cache` fixture or `computing_every_step`"
 
 
 CommitPoint = tuple[str, int]

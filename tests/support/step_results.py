@@ -1,12 +1,16 @@
 """Remember the results of small steps, because many tests replay the same rounds on copies of one lake.
 
 A rule is a deterministic function of its inputs, so Spark computes each distinct step once per test worker. This applies only to
-the `spark` fixture: supplied sessions and subprocesses compute every step.
+the `spark` fixture: supplied sessions and subprocesses compute every step. So do tests of crashes, because a retry
+that got the rows of the first attempt could not reveal a nondeterministic rule.
 """
 
 import hashlib
 from collections import OrderedDict
+from contextlib import contextmanager
 from threading import Lock
+
+import pytest
 
 from pfspark.spark import small
 
@@ -15,6 +19,21 @@ MAX_INPUT_ROWS, MAX_RESULT_BYTES = 2_000, 32 << 10
 
 results = OrderedDict()
 """The results by step and input digest, or None to compute every step."""
+
+
+@contextmanager
+def computing_every_step():
+    """Turn the result cache off within the block."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(globals(), "results", None)
+        yield
+
+
+@pytest.fixture
+def no_result_cache():
+    """Turn the result cache off for a test."""
+    with computing_every_step():
+        yield
 
 
 def remember_results(monkeypatch, session):
