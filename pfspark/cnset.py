@@ -2,7 +2,7 @@
 
 A DataFrame holds any number of sets as key columns and inclusive ranges `cn_min`, `cn_max`. Ranges are canonical if they
 neither overlap nor touch. Union, subtraction and intersection sweep the endpoints of each key once, so their cost depends
-on the number of ranges, not their length (F95). Row order is unspecified.
+on the number of ranges, not their length. Row order is unspecified.
 
 `from_text` and `to_text` convert the text form, `PFS1:1-11:17,PFS2:1-20`. For sets in plain Python, use `pfspark.cntext`.
 """
@@ -153,7 +153,7 @@ def _layer(ranges: DataFrame, keys: Sequence[str], **measures: int) -> DataFrame
 
 
 def canonical(ranges: DataFrame, keys: Sequence[str] = KEYS) -> DataFrame:
-    """Merge overlapping and adjacent ranges (F21).
+    """Merge overlapping and adjacent ranges.
 
     Args:
         ranges: DataFrame with the keys, `cn_min` and `cn_max`.
@@ -242,7 +242,7 @@ def size(ranges: DataFrame, by: Sequence[str]) -> DataFrame:
 
 
 def contains(outer: DataFrame, inner: DataFrame, by: Sequence[str], keys: Sequence[str] = KEYS) -> DataFrame:
-    """Test whether one set contains another, like GTID_SUBSET (V25).
+    """Test whether one set contains another, like GTID_SUBSET.
 
     Args:
         outer: Ranges of the candidate superset.
@@ -381,7 +381,7 @@ def life_of(label: str | Column) -> Column:
 
 
 def label_of(store: str | Column, life: str | Column) -> Column:
-    """Build an origin label (F8).
+    """Build an origin label.
 
     Args:
         store: Column of store names, or its name.

@@ -35,7 +35,7 @@ STORE_NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _STORE = re.compile(STORE_NAME)
 _LABEL = re.compile(rf"({STORE_NAME})(?:~([1-9][0-9]{{0,9}}))?")
 _NUMBER = re.compile(rf"({_LABEL.pattern}):([1-9][0-9]{{0,18}})")
-_FOLDER_ID = re.compile(r"FID[0-9A-Fa-f]+-[0-9A-Fa-f]+", re.IGNORECASE)  # F97
+_FOLDER_ID = re.compile(r"FID[0-9A-Fa-f]+-[0-9A-Fa-f]+", re.IGNORECASE)
 _RANGE = re.compile(r"\s*([0-9]+)\s*(?:-\s*([0-9]+)\s*)?")
 _LOG_PAIR = re.compile(r"([0-9A-Fa-f]+)-([0-9A-Fa-f]+),([0-9A-Fa-f]+)-([0-9A-Fa-f]+)")
 
@@ -178,11 +178,11 @@ def parse(text: str) -> CnSet:
 
 
 def parse_log(text: str, origins: Mapping[str | int, str]) -> CnSet:
-    """Parse a CNSet from an Exchange event log (F96).
+    """Parse a CNSet from an Exchange event log.
 
     Args:
         text: Space-separated hexadecimal pairs `replid-low,replid-high`, or `{0}` for the empty set.
-        origins: Origin labels by REPLID (an integer or hexadecimal string). The mapping differs between servers (F4).
+        origins: Origin labels by REPLID (an integer or hexadecimal string). The mapping differs between servers.
 
     Returns:
         The canonical set.
@@ -277,7 +277,7 @@ def _syntax_error(text: str, offset: int, fragment: str, expected: str) -> CnSet
 
 
 def canonical(ranges: Iterable[tuple[int, int]]) -> Ranges:
-    """Sort ranges and merge those that overlap or touch (F21).
+    """Sort ranges and merge those that overlap or touch.
 
     Args:
         ranges: Inclusive `(low, high)` pairs.
@@ -321,7 +321,7 @@ def subtract(one: CnSet, other: CnSet) -> CnSet:
     Returns:
         The numbers in `one` but not in `other`.
 
-    >>> show(subtract(parse("A:21-57"), parse("A:23-24")))  # V26
+    >>> show(subtract(parse("A:21-57"), parse("A:23-24")))
     'A:21-22:25-57'
     """
     return _canonical_set({origin: _subtract_ranges(ranges, other.get(origin, ())) for origin, ranges in one.items()})
@@ -370,7 +370,7 @@ def contains(one: CnSet, other: CnSet) -> bool:
     Returns:
         True if every number in `other` is in `one`.
 
-    >>> contains(parse("A:21-57"), parse("A:20-25"))  # V25
+    >>> contains(parse("A:21-57"), parse("A:20-25"))
     False
     """
     return not subtract(other, one)

@@ -51,7 +51,7 @@ def positive_duration(text: object) -> timedelta:
 
 def _parse_size_limit(text: object) -> int:
     size = parse_size(text)
-    if not 1024 <= size <= 2_147_482_624:  # F83
+    if not 1024 <= size <= 2_147_482_624:  # Exchange's range for ReplicationMessageSize
         raise invalid_value(text, "a size from 1KB to 2097151KB")
     return size
 
@@ -91,13 +91,13 @@ def _parse_list(values: object) -> list[Any]:
 def _parse_count(value: object) -> int | None:
     if value in NONE_VALUES:
         return None
-    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= 1000:  # F53
+    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= 1000:  # Exchange's range
         raise invalid_value(value, "a number from 1 to 1000, or none")
     return value
 
 
 def _parse_conflict(value: object) -> int:
-    if isinstance(value, bool) or not isinstance(value, int) or value not in (0, 1, 2):  # F30
+    if isinstance(value, bool) or not isinstance(value, int) or value not in (0, 1, 2):  # PidTagResolveMethod
         raise invalid_value(value, "0, 1 or 2")
     return value
 
@@ -142,52 +142,50 @@ Responders = Literal["all", "three", "three_and_oldest"]
 class Options(ConfigModel):
     """All options of an organization, named as in profile files and in a scenario's `[policy]` table."""
 
-    source_order: Literal["five_keys", "six_groups"] = Field(description="Ranking of backfill sources (C1)")
+    source_order: Literal["five_keys", "six_groups"] = Field(description="Ranking of backfill sources")
     partial_sources: Literal["cover", "last_group_then_cover"] = Field(
-        description="How backfill uses sources that have only some of the missing changes (C2)"
+        description="How backfill uses sources that have only some of the missing changes"
     )
     preferred_source: bool = Field(description="Whether a store can be a preferred backfill source (R99)")
     backfill_timeouts_local: Timeouts = Field(
         description="Backfill timeouts (first request, first retry, later retries) when a source is in the same site (R91)"
     )
     backfill_timeouts_remote: Timeouts = Field(description="Backfill timeouts when all sources are in other sites (R91)")
-    delete_pending_timeout: Wait = Field(
-        description="Initial backfill timeout when a delete-pending replica has the changes (D6)"
-    )
+    delete_pending_timeout: Wait = Field(description="Initial backfill timeout when a delete-pending replica has the changes")
     responders_list_change: Responders = Field(
         description="Stores that must answer a status request after a replica list change or first start (R130, R131)"
     )
     responders_restore: Responders = Field(
         description="Stores that must answer a status request after a restore or at startup (R132-R134)"
     )
-    answer_when: Literal["has_more", "always"] = Field(description="When a store answers a status request (R135, C4)")
+    answer_when: Literal["has_more", "always"] = Field(description="When a store answers a status request (R135)")
     status_after: Duration = Field(description="Delay between the last change and an unsolicited status message (R136)")
-    status_clock: TimesOfDay = Field(description="Times of day for unsolicited status messages, or none for any time (R137, C9)")
+    status_clock: TimesOfDay = Field(description="Times of day for unsolicited status messages, or none for any time (R137)")
     status_again: Backoff = Field(
         description="Initial and maximum delay between repeated status messages while a peer appears to be missing changes"
     )
     startup_status: Literal["off", "seeming_gaps", "all"] = Field(
         description="Status requests that a store sends when it restarts (R133, R134)"
     )
-    relay_status: bool = Field(description="Whether status includes the reported state of other replicas (C3)")
+    relay_status: bool = Field(description="Whether status includes the reported state of other replicas")
     removal_rule: Literal["one_holds_all", "union_holds_all"] = Field(
-        description="Condition for removing a delete-pending replica (C5)"
+        description="Condition for removing a delete-pending replica"
     )
     hierarchy_merge: Literal["object", "property"] = Field(
         description="Whether hierarchy conflicts are resolved per folder (object) or per property"
     )
     folders_per_hierarchy_message: Count = Field(
-        description="Maximum folders per hierarchy message, or none to limit by size only (F53)"
+        description="Maximum folders per hierarchy message, or none to limit by size only"
     )
-    interval: Duration = Field(description="Time between a store's replication cycles (R43, F42)")
-    size_limit: Size = Field(description="Size limit of a replication message (R53, F46)")
+    interval: Duration = Field(description="Time between a store's replication cycles (R43)")
+    size_limit: Size = Field(description="Size limit of a replication message (R53)")
     conflict: Conflict = Field(
-        description="Conflict handling: 0 keeps losing versions and notifies, 1 discards them, 2 keeps them silently (F30)"
+        description="Conflict handling: 0 keeps losing versions and notifies, 1 discards them, 2 keeps them silently"
     )
-    age_limit: Age = Field(description="Age at which items expire, unless the folder sets its own limit (F58)")
-    deleted_item_retention: Wait = Field(description="Retention period for the bodies of deleted items (Q20)")
+    age_limit: Age = Field(description="Age at which items expire, unless the folder sets its own limit")
+    deleted_item_retention: Wait = Field(description="Retention period for the bodies of deleted items")
     edit_memory: Duration = Field(description="Period during which a resubmitted edit is detected as a duplicate")
-    maintenance_at: TimeOfDay = Field(description="Time of nightly maintenance, in UTC (F56)")
+    maintenance_at: TimeOfDay = Field(description="Time of nightly maintenance, in UTC")
 
 
 class Policy(Options):

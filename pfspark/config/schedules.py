@@ -19,8 +19,8 @@ The ranges are sorted and disjoint, and adjacent ranges are merged.
 
 WEEK = 7 * 24 * 60
 THURSDAY = 4 * 24 * 60
-"""1970-01-01 was a Thursday; schedules count from Sunday 00:00 (F84)."""
-SLOT = 15  # minutes per schedule slot (F42, F84)
+"""1970-01-01 was a Thursday; schedules count from Sunday 00:00."""
+SLOT = 15  # minutes per schedule slot
 ALWAYS: Schedule = ((0, WEEK),)
 NEVER: Schedule = ()
 DAYS = ("sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday")
@@ -36,7 +36,7 @@ _SCHEDULE_HINT = (
 
 
 def parse_schedule(text: object) -> Schedule:
-    """Parse a replication schedule (F42, F43, F84).
+    """Parse a replication schedule.
 
     `every n minutes` opens a 15-minute slot at every n-th minute of the week. In the weekly form, minutes round down to a quarter
     of an hour, a window shorter than 15 minutes is rejected, and a window may wrap past Saturday midnight.
@@ -117,7 +117,7 @@ def _parse_week_time(text: str, day: str, hour: str, minute: str, meridiem: str 
 
 
 def is_maintenance_due(maintenance_at: time, since: datetime, now: datetime) -> bool:
-    """Return whether nightly maintenance is due in a round at `now`, given the previous round at `since` (F56)."""
+    """Return whether nightly maintenance is due in a round at `now`, given the previous round at `since`."""
     tonight = datetime.combine(now.date(), maintenance_at, now.tzinfo)
     return since < (tonight if tonight <= now else tonight - timedelta(days=1))
 

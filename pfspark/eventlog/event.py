@@ -13,7 +13,7 @@ from pfspark.model.constants import HIERARCHY, MessageType
 REMOVED = 3005
 """The event ID for a removed replica (Q188651)."""
 NEW_INCARNATION = 3006
-"""The event ID for a new incarnation, after a restore or after a replica lost track of its own change numbers (F8).
+"""The event ID for a new incarnation, after a restore or after a replica lost track of its own change numbers.
 
 Exchange has no such event.
 """
@@ -39,7 +39,7 @@ INCOMING = {
 }
 """Event IDs by message type.
 
-They differ between Exchange versions (F63): 3016, 3020, 3026, 3029 and 3031 are from 2003 to 2010 (KB 10042), and 3025 is from
+They differ between Exchange versions: 3016, 3020, 3026, 3029 and 3031 are from 2003 to 2010 (KB 10042), and 3025 is from
 2000 (KB 821930; later 3030).
 """
 HIERARCHY_EVENT_IDS = {3016: 3014, 3026: 3024}
@@ -88,7 +88,7 @@ class ItemEntry:
 
 @dataclass(frozen=True)
 class DeletionEntry:
-    """A deleted folder or item and the change number of the deletion (F16)."""
+    """A deleted folder or item and the change number of the deletion."""
 
     id: str
     cn: str

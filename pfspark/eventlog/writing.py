@@ -1,4 +1,4 @@
-"""Format events as text, with Exchange's field order and wording (V38-V44)."""
+"""Format events as text, with Exchange's field order and wording."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def write(event: Event, replids: Mapping[str, int], org: str = "") -> str:
 
 
 def describe(event: Event, replids: Mapping[str, int], org: str = "") -> str:
-    """Format only the description of an event, with Exchange's field order and wording (V38-V44).
+    """Format only the description of an event, with Exchange's field order and wording.
 
     >>> print(describe(Event(3017, "0x10", message_id="1-61ADB", id="1-1", folder="1-1"), {}))
     Outgoing message type 0x10

@@ -85,7 +85,7 @@ def unsolicited_status(folders: DataFrame, *, recipients: DataFrame) -> DataFram
 def status_requests(inquiries: DataFrame) -> DataFrame:
     """Draft one status request per folder, to all peers whose inquiry has `send_now` set: 0x20.
 
-    `responders` lists the peers that must answer (R120, R130). The request of a delete-pending replica is flagged (F62).
+    `responders` lists the peers that must answer (R120, R130). The request of a delete-pending replica is flagged.
     """
     requests = (
         inquiries.where("send_now")

@@ -91,13 +91,13 @@ def recomputed_keys(dirty: DataFrame, *, status_due: DataFrame, replicas: DataFr
 
 @rule("keys", probed=True)
 def to_erase(replicas: DataFrame) -> DataFrame:
-    """Return the replicas in status delete now, which wait to be erased (D8)."""
+    """Return the replicas in status delete now, which wait to be erased."""
     return replicas.where(F.col("standing") == ReplicaStatus.DELETE_NOW).select(*REPLICA_KEY)
 
 
 @rule("keys_due", inline=True)
 def next_maintenance(keys: DataFrame, *, clock: DataFrame) -> DataFrame:
-    """Return each replica key with the time of the next nightly maintenance in `due` (F56)."""
+    """Return each replica key with the time of the next nightly maintenance in `due`."""
     policy = clock.select("org", "now", "maintenance_s")
     with_policy = keys.select(*REPLICA_KEY).distinct().join(policy, "org")
     today = F.timestamp_add("SECOND", F.col("maintenance_s"), F.date_trunc("DAY", "now"))

@@ -1,4 +1,4 @@
-"""Expiry of items that exceed the age limit of their folder (F56-F58, Q19)."""
+"""Expiry of items that exceed the age limit of their folder."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pfspark.model.keys import ITEM_KEY, REPLICA_KEY
 from pfspark.spark.dag import rule
 
 AGE_LIMIT = "age_limit"
-"""The folder property that holds the age limit of its items (F57)."""
+"""The folder property that holds the age limit of its items."""
 
 
 @rule("age_policies", probed=True)
@@ -24,7 +24,7 @@ def policies(clock: DataFrame) -> DataFrame:
 def age_limits(replicas: DataFrame, *, limits: DataFrame, policies: DataFrame) -> DataFrame:
     """Return the replicas whose items expire, with the age limit in `limit_s`.
 
-    The folder's limit, from the tree properties in `limits`, takes precedence over the policy's (F57). A folder limit of `none`
+    The folder's limit, from the tree properties in `limits`, takes precedence over the policy's. A folder limit of `none`
     disables expiry; any other value that is not a valid duration is ignored.
     """
     folder_limits = limits.select(*REPLICA_KEY, F.col("value").alias("folder_limit"))
@@ -58,10 +58,7 @@ def newly_limited(limited: DataFrame, *, scheduled: DataFrame, previous_replicas
 
 @rule("due_for_expiry", drives=("due", "new"), needs=("limited",))
 def due_for_expiry(limited: DataFrame, *, due: DataFrame, new: DataFrame, clock: DataFrame) -> DataFrame:
-    """Return the replicas to check for expired items in this round: those in `limited` that are `due` or `new`.
-
-    Source: F56.
-    """
+    """Return the replicas to check for expired items in this round: those in `limited` that are `due` or `new`."""
     keys = due.select(*REPLICA_KEY).unionByName(new).distinct()
     return limited.join(keys, list(REPLICA_KEY)).join(clock.select("org", "now"), "org")
 
@@ -71,9 +68,7 @@ def expire(versions: DataFrame, *, winners: DataFrame, replicas: DataFrame) -> D
     """Return the change numbers that expire: all versions of each item that has reached the age limit.
 
     An item expires as a whole, based on the modification time of the version that readers see (`winners`). Deletions never
-    expire. The numbers remain in the applied set as empty, so they are never backfilled (Q19).
-
-    Source: F56, F58.
+    expire. The numbers remain in the applied set as empty, so they are never backfilled.
     """
     aged_items = winners.join(replicas, list(REPLICA_KEY)).where(
         (F.col("action") != Action.DELETE) & (F.timestamp_add("SECOND", F.col("limit_s"), F.col("made_at")) <= F.col("now"))

@@ -67,9 +67,9 @@ def absent(coverage: DataFrame) -> DataFrame:
 
 @rule("ranges")
 def empty_ranges(coverage: DataFrame, *, replicas: DataFrame) -> DataFrame:
-    """Return the absent ranges to apply as empty: a peer reports them as empty, and no peer has their content (Q13).
+    """Return the absent ranges to apply as empty: a peer reports them as empty, and no peer has their content.
 
-    Replicas in status delete now are excluded, because they no longer track gaps (D8).
+    Replicas in status delete now are excluded, because they no longer track gaps.
     """
     empty = coverage.where("applied = 0 and arriving = 0 and empty_count > 0 and source_count <= 0")
     return empty.join(_live_keys(replicas), list(REPLICA_KEY), "left_semi").select(*REPLICA_RANGE_KEY)
@@ -97,7 +97,7 @@ def record_gaps(missing: DataFrame, *, replicas: DataFrame, clock: DataFrame) ->
     `source_count` counts the peers that have content for a range, `same_site_count` those of them in the same site, and
     `delete_pending_count` those that are delete pending. A gap that is already in the array keeps its `heard` time; a new gap
     gets the current time. A gap that no peer reports any longer stays in the array, as a lost gap, until one does. Replicas in
-    status delete now or erased have no gaps (D8).
+    status delete now or erased have no gaps.
 
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> numbers = {**key, "origin": "PFS2", "cn_min": 4, "cn_max": 5}
@@ -112,7 +112,7 @@ def record_gaps(missing: DataFrame, *, replicas: DataFrame, clock: DataFrame) ->
     |  PFS2|     4|     5|2026-01-05 12:00:00|      0|           1|
     +------+------+------+-------------------+-------+------------+
 
-    Source: R76, R85, R88-R90, R144 (Exchange 2007, "Backfill Requests and Backfill Messages"); Q10.
+    Source: R76, R85, R88-R90, R144 (Exchange 2007, "Backfill Requests and Backfill Messages").
     """
     gaps = missing.join(_live_keys(replicas), list(REPLICA_KEY), "left_semi")
     now = F.unix_micros("now")
@@ -124,7 +124,7 @@ def record_gaps(missing: DataFrame, *, replicas: DataFrame, clock: DataFrame) ->
 
 
 def wait_seconds(attempt: Column) -> Column:
-    """Return the seconds to wait after request number `attempt`, or after detecting the gap if it is 0 (R91, R92, D6).
+    """Return the seconds to wait after request number `attempt`, or after detecting the gap if it is 0 (R91, R92).
 
     Reads the columns `same_site_count`, `delete_pending_count` and those in `TIMEOUTS`.
     """
@@ -138,7 +138,7 @@ def with_due_time(gaps: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Return the gaps that a peer has content for, with `now` and the time at which each request is `due`.
 
     The local timeout applies if a replica in the same site reports the range; this is reevaluated in every round. A retry counts
-    from the previous request (V28, V29). A gap that no peer reports has no source and is never due.
+    from the previous request. A gap that no peer reports has no source and is never due.
 
     >>> gap = {"org": "o", "source_count": 1, "delete_pending_count": 0, "attempt": 0, "heard": "2026-01-05T12:00Z"}
     >>> timeouts = {"backfill_local_s": [21600, 43200, 86400], "backfill_remote_s": [43200, 86400, 172800]}
@@ -165,13 +165,13 @@ def due_now(gaps: DataFrame) -> DataFrame:
 
 
 def is_suspended() -> Column:
-    """Return whether suspension blocks the request for a gap (F69). Delete-pending peers can still be asked (D7)."""
+    """Return whether suspension blocks the request for a gap. Delete-pending peers can still be asked."""
     return is_suspended_content() & (F.col("delete_pending_count") == 0)
 
 
 @rule("assigned_gaps", inline=True)
 def unless_suspended(requested: DataFrame, *, lists: DataFrame, clock: DataFrame) -> DataFrame:
-    """Drop the content requests of suspended organizations, except those to delete-pending replicas (D7)."""
+    """Drop the content requests of suspended organizations, except those to delete-pending replicas."""
     delete_pending = lists.where(F.col("listing") == Listing.REMOVED).select(
         *REPLICA_KEY, "peer", F.lit(True).alias("is_delete_pending")
     )
@@ -199,7 +199,7 @@ def record_requests(backfill_array: DataFrame, *, requested: DataFrame) -> DataF
 def respond(requests: DataFrame, *, applied: DataFrame, empty: DataFrame) -> DataFrame:
     """Return the requested ranges that the store can supply with content, merged per `requester` and origin.
 
-    Empty ranges are left out; the status in every message reports them (Q13). Ranges that the store has not advertised yet are
+    Empty ranges are left out; the status in every message reports them. Ranges that the store has not advertised yet are
     included, because the requester learned of them before the store was restored.
 
     >>> request = {"org": "o", "recipient": "PFS1", "folder": "PFS1:1", "store": "PFS3"}
@@ -255,7 +255,7 @@ def unserved(requests: DataFrame, *, responses: DataFrame, status_replies: DataF
 def next_due(gaps: DataFrame, *, requested: DataFrame) -> DataFrame:
     """Return the time of each replica's next backfill request. A range that is requested now is due at its retry time.
 
-    While content is suspended, a gap can be due without being requested (F69); it stays due. The hierarchy is never suspended.
+    While content is suspended, a gap can be due without being requested; it stays due. The hierarchy is never suspended.
     """
     waiting = gaps.where((F.col("due") > F.col("now")) | is_suspended_content()).select(*REPLICA_KEY, "due")
     return waiting.unionByName(requested.select(*REPLICA_KEY, "due")).groupBy(*REPLICA_KEY).agg(F.min("due").alias("due"))
@@ -263,7 +263,7 @@ def next_due(gaps: DataFrame, *, requested: DataFrame) -> DataFrame:
 
 @rule("backfill_requests")
 def with_retry_time(requested: DataFrame, *, clock: DataFrame) -> DataFrame:
-    """Set `due` of each requested range to its retry time, counted from now (V28, V29)."""
+    """Set `due` of each requested range to its retry time, counted from now."""
     with_policy = requested.join(clock.select("org", *TIMEOUTS), "org")
     retry_time = F.timestamp_add("SECOND", wait_seconds(F.col("attempt") + 1), F.col("now"))
     return with_policy.withColumn("due", retry_time).drop(*TIMEOUTS)

@@ -53,7 +53,7 @@ def validate(
 
     If merging emptied a list, the replica that `hierarchy.lists` keeps counts as listed until another one is added.
 
-    Source: R11-R19; Q26, R148.
+    Source: R11-R19, R148.
     """
     with_parent_errors = _validate_parents(edits, folders=folders, deleted=deleted, too_deep=too_deep)
     with_state = _with_folder_state(
@@ -231,7 +231,7 @@ def number(validated: DataFrame, *, last_numbers: DataFrame) -> DataFrame:
 
 @rule("completed_folders", inline=True)
 def with_properties(numbered: DataFrame, *, folder_properties: DataFrame) -> DataFrame:
-    """Add the change's time (`made_at`) and all properties of its folder, with stamps (`all_properties`; R27, F31).
+    """Add the change's time (`made_at`) and all properties of its folder, with stamps (`all_properties`; R27).
 
     A new stamp is later than every stamp that the store holds for the folder, so no edit is lost if the clock moves back. An
     automatic edit is stamped just after the change that caused it (`caused_at`) and sets only the store's own replica list entry.

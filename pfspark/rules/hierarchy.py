@@ -3,7 +3,7 @@
 A hierarchy change carries all properties of its folder, each with a stamp: the time, origin and number of the change that set it
 (R27). For each property, a store's tree keeps the value with the highest stamp among the changes that the store holds.
 
-With `hierarchy_merge = object`, the latest user change wins with all its properties (the "object") instead (F31). Deletions and a
+With `hierarchy_merge = object`, the latest user change wins with all its properties (the "object") instead. Deletions and a
 store's announcements about its own replica survive whichever object wins. An automatic change, such as that announcement, wins as
 a whole only if the store holds no user change of the folder.
 """
@@ -43,7 +43,7 @@ def merge(folder_properties: DataFrame, changes: DataFrame, *, by_object: DataFr
     The highest stamp wins, so the result does not depend on the order or repetition of changes. In the organizations listed in
     `by_object`, whole objects are compared, and user changes take precedence over automatic ones.
 
-    Source: R26, R27, F31.
+    Source: R26, R27.
     """
     is_automatic = F.col("edit_id").isNull() & (F.col("action") == Action.SET_FOLDER)
     stamp = F.struct(F.col("made_at").alias("at"), "origin", "cn")
@@ -86,7 +86,7 @@ def _merge_properties(folder_properties: DataFrame, incoming: DataFrame, *, by_o
     When merging by property, the value with the highest stamp wins. In the organizations listed in `by_object`, the properties of
     the winning object apply: user changes take precedence over automatic ones, then the highest stamp wins. Deletions and a
     store's announcements about its own replica survive whichever object wins. If a later value of the object overrides one of
-    them, it is kept under its name prefixed with `*` (`WHOLE_OBJECT`), because it applies again if another object wins (F31).
+    them, it is kept under its name prefixed with `*` (`WHOLE_OBJECT`), because it applies again if another object wins.
     """
     candidates = (
         _stored_properties(folder_properties, incoming)
@@ -225,7 +225,7 @@ def lists(folder_properties: DataFrame, *, folders: DataFrame) -> DataFrame:
     |PFS2|removed|
     +----+-------+
 
-    Source: R14, R58; D2, D4, D10.
+    Source: R14, R58.
     """
     entries = folder_properties.where(F.col("property").startswith(REPLICA_PREFIX) & F.col("value").isin(*Listing)).select(
         *REPLICA_KEY,
@@ -278,7 +278,7 @@ def replica_transitions(
 
     A new incarnation is also above the organization's row in `floors`, because a lost copy of the lake may have had the replica.
 
-    Source: R3, R87, R139, D2, R140; F8 for the new incarnation.
+    Source: R3, R87, R139, R140.
     """
     own_entries = lists.where(F.col("peer") == F.col("store")).select(*REPLICA_KEY, "listing")
     current = (

@@ -180,7 +180,7 @@ def lost_changes(audited: AuditedState) -> DataFrame:
 
 
 def last_copies(audited: AuditedState) -> DataFrame:
-    """Return the ranges that are held only by replicas about to be erased (I10, D7).
+    """Return the ranges that are held only by replicas about to be erased (I10).
 
     This can happen only if a store is restored after it has acknowledged a delete-pending replica. A replica at another host
     counts with the ranges that it reported to the released one. `removal.erase` confirms them before it erases anything.

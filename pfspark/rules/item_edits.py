@@ -82,7 +82,7 @@ def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame
     item edit, including deletions of ancestors. The columns `predecessors` and `current_name` are added as nulls, for `validate`
     to fill in.
 
-    Source: R22-R25; D2 (clients cannot use a delete-pending replica).
+    Source: R22-R25. Clients cannot use a delete-pending replica.
     """
     joined = (
         edits.drop("reason")
@@ -226,7 +226,7 @@ def complete_posts(posts: DataFrame, *, revisions: DataFrame) -> DataFrame:
 def complete_revisions(revisions: DataFrame, *, posts: DataFrame) -> DataFrame:
     """Add `object`, `name` and `predecessors` to revisions, and to the posts of this round that they revise.
 
-    The predecessors of a change are all versions that its store sees, including those made earlier in this round (F12).
+    The predecessors of a change are all versions that its store sees, including those made earlier in this round.
 
     Source: R28, R32.
     """
@@ -281,7 +281,7 @@ def _no_predecessors() -> Column:
 def as_changes(edits: DataFrame) -> DataFrame:
     """Convert the accepted item edits to rows of `changes`, with the originating `store`.
 
-    An item's modification time is the time of the edit, not of the round (F31).
+    An item's modification time is the time of the edit, not of the round.
     """
     stamp = F.struct(F.col("at").alias("at"), F.col("label").alias("origin"), "cn")
     headers = F.transform(  # sorted, because the order of headers is not significant

@@ -1,7 +1,7 @@
-"""Item versions, conflict resolution, and the version that readers see at each store (F26-F32).
+"""Item versions, conflict resolution, and the version that readers see at each store.
 
 Every change of an item carries its merged predecessor list: the highest change number per origin among the versions it derives
-from (F12). A version is dominated if another version of the item derives from it. Several undominated versions are a conflict.
+from. A version is dominated if another version of the item derives from it. Several undominated versions are a conflict.
 All stores resolve it by the same total order, so the order of arrival does not matter.
 """
 
@@ -30,7 +30,7 @@ def held_versions(changes: DataFrame, *, applied: DataFrame) -> DataFrame:
 
 @rule("versions")
 def versions(held: DataFrame) -> DataFrame:
-    """Add `dominated`: whether the store holds a version that derives from this one (F27)."""
+    """Add `dominated`: whether the store holds a version that derives from this one."""
     predecessors = (
         held.select(*ITEM_KEY, F.inline("predecessors")).groupBy(*ITEM_KEY, "origin").agg(F.max("cn").alias("max_predecessor_cn"))
     )
@@ -45,7 +45,7 @@ def winners_first() -> list[Column]:
     """Return the sort order that puts the winning version first.
 
     Deletions sort last, so a concurrent modification is not lost to one. Then the latest modification time wins, then the larger
-    label, then the larger change number. Unlike the order of F31, this one is total.
+    label, then the larger change number. Unlike Exchange's last-writer order, this one is total.
     """
     return [
         (F.col("action") == Action.DELETE).asc(),
@@ -72,7 +72,7 @@ def winning_versions(versions: DataFrame) -> DataFrame:
     |PFS1:1| PFS2:5|[PFS1:2]|    true|  false|
     +------+-------+--------+--------+-------+
 
-    Source: F28-F32; nothing is silently dropped.
+    Losing versions are listed, so nothing is silently dropped.
     """
     version = cnset.number_of("origin", "cn").alias("version")
     by_item = Window.partitionBy(*ITEM_KEY).orderBy(*winners_first())
@@ -98,7 +98,7 @@ def lineage(versions: DataFrame) -> DataFrame:
 
     `deleted` is true if all undominated versions are deletions. `current_name` is the name of these versions.
 
-    Source: F12 (the merged predecessor list); a change that derives from all undominated versions resolves a conflict.
+    The predecessor lists are merged, so the new change derives from all undominated versions and resolves any conflict.
     """
     version_numbers = versions.select(*ITEM_KEY, "origin", "cn")
     predecessor_numbers = versions.select(*ITEM_KEY, F.inline("predecessors"))

@@ -176,7 +176,7 @@ def pack(updates: DataFrame, *, blocks: DataFrame, stores: DataFrame, limits: Da
     |    1|[{PFS1, 3, 3}]|   40|
     +-----+--------------+-----+
 
-    Source: R49-R54, V34, V35, Q16, Q17; F46, F53.
+    Source: R49-R54.
     """
     queues = _queues(_with_limits(updates, stores=stores, limits=limits, clock=clock), blocks)
     with_bounds = queues.withColumns({"max_messages": F.expr(MAX_MESSAGES), "powers": F.expr(POWERS)})

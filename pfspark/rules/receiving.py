@@ -47,7 +47,7 @@ def validate(delivered: DataFrame, *, replicas: DataFrame, folders: DataFrame) -
     |PFS1:3| unknown_folder|
     +------+---------------+
 
-    Source: R1, R74; Exchange keeps such content for hours (F52), which backfill makes unnecessary.
+    Source: R1, R74; Exchange keeps such content for hours, which backfill makes unnecessary.
     """
     statuses = replicas.select("org", F.col("store").alias("recipient"), "folder", "standing")
     folder_states = folders.select("org", F.col("store").alias("recipient"), "folder", "dead")

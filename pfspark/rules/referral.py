@@ -10,7 +10,7 @@ from pfspark.model.keys import REPLICA_KEY
 from pfspark.rules import sites
 
 MAX_COST = 500
-"""The highest link cost that readers use. A negative cost means that the site is unreachable (F79)."""
+"""The highest link cost that readers use. A negative cost means that the site is unreachable."""
 
 
 def refer(readers: DataFrame, *, lists: DataFrame, replicas: DataFrame, stores: DataFrame, links: DataFrame) -> DataFrame:
@@ -40,7 +40,7 @@ def refer(readers: DataFrame, *, lists: DataFrame, replicas: DataFrame, stores: 
     |PFS1|  10|   2|   false|
     +----+----+----+--------+
 
-    Source: R10 (the hierarchy refers clients), R146, D2, D4 (a delete-pending replica serves no readers); F78, F79.
+    Source: R10 (the hierarchy refers clients), R146. A delete-pending replica serves no readers.
     """
     local = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY, F.col("store").alias("peer"))
     remote = lists.where((F.col("peer") != F.col("store")) & (F.col("listing") == Listing.LISTED)).select(*REPLICA_KEY, "peer")

@@ -1,4 +1,4 @@
-"""Removing a replica without losing content, which is also the last step of a replica move (D1-D10, R142)."""
+"""Removing a replica without losing content, which is also the last step of a replica move (R142)."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from pfspark.spark.dag import rule
 
 @rule("acknowledgements")
 def acknowledgements(messages: DataFrame, *, statuses: DataFrame, replicas: DataFrame, clock: DataFrame) -> DataFrame:
-    """Return the status messages that can release a delete-pending replica for erasure (D6, F62).
+    """Return the status messages that can release a delete-pending replica for erasure.
 
     They must come from an active replica and be sent after the recipient became delete pending. `ack_group` groups the messages
-    that are evaluated together (C5): under the removal rule `one_holds_all`, each acknowledgement is a group; under
+    that are evaluated together: under the removal rule `one_holds_all`, each acknowledgement is a group; under
     `union_holds_all`, all replies of a round are one group.
     """
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING)
@@ -42,8 +42,6 @@ def release(acknowledgements: DataFrame, *, applied: DataFrame, replicas: DataFr
     A replica is released if one group of acknowledgements (`ack_group`) covers all its applied ranges. Only the ranges that
     active senders report about themselves count. An `unlisted` replica is not released, because it must first announce its
     removal.
-
-    Source: D7, D8; F62, C5.
     """
     reported = acknowledgements.select(*REPLICA_KEY, "ack_group", "sender", F.inline("status")).where(
         (F.col("about") == F.col("sender")) & (F.col("entry") == Entry.REPORTED)
@@ -72,8 +70,6 @@ def unlisted(replicas: DataFrame, *, changed: DataFrame, folder_properties: Data
 
     This happens when merging by object lets a change without their entry override the one that added or removed them. Peers would
     not treat such a replica as a source, so changes that only it holds would never be requested.
-
-    Source: D3, D6; F31 for merging by object.
     """
     is_removed = F.col("value").isin(Listing.REMOVED, Listing.LEAVING)
     shown_as_removed = folder_properties.where((F.col("property") == F.concat(F.lit(REPLICA_PREFIX), "store")) & is_removed)
@@ -89,8 +85,6 @@ def removed_again(replicas: DataFrame, *, lists: DataFrame) -> DataFrame:
 
     The store that removed them did not know yet that they were gone. Peers would keep requesting changes that these replicas no
     longer hold.
-
-    Source: D9, D10.
     """
     removed = lists.where((F.col("peer") == F.col("store")) & (F.col("listing") == Listing.REMOVED))
     gone = replicas.where(~F.col("standing").isin(*LIVE)).select(*REPLICA_KEY)
@@ -99,7 +93,7 @@ def removed_again(replicas: DataFrame, *, lists: DataFrame) -> DataFrame:
 
 @rule("automatic_edits", inline=True)
 def announce_delete_pending(unlisted: DataFrame, *, folder_properties: DataFrame, clock: DataFrame) -> DataFrame:
-    """Return an automatic edit for each `unlisted` replica that marks it as delete pending in its list (D3, F31).
+    """Return an automatic edit for each `unlisted` replica that marks it as delete pending in its list.
 
     These edits precede all others in the round. Each is stamped just after the newest property that the store holds for the
     folder; there is no edit if it holds none.
@@ -112,7 +106,7 @@ def announce_delete_pending(unlisted: DataFrame, *, folder_properties: DataFrame
 def announce_gone(
     transitions: DataFrame, *, removed_again: DataFrame, folder_properties: DataFrame, clock: DataFrame
 ) -> DataFrame:
-    """Return an automatic edit for each released or `removed_again` replica that marks it as gone in its list (D9).
+    """Return an automatic edit for each released or `removed_again` replica that marks it as gone in its list.
 
     These edits follow all others in the round. Each is stamped just after the removal that it completes, so it cannot override a
     later edit that lists the replica again.
@@ -149,7 +143,7 @@ def _announcements(listing: Listing, replicas: DataFrame, clock: DataFrame, *, b
 def erase(
     replicas: DataFrame, *, due: DataFrame, applied: DataFrame, empty: DataFrame, confirmed: DataFrame | None = None
 ) -> DataFrame:
-    """Erase the replicas in status delete now whose erase task is `due`, and return these transitions (D8).
+    """Erase the replicas in status delete now whose erase task is `due`, and return these transitions.
 
     As a safeguard, this rule reads the `applied` and `empty` ranges of all stores, which no real store can do. A replica waits
     for another night while it holds content that no remaining replica has, for example because a store was restored after it sent

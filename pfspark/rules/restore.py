@@ -1,4 +1,4 @@
-"""The state of a store that is restored from a backup (R132, F8).
+"""The state of a store that is restored from a backup (R132).
 
 In every rule, `backup` holds the store's rows at the restore point and `current` its rows just before the restore.
 """

@@ -1,4 +1,4 @@
-"""Recovery of a host whose whole lake was rolled back or replaced (F8, R132).
+"""Recovery of a host whose whole lake was rolled back or replaced (R132).
 
 A host that numbers changes before it notices a rollback may reuse numbers that a peer already holds. The peer's changes keep
 these numbers. The later ones are withdrawn at every host that has them, and their edits are submitted again.

@@ -18,7 +18,7 @@ PROMPT_TASKS = (TaskKind.SEND, TaskKind.ASK, TaskKind.NEWS)
 def next_work(in_flight: DataFrame, agenda: DataFrame, *, conditions: DataFrame, suspended: DataFrame) -> DataFrame:
     """Return when a message or task is next due, and whether anything but the nightly expiry is pending (`busy`).
 
-    Tasks of a store that is down wait, and so does the content of a `suspended` organization (F69). A backfill request to a
+    Tasks of a store that is down wait, and so does the content of a `suspended` organization. A backfill request to a
     store that is down or disconnected does not wait: it is lost when it is due. `prompt` is like `due`, but considers only
     messages and `PROMPT_TASKS`. `erase` is when a replica is next due to be erased.
     """

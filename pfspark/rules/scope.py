@@ -30,7 +30,7 @@ HIERARCHY_TYPES = (MessageType.HIERARCHY, MessageType.HIERARCHY_RESPONSE)
 @rule(MENTIONS)
 def mentioned_folders(in_flight: DataFrame, agenda: DataFrame, edits: DataFrame, *, clock: DataFrame) -> DataFrame:
     """Return the folders that due messages, tasks and edits refer to, including unresolved `@edit_id` references."""
-    # After an acknowledgement, a delete-pending replica may announce in the hierarchy that it is gone (F62).
+    # After an acknowledgement, a delete-pending replica may announce in the hierarchy that it is gone.
     may_change_hierarchy = F.col("type").isin(*HIERARCHY_TYPES) | F.array_contains("flags", Flag.DELETE_PENDING)
     is_folder_edit, parent = F.col("action").isin(*HIERARCHY_ACTIONS), F.try_element_at("properties", F.lit(PARENT))
     may_move = is_folder_edit & (parent.isNotNull() | (F.col("action") == Action.DELETE_FOLDER))

@@ -24,7 +24,7 @@ from pfspark.rules.suspension import is_suspended_content
 from pfspark.spark.dag import rule
 
 LIMITS = ("schedule", "size_limit", "priority")
-"""The folder properties that govern its replication messages (F48)."""
+"""The folder properties that govern its replication messages."""
 
 
 @rule("ranges")
@@ -80,7 +80,7 @@ def send_times(
     |2026-01-05 12:05:00|2026-01-05 12:15:00|   false|
     +-------------------+-------------------+--------+
 
-    Source: R4, R43; F42-F44, Q21; F69, Q22; D7.
+    Source: R4, R43.
     """
     send_tasks = agenda.where(F.col("why") == TaskKind.SEND).select(*REPLICA_KEY, "since")
     joined = (
@@ -142,7 +142,7 @@ def _next_cycle(since: Column, start: Column, interval_s: Column, schedule: Colu
 
 @rule("limits")
 def limits(properties: DataFrame) -> DataFrame:
-    """Pivot the tree properties in `LIMITS` to one row per store and folder (F48).
+    """Pivot the tree properties in `LIMITS` to one row per store and folder.
 
     A malformed value counts as unset, so that a bad value that is already in the tree cannot block replication.
     """
@@ -206,10 +206,10 @@ def superseded(revisions: DataFrame, *, ranges: DataFrame, changes: DataFrame, c
 def updates(ranges: DataFrame, *, changes: DataFrame, superseded: DataFrame, empty: DataFrame) -> DataFrame:
     """Return one row per change in `ranges`, with the size of the body that is sent with it in `bytes`.
 
-    A deletion has no body. A `superseded` version is sent without its body, which preserves the item's lineage (Q14). A change
+    A deletion has no body. A `superseded` version is sent without its body, which preserves the item's lineage. A change
     that expired at the sender (`empty`) has no row.
 
-    Source: R26-R29, R46; F56.
+    Source: R26-R29, R46.
     """
     selected = cnset.within(changes.select(*CHANGE_KEY, "action", "size"), ranges, ORIGIN_KEY)
     rows = cnset.without(selected, empty, REPLICA_ORIGIN_KEY)
@@ -231,18 +231,18 @@ def returned_ranges(gained: DataFrame) -> DataFrame:
 
 @rule("ranges", needs=("pending", "deferred"))
 def still_unadvertised(pending: DataFrame, *, deferred: DataFrame, replicas: DataFrame) -> DataFrame:
-    """Return the pending ranges that are not sent in this round and therefore not advertised (F60).
+    """Return the pending ranges that are not sent in this round and therefore not advertised.
 
-    A delete-pending replica advertises everything it holds (D7).
+    A delete-pending replica advertises everything it holds.
     """
     return unadvertised(pending, replicas=replicas).join(deferred.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
 
 
 @rule("ranges", inline=True)
 def unadvertised(pending: DataFrame, *, replicas: DataFrame) -> DataFrame:
-    """Return the `pending` ranges that were not advertised before this cycle (F60).
+    """Return the `pending` ranges that were not advertised before this cycle.
 
-    Delete-pending replicas have none, because they advertise everything they hold (D7).
+    Delete-pending replicas have none, because they advertise everything they hold.
     """
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING).select(*REPLICA_KEY)
     return pending.join(delete_pending, list(REPLICA_KEY), "left_anti")

@@ -226,7 +226,7 @@ def responders(
     - `three_and_oldest`: the first three by the six steps of Exchange 2000, plus the holder of the oldest replica. Those of the
       three that are in the same site get `counts_as_request`: their request time is set, so other peers are preferred next time.
 
-    Source: R120-R128, R130-R134; Q4, Q5.
+    Source: R120-R128, R130-R134.
     """
     candidates = (
         requests.join(holders, list(REPLICA_KEY))
@@ -283,7 +283,7 @@ def record_senders(contacts: DataFrame, *, delivered: DataFrame) -> DataFrame:
 
     Any message makes its sender available again, even for the requests of the same round.
 
-    Source: R98, R105 (Q9); R123 for `sent`.
+    Source: R98, R105; R123 for `sent`.
     """
     sent = F.when(F.col("type").isin(*CHANGE_MESSAGE_TYPES), F.col("now"))
     updates = (
@@ -306,7 +306,7 @@ def record_requests(contacts: DataFrame, *, requested: DataFrame, responders: Da
 
     A peer becomes unavailable when the retry is due, unless a message from it arrives first.
 
-    Source: R105 (Q9); R108, R122.
+    Source: R105; R108, R122.
     """
     sources = requested.select(*PEER_KEY, F.col("now").alias("new_asked"), F.col("due").alias("new_silent"))
     status_requests = responders.where("counts_as_request").select(*PEER_KEY, F.col("now").alias("new_asked"))

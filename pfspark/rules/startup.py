@@ -43,7 +43,7 @@ def hierarchy_lists(stores: DataFrame) -> DataFrame:
 def review_tasks(replicas: DataFrame, *, clocks: DataFrame) -> DataFrame:
     """Schedule a task for every replica, so that the next round applies a configuration change even to idle ones.
 
-    For example, a new age limit may expire items (F58).
+    For example, a new age limit may expire items.
     """
     return _tasks(replicas.where(F.col("standing") != ReplicaStatus.ERASED).join(clocks, "org"), TaskKind.NEWS, since=F.lit(None))
 

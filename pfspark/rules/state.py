@@ -73,10 +73,10 @@ def received_reports(accepted: DataFrame, *, statuses: DataFrame, recorded: Data
 def new_reports(reports: DataFrame, *, recorded: DataFrame, incarnations: DataFrame) -> DataFrame:
     """Return the `reports` that are not `recorded` yet, as rows of `state`. `relayed` marks those from a third store.
 
-    Reports about the store itself or about an outdated incarnation are ignored (Q12). For example, PFS3 has recorded `PFS1:1-4`
+    Reports about the store itself or about an outdated incarnation are ignored. For example, PFS3 has recorded `PFS1:1-4`
     for PFS1, and a status from PFS1 reports `PFS1:1-6`. The result is one row, `PFS1:5-6`, which is not relayed.
 
-    Source: R48, R75, R77, R83, R106, R145; C3 for relaying.
+    Source: R48, R75, R77, R83, R106, R145.
     """
     current = current_only(reports, incarnations=incarnations)
     received = current.select(
@@ -96,7 +96,7 @@ def detect_rollbacks(accepted: DataFrame, *, statuses: DataFrame, applied: DataF
     """Return a transition to a new incarnation, with the same status, for each replica that was rolled back.
 
     If a status shows a higher number from a replica's current incarnation than the replica holds, its data was restored without
-    notice. The new incarnation prevents it from assigning a change number twice (F8).
+    notice. The new incarnation prevents it from assigning a change number twice.
     """
     label = cnset.label_of("store", "life")
     live = replicas.where(F.col("standing").isin(*LIVE))
@@ -128,8 +128,6 @@ def peer_incarnations(accepted: DataFrame, *, statuses: DataFrame, incarnations:
 
     Every replica label in a message is considered: the sender, the subject of a status entry, and the origin of a reported,
     carried or requested range.
-
-    Source: Q12, F8.
     """
     status_labels = F.filter(F.array_distinct(F.concat("status.about", "status.origin")), lambda label: cnset.life_of(label) > 1)
     messages = accepted.join(statuses.select(*MESSAGE_KEY, status_labels.alias("status_labels")), list(MESSAGE_KEY))
@@ -155,10 +153,7 @@ def current_only(rows: DataFrame, *, incarnations: DataFrame, label_column: str 
 
 @rule(needs=("accepted", "incarnations"), amends="accepted")
 def from_current_replicas(accepted: DataFrame, *, incarnations: DataFrame) -> DataFrame:
-    """Drop the messages of outdated incarnations, whose requests and acknowledgements are no longer valid.
-
-    Source: Q12, F8.
-    """
+    """Drop the messages of outdated incarnations, whose requests and acknowledgements are no longer valid."""
     by_recipient = accepted.withColumnsRenamed({"store": "sending_store", "recipient": "store"})
     return current_only(by_recipient, incarnations=incarnations, label_column="sender").withColumnsRenamed(
         {"store": "recipient", "sending_store": "store"}
@@ -222,7 +217,7 @@ def report_layer(ranges: DataFrame) -> DataFrame:
 
 @rule(drives=("unadvertised",), amends="applied")
 def advertised(applied: DataFrame, *, unadvertised: DataFrame) -> DataFrame:
-    """Return each replica's advertised CNSet: its applied ranges minus unsent local changes (F60)."""
+    """Return each replica's advertised CNSet: its applied ranges minus unsent local changes."""
     return cnset.subtract(applied, unadvertised, REPLICA_ORIGIN_KEY)
 
 
@@ -234,7 +229,7 @@ def build_status(
 
     It has the sender's advertised and empty ranges and, with `relay_status`, the ranges recorded for the other holders.
 
-    Source: R7, R48; C3, F61 for relaying.
+    Source: R7, R48.
     """
     entry = F.struct("about", "entry", "origin", "cn_min", "cn_max")
     own_label = senders.select(*REPLICA_KEY, F.col("sender").alias("about"))
@@ -299,7 +294,7 @@ def gained_ranges(received: DataFrame, empty: DataFrame, issued: DataFrame) -> D
 
 @rule("state_rows")
 def compacted(rows: DataFrame) -> DataFrame:
-    """Return rows of the replication state table with overlapping and adjacent ranges merged (F21)."""
+    """Return rows of the replication state table with overlapping and adjacent ranges merged."""
     return cnset.canonical(rows, CNSET_KEY)
 
 

@@ -58,7 +58,7 @@ def replies(
     A request is answered if the requester is known to lack an advertised range, if it is delete pending, or if the policy has
     `answer_when = always`. An active replica acknowledges a delete-pending requester if it holds every range in the request.
 
-    Source: R135, R138, R150, C4; F62 for the acknowledgement.
+    Source: R135, R138, R150.
     """
     by_peer = (*REPLICA_ORIGIN_KEY, "peer")
     lacking = _unreported(advertised, reports=reports, peers=requests.select(*INQUIRY_KEY).distinct())
@@ -109,7 +109,7 @@ def new_requests(transitions: DataFrame, *, tasks: DataFrame, clock: DataFrame) 
 def with_responder_choice(requests: DataFrame, *, replicas: DataFrame) -> DataFrame:
     """Return the new requests that need responders chosen: those of active replicas.
 
-    A delete-pending replica requires an answer from all its peers (D5).
+    A delete-pending replica requires an answer from all its peers.
     """
     active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE)
     return requests.join(active.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
@@ -147,7 +147,7 @@ def inquiries(
     A delete-pending replica asks the listed replicas until it is released. It retries silent peers after the backfill timeouts.
     If a peer's `current` incarnation answers but still lacks changes, it retries after the delete-pending timeout.
 
-    Source: R86, R87, R130-R134; A4, D5-D7.
+    Source: R86, R87, R130-R134.
     """
     requesters = live_replicas(replicas).select(
         *REPLICA_KEY,
@@ -253,7 +253,7 @@ def restart_timer(changed: DataFrame, *, clock: DataFrame) -> DataFrame:
 
     Every change restarts the wait. If the policy has fixed times of day (`status_clock_s`), the status waits for the next one.
 
-    Source: R136, R137; V31-V33, Q27.
+    Source: R136, R137.
     """
     policy = clock.select("org", "now", "status_after_s", "status_clock_s")
     with_policy = changed.select(*REPLICA_KEY).distinct().join(policy, "org")
@@ -289,7 +289,7 @@ def live_replicas(replicas: DataFrame) -> DataFrame:
 def unsolicited_due(due: DataFrame, *, changed: DataFrame) -> DataFrame:
     """Return the replicas whose unsolicited status is `due`, except those that `changed` now, which restarts the wait.
 
-    Source: R136, Q27.
+    Source: R136.
     """
     keys = due.select(*REPLICA_KEY).distinct()
     return keys.join(changed.select(*REPLICA_KEY), list(REPLICA_KEY), "left_anti")

@@ -1,4 +1,4 @@
-"""Suspended replication, which holds back content but never the hierarchy (F69)."""
+"""Suspended replication, which holds back content but never the hierarchy."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ from pfspark.model.constants import HIERARCHY
 def is_suspended_content() -> Column:
     """Return whether a row belongs to a content folder of a `suspended` organization.
 
-    Callers must apply the exception for delete-pending replicas themselves (D7).
+    Callers must apply the exception for delete-pending replicas themselves.
     """
     return F.col("suspended") & (F.col("folder") != HIERARCHY)

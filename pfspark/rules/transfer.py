@@ -201,7 +201,7 @@ def surplus_hashes(surveyed: DataFrame, *, total: DataFrame) -> DataFrame:
 
 @rule(like="content", inline=True)
 def verified_bodies(content: DataFrame, *, clock: DataFrame) -> DataFrame:
-    """Return the bodies that match their hash and size, dated `now` (X10)."""
+    """Return the bodies that match their hash and size, dated `now`."""
     return content.where(INTACT).crossJoin(F.broadcast(clock)).withColumn("at", F.col("now")).select(*content.columns)
 
 
@@ -234,7 +234,7 @@ def usable_ranges(ranges: DataFrame, *, unusable: DataFrame) -> DataFrame:
 
 @rule(needs=("bodyless", "superseded"), amends="bodyless")
 def unless_superseded(bodyless: DataFrame, *, superseded: DataFrame) -> DataFrame:
-    """Drop the versions that a later version hides at the recipient. They need no body, and preserve the lineage (Q14)."""
+    """Drop the versions that a later version hides at the recipient. They need no body, and preserve the lineage."""
     return bodyless.join(superseded.withColumnRenamed("cn", "cn_min"), [*REPLICA_ORIGIN_KEY, "cn_min"], "left_anti")
 
 
@@ -292,7 +292,7 @@ def of_type(messages: DataFrame, *, type: MessageType, flag: Flag | None = None)
 
 @rule("org string, message_id string", needs=("replies", "replicas"))
 def stale_replies(replies: DataFrame, *, ledger: DataFrame, echo_key: str, replicas: DataFrame) -> DataFrame:
-    """Return the replies that a peer sent before it had read the request of a delete-pending replica (D6, F62).
+    """Return the replies that a peer sent before it had read the request of a delete-pending replica.
 
     The peer's ledger echoes, under `echo_key`, the time of the last messages that it had pulled from this lake. That time and the
     start of the removal are both on this lake's clock, so the result does not depend on the peer's.
@@ -333,5 +333,5 @@ def recipient_hosts(messages: DataFrame, *, remote: DataFrame) -> DataFrame:
 
 @rule("org string, folder string")
 def folders_to_erase(agenda: DataFrame, *, clocks: DataFrame) -> DataFrame:
-    """Return the folders of which a replica is due to be erased (D8)."""
+    """Return the folders of which a replica is due to be erased."""
     return agenda.where(F.col("why") == TaskKind.ERASE).join(clocks, "org").where("due <= now").select(*FOLDER_KEY).distinct()

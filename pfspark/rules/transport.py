@@ -59,9 +59,9 @@ def deliver(in_flight: DataFrame, *, conditions: DataFrame, replicas: DataFrame,
 
     A delivery to a store that is down or disconnected is lost. One that was lost in transit is returned too, so that every
     message gets a receipt. While content replication is suspended, a content backfill request to a reachable store stays in
-    flight, unless the recipient is delete pending (D7). Messages of organizations without a row in `clock` stay in flight.
+    flight, unless the recipient is delete pending. Messages of organizations without a row in `clock` stay in flight.
 
-    Source: R59 (replication messages are mail), R64 (deliveries are not confirmed), F69 (suspension).
+    Source: R59 (replication messages are mail), R64 (deliveries are not confirmed).
     """
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING).select(
         "org", F.col("store").alias("recipient"), "folder", F.lit(True).alias("is_delete_pending")

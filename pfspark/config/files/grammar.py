@@ -177,11 +177,11 @@ class Properties(ConfigModel):
 class FolderProperties(Properties):
     """All properties that can be set on a folder."""
 
-    deleted_item_retention: Wait | None = None  # Q20
+    deleted_item_retention: Wait | None = None
     description: Text | None = None  # R17
     note: Text | None = None  # R18
     permissions: Text | None = None  # R16
-    priority: Priority | None = None  # F48
+    priority: Priority | None = None
 
 
 class Folder(Properties):
