@@ -24,7 +24,7 @@ def recovery_edits(
     """Yield the edits that copy items into a new folder whose only replica is at `store`.
 
     The copy has new IDs, so messages about the deleted folder never apply to it (R141), while users still find it by name (R149).
-    It starts with a new replica list (F59).
+    It starts with a new replica list.
     """
     creation_id = f"recover:{uuid.uuid4().hex}"
     first = time.time_ns()
@@ -46,7 +46,7 @@ def resolution_edits(
     """Return the edits that resolve a conflict by keeping one version, or each version as a separate item (`all`).
 
     `versions` starts with the winner. The first edit gets the ID `edit`, from `resolution_id`. It supersedes all conflicting
-    versions, so it ends the conflict at every store (F34).
+    versions, so it ends the conflict at every store.
 
     Raise UsageError if there is no conflict or `keep` is not one of the versions.
     """

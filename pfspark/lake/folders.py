@@ -168,7 +168,7 @@ class Folders:
         org: str | None = None,
         at: When = None,
     ) -> str:
-        """Copy the items of a deleted folder into a new top-level folder (R141, R149, F59).
+        """Copy the items of a deleted folder into a new top-level folder (R141, R149).
 
         The copy includes the items that were visible at any store. Each conflicting version becomes a separate item.
 

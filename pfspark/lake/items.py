@@ -166,7 +166,7 @@ class Items:
         return submit_edit(self._context, org, store, Action.DELETE, folder, {}, at, item=item)
 
     def resolve(self, store: str, folder: str, item: str, keep: str, *, org: str | None = None, at: When = None) -> list[str]:
-        """Resolve a conflict between versions of an item (F34).
+        """Resolve a conflict between versions of an item.
 
         Repeating the same resolution of the same versions produces the same edits.
 

@@ -84,7 +84,7 @@ class Maintenance:
         return back_up(source, Tables(source.session, target), self._context.runner.materializer, verify=verify)
 
     def maintain(self, now: When = None, told: Callable[[str], object] = lambda step: None) -> dict[str, int]:
-        """Remove uncommitted and superseded rows, merge ranges and compact files (F56, Q20).
+        """Remove uncommitted and superseded rows, merge ranges and compact files.
 
         No store's folders, items, CNSets or gaps change. `trace` and `report` then show less detail about earlier rounds, unless
         `as_of` selects a round before the maintenance.

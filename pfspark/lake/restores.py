@@ -62,7 +62,7 @@ class Restores:
         again: bool = False,
         agreed: Iterable[JsonRecord] | None = None,
     ) -> RoundResult:
-        """Restore a store to an earlier round (R132, F8).
+        """Restore a store to an earlier round (R132).
 
         Its replicas start a new incarnation, send status requests and backfill from their peers. Changes that no other
         store holds are lost unless `again` is set. Required bodies that maintenance removed are recovered from history

@@ -88,7 +88,7 @@ def count_violations(*, invariant: Invariant, inputs: tuple[DataFrame, ...]) -> 
 
 
 def corrupt_bodies(content: DataFrame) -> DataFrame:
-    """Return the bodies that do not match their hash or size (X10)."""
+    """Return the bodies that do not match their hash or size."""
     return content.where(f"NOT ({INTACT})").select("hash", "size", "at")
 
 

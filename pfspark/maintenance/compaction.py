@@ -1,4 +1,4 @@
-"""Maintenance: remove and compact data without changing any store's folders, items, CNSets or gaps (F56).
+"""Maintenance: remove and compact data without changing any store's folders, items, CNSets or gaps.
 
 Each step leaves a valid lake, so maintenance may be killed at any point. The history tables lose detail that traces and reports
 show, but earlier rounds are still read from the Delta versions that they pin. Item expiry and replica erasure are decided by

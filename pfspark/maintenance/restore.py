@@ -1,4 +1,4 @@
-"""Plan the restore of a store: preview its losses, check its preconditions, and resubmit lost edits (R132, F8)."""
+"""Plan the restore of a store: preview its losses, check its preconditions, and resubmit lost edits (R132)."""
 
 from __future__ import annotations
 

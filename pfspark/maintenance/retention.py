@@ -1,4 +1,4 @@
-"""Rules that decide which bodies maintenance may delete (F56, Q20)."""
+"""Rules that decide which bodies maintenance may delete."""
 
 from __future__ import annotations
 

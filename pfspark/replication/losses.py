@@ -1,4 +1,4 @@
-"""The changes that a restore loses, and how their edits are resubmitted (R132, F8)."""
+"""The changes that a restore loses, and how their edits are resubmitted (R132)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def copies(state_table: DataFrame, in_flight: DataFrame, *, replicas: DataFrame)
     A change without a copy is lost. An expired change counts as applied. A delivery to a store without a replica is included but
     not `certain`, because it arrives only if the store has a replica by the time it is `due`.
 
-    Source: R132, F8.
+    Source: R132.
     """
     is_live = F.col("standing").isin(*LIVE)
     applied = state.ranges_of(state.own_rows(state_table, replicas=replicas.where(is_live)), entry=Entry.APPLIED)
@@ -41,7 +41,7 @@ def lost(content: DataFrame, *, backup: DataFrame, copies: DataFrame, restored: 
 
     These are the `content` of the `restored` store that is neither in its `backup` nor certain to survive at another store.
 
-    Source: R132, F8.
+    Source: R132.
     """
     elsewhere = copies.where("certain").join(restored, list(STORE_KEY), "left_anti")
     return cnset.subtract(content, backup.select(*_RANGE).unionByName(elsewhere.select(*_RANGE)), ORIGIN_KEY).join(
@@ -89,7 +89,7 @@ def resubmitted(
     If one store is `restored`, they are made there, because their original store may no longer have a replica. Of several rows
     with one ID, the one that matches the change is used; the others were rejected as duplicates.
 
-    Source: R132, F8.
+    Source: R132.
     """
     change = F.struct("at", "folder", "origin", "cn", "action", "hash", "made_at")
     rows = edits.join(changes.groupBy(*EDIT_KEY).agg(F.max(change).alias("change")), list(EDIT_KEY)).join(ids, list(EDIT_KEY))

@@ -70,7 +70,7 @@ def restart(state: ReplicationState, org: str, stores: Iterable[str], now: datet
 
 
 def restore_store(state: ReplicationState, org: str, store: str, backup: ReplicationState, now: datetime) -> None:
-    """Reset a store to its state in `backup`. Each replica starts a new incarnation and requests status (R132, F8)."""
+    """Reset a store to its state in `backup`. Each replica starts a new incarnation and requests status (R132)."""
     keys, clocks = store_keys({org: [store]}), times({org: now}).node
     current, saved = state.restricted(keys), backup.restricted(keys)
     replicas = restore.replicas(saved.node("replicas"), current.node("replicas"), clocks=clocks)
@@ -99,7 +99,7 @@ def restored_rows(state: ReplicationState, org: str, stores: Iterable[str], now:
 
 
 def follow_merge_policy(state: ReplicationState, policies: Mapping[str, str]) -> None:
-    """Rebuild the folder trees of each organization whose `hierarchy_merge` policy changed since they were built (F31)."""
+    """Rebuild the folder trees of each organization whose `hierarchy_merge` policy changed since they were built."""
     unchecked = [org for org, policy in policies.items() if state.merge_policies.get(org) != policy]
     if not unchecked:
         return

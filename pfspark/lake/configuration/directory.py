@@ -166,7 +166,7 @@ class Directory:
 
 
 def set_suspended(context: LakeContext, org: str | None = None, suspended: bool = True) -> None:
-    """Suspend or resume content replication for an organization (F69).
+    """Suspend or resume content replication for an organization.
 
     Args:
         context: The open lake.
