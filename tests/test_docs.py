@@ -15,7 +15,7 @@ import typer
 from pyspark.sql import SparkSession
 
 from pfspark import cli
-from pfspark.cli.commands.docs import TOPICS
+from pfspark.cli.commands.docs import CONTRIBUTOR_TOPICS, TOPICS, USER_TOPICS
 from pfspark.cli.options import parse_values
 from pfspark.config.policy import OPTIONS, load_profile, override
 from pfspark.config.resources import conf_folder
@@ -164,7 +164,13 @@ def test_every_extra_is_listed() -> None:
 
 def test_every_page_is_a_topic_and_listed_in_the_readme() -> None:
     assert {file.stem for file in MANUAL.glob("*.md")} == set(TOPICS)
-    assert re.findall(r"^\| \[([\w-]+)\]\(pfspark/docs/\1\.md\)", prose(PAGES["README"]), re.MULTILINE) == list(TOPICS)
+    tables = prose(PAGES["README"]).split("| For contributors |")
+    listed = [tuple(re.findall(r"^\| \[([\w-]+)\]\(pfspark/docs/\1\.md\)", table, re.MULTILINE)) for table in tables]
+    assert listed == [USER_TOPICS, CONTRIBUTOR_TOPICS]
+
+
+def test_readme_has_fewer_than_1200_words() -> None:
+    assert len(PAGES["README"].read_text().split()) < 1200
 
 
 def test_every_table_is_listed_with_its_key() -> None:

@@ -19,13 +19,15 @@ from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.model.table import Column
 from pfspark.model.units import did_you_mean
 
-TOPICS = (
+USER_TOPICS = (
     "concepts", "tutorial", "python-api", "dataframes", "import-export", "outlook", "outlook-items", "mail-export", "search",
     "documents", "imap", "troubleshooting", "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "deployment",
-    "operations", "backups", "performance", "architecture", "testing",
+    "operations", "backups", "recovery", "performance",
 )  # fmt: skip
+CONTRIBUTOR_TOPICS = ("architecture", "testing", "benchmarks")
+TOPICS = (*USER_TOPICS, *CONTRIBUTOR_TOPICS)
 """The pages in `pfspark/docs`, in reading order."""
-TOPIC_LIST = f"Manual topics: {', '.join(TOPICS)}."
+TOPIC_LIST = f"Manual topics for users: {', '.join(USER_TOPICS)}. For contributors: {', '.join(CONTRIBUTOR_TOPICS)}."
 
 commands = typer.Typer()
 
