@@ -4,7 +4,7 @@
 # MAGIC
 # MAGIC You will learn to replicate between separate lakes and to rebuild one that is lost. Stores in one lake share one copy of
 # MAGIC each body. A *host* has a lake of its own, runs its own rounds, and pulls messages and bodies from the lakes of its peers.
-# MAGIC See `pfspark docs hosts`.
+# MAGIC See `pfspark docs hosts` and `pfspark docs recovery`.
 
 # COMMAND ----------
 

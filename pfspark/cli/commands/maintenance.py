@@ -94,7 +94,7 @@ def audit(
                 break
             screen.print_records([remedy.to_record() for remedy in remedies], json=json)
             if not remedies:
-                screen.note("No automatic repair is available. To restore a backup, see `pfspark docs backups`.")
+                screen.note("No automatic repair is available. To restore a backup, see `pfspark docs recovery`.")
             manual = [each for each in remedies if each.what == MANUAL or (each.may_lose_data and not yes)]
             if manual:
                 next_step = f"{manual[0].says} Command: {manual[0].command}"

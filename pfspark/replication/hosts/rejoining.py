@@ -155,7 +155,7 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
                 raise
             logger.warning(
                 "Host %s withdrew changes in its round %d, which can no longer be read: %s. Run `pfspark audit --peers` to "
-                "find out whether this lake received them, and see `pfspark docs hosts` if it did.",
+                "find out whether this lake received them, and see `pfspark docs recovery` if it did.",
                 peer.host, number, short_cause(error),
             )  # fmt: skip
 
