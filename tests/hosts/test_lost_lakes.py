@@ -97,7 +97,7 @@ def reused(template, tmp_path_factory):
 
 
 @pytest.mark.parametrize("point", [("after edits", 1), ("after changes", 1), ("before rounds", 2), ("after rounds", 2)])
-def test_withdrawal_survives_a_crash(reused, tmp_path, point):
+def test_withdrawal_survives_a_crash(reused, no_result_cache, tmp_path, point):
     with reused.copy(tmp_path) as sites:
         sites["redmond"].close()
         with pytest.raises(SimulatedCrash), Lake.open(sites.path("redmond"), sites.spark, hook=crash_at(point)) as crashing:

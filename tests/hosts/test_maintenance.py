@@ -187,6 +187,8 @@ def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, capl
     assert import_mail(sites, "PFS1", "/Own", mail) == (1, 0)
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
 def test_import_knows_the_mail_that_a_peer_imported(sites, tmp_path):
     assert import_mail(sites, "PFS1", "/Sales", write_mailbox(tmp_path / "mail.mbox", "one")) == (1, 0)
     sites.step("redmond", "paris")

@@ -59,6 +59,7 @@ def replica(state: ReplicationState, store: str, folder: str) -> tuple[int, str]
 
 
 @pytest.mark.integration
+@pytest.mark.data_loss
 @pytest.mark.rule("R31")
 def test_rolled_back_store_starts_a_new_incarnation(spark: SparkSession) -> None:
     scenario = parse(TEXT, "forgetful.toml", conf_folder())
