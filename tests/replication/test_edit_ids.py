@@ -32,6 +32,8 @@ def random_edits(seed: int) -> tuple[set[str], set[str]]:
     return submitted, edits(4) | set(rng.sample(sorted(submitted), rng.randint(0, len(submitted) // 2)))
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
 @given(seeds=st.lists(st.integers(0, 2**32), min_size=300, max_size=300, unique=True))
 @settings(max_examples=10, phases=[Phase.explicit, Phase.reuse, Phase.generate])  # shrinking a seed does not simplify the case
 def test_submissions_are_grouped_by_original_id(spark: SparkSession, seeds: list[int]) -> None:
@@ -68,6 +70,8 @@ def test_reserved_resubmission_markers_are_rejected_in_edit_ids(edit_id: str, ma
     edit_ids.check_unreserved("order~x:again:1")
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
 def test_changes_without_a_live_copy_are_lost(spark: SparkSession) -> None:
     """Expired changes and deliveries to a store that may get a replica count as copies.
 

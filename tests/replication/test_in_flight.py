@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from pfspark.model.state_schemas import VIEWS
 from pfspark.replication import state_rebuild
 from pfspark.rules import transitions
@@ -12,6 +14,8 @@ from pfspark.spark.conversion import local_frame, rows_of, schema_of
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
+
+pytestmark = pytest.mark.integration
 
 AT = datetime(2026, 1, 5, tzinfo=UTC)
 

@@ -3,6 +3,8 @@
 from datetime import UTC, datetime, timedelta
 from itertools import permutations
 
+import pytest
+
 from pfspark.lake import Lake
 from pfspark.model.keys import STORE_KEY
 from pfspark.replication.directory import latest_per_key
@@ -22,6 +24,7 @@ def test_latest_valid_directory_entry_wins_in_any_order():
         assert (current["site"], current["retired"]) == ("Y", False)
 
 
+@pytest.mark.integration
 def test_edits_without_a_key_are_ignored_and_invalid_times_become_null(spark, tmp_path):
     with Lake.create(tmp_path / "lake", spark) as lake:
         for variant in ({}, {"org": None}, {"edit_id": None}, {"edit_id": "far", "at": OUT_OF_RANGE}):

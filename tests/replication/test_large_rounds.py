@@ -20,6 +20,8 @@ from tests.support.task_metrics import executed_stages
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
+pytestmark = pytest.mark.integration
+
 EDITS: list[dict[str, Any]] = [
     {"edit_id": "named", "action": "post", "name": "a letter", "size": 200_000},
     {"edit_id": "changed", "action": "post", "size": 200_000},
@@ -47,7 +49,7 @@ def row_multisets(outputs: Outputs) -> dict[str, Counter[str]]:
     return {name: Counter(map(repr, table.to_pylist())) for name, table in outputs.items()}
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_bulk_and_small_sessions_give_the_same_rows(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """Covers posts, modifications in the same round, deletions, rejections and the message size limit."""
     small = run_rounds(spark)
@@ -71,7 +73,6 @@ def test_bulk_and_small_sessions_give_the_same_rows(spark: SparkSession, monkeyp
     assert sum(span["cn_max"] - span["cn_min"] + 1 for carries in payloads for span in carries) == 6
 
 
-@pytest.mark.integration
 def test_no_task_gets_most_edits_of_one_folder(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """The posts differ only in their IDs. Adaptive execution may change the joins, but not merge such small partitions."""
     posts = 4_000

@@ -19,7 +19,7 @@ from pfspark.spark.conversion import input_schema
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)
 Rows = list[dict[str, Any]]

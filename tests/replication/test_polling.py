@@ -12,6 +12,8 @@ from pfspark.lake import Lake
 from pfspark.replication import runner
 from pfspark.replication.hosts.topology import Hosts
 
+pytestmark = pytest.mark.integration
+
 NOW = datetime(2026, 1, 5, tzinfo=UTC)
 
 

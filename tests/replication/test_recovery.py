@@ -9,6 +9,8 @@ from pfspark.replication import recovery
 from pfspark.replication.state import ReplicationState
 from tests.support.frames import values
 
+pytestmark = pytest.mark.integration
+
 NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 EARLIER = NOW - timedelta(hours=1)
 HIERARCHY_OF_A = {"org": "o", "store": "A", "folder": "1-1", "life": 1, "standing": "active", "at": EARLIER}
@@ -35,6 +37,7 @@ def test_restarted_store_requests_status(spark, only_gaps, expected):
     assert values(spark, state.node("agenda"), "folder", "why", "due") == [(folder, "ask", NOW) for folder in expected]
 
 
+@pytest.mark.data_loss
 def test_restore_starts_new_incarnations(spark) -> None:
     """Replicas created after the backup are erased, and nightly tasks that have run are not repeated."""
     now, day = datetime(2026, 1, 6, 12, tzinfo=UTC), timedelta(days=1)

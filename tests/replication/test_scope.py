@@ -17,6 +17,8 @@ from tests.support.frames import values
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
+pytestmark = pytest.mark.integration
+
 NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 LATER = NOW + timedelta(microseconds=1)
 FOLDERS = {"A:1": "", "A:2": "A:1", "A:3": "A:2", "A:4": ""}

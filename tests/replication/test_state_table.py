@@ -11,6 +11,8 @@ from pfspark.spark.spill import FILE_MATERIALIZER
 from tests.support.frames import values
 from tests.support.job_history import executed_queries
 
+pytestmark = pytest.mark.integration
+
 COLUMNS = "org string, folder string, n bigint"
 
 
@@ -28,6 +30,7 @@ def table_of(spark, names, key=FOLDER_KEY):
     return StateTable(Evaluator(spark, FILE_MATERIALIZER), key, Relation.of(update(**dict.fromkeys(names, 0)).rows, COLUMNS))
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize("cap", [0, 2, 100])
 def test_updates_give_the_same_rows_at_any_cap(spark, monkeypatch, cap):
     monkeypatch.setenv(limits.CACHE_VARIABLE, str(cap))
@@ -64,6 +67,7 @@ def test_large_update_discards_the_working_set_and_a_shrunken_table_is_cached_ag
     assert table.is_cached
 
 
+@pytest.mark.data_loss
 def test_current_rows_are_the_same_from_the_cache_and_from_spark(spark):
     log = update(a=1, b=1, c=None, d=1).with_constant("round", 1)
     for rows in (update(a=2, b=None, c=2), update(a=3)):

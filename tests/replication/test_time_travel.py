@@ -17,6 +17,8 @@ from pfspark.query.json_records import RecordFilter
 from pfspark.replication.loading import Loader
 from pfspark.spark.relation import Relation
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture(scope="module")
 def moved(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lake]:
@@ -28,7 +30,6 @@ def moved(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Iter
         yield lake
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["state", "replicas", "items", "folders", "gaps", "referrals"])
 def test_folder_filter_matches_any_path_or_id(moved: Lake, kind: str) -> None:
     """In round 4, the stores see a moved folder at different paths."""

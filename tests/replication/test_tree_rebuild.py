@@ -20,6 +20,8 @@ from tests.support.frames import values
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
+pytestmark = pytest.mark.integration
+
 TREES = """
 profile = "exchange_2007"
 start = 2026-01-05T00:00:00Z

@@ -39,11 +39,13 @@ def append_edits(tables: Tables, *edits: str) -> None:
     tables.append("edits", rows_of("edits", rows))
 
 
+@pytest.mark.integration
 def test_backlog_counts_only_pending_edits(lake: Path) -> None:
     assert backlog.is_large(lake)
     assert backlog.is_large(str(lake)) and backlog.is_large(lake.as_uri())
 
 
+@pytest.mark.integration
 def test_open_selects_jvm_options_by_backlog(lake: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     calls = []
 

@@ -45,7 +45,7 @@ INVALID: dict[str, tuple[str, dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize("case", INVALID)
-def test_invalid_configuration_disables_only_its_organization(spark: SparkSession, case: str) -> None:
+def test_invalid_configuration_disables_only_its_organization(case: str) -> None:
     """The message names the problem and the fix."""
     table, overrides, expected = INVALID[case]
     tables = {}
@@ -57,6 +57,7 @@ def test_invalid_configuration_disables_only_its_organization(spark: SparkSessio
     assert "'o' cannot run" in invalid["o"] and expected in invalid["o"] and "Correct the configuration" in invalid["o"]
 
 
+@pytest.mark.integration
 def test_rows_with_null_keys_are_ignored(spark: SparkSession, tmp_path: Path) -> None:
     """The lake still opens, answers queries and runs. It does not wait for an organization without a start time."""
     with Lake.create(tmp_path / "lake", spark) as lake:
@@ -76,6 +77,7 @@ def test_rows_with_null_keys_are_ignored(spark: SparkSession, tmp_path: Path) ->
         assert lake.status()["at"].keys() == {"main"} and lake.unfit.keys() == {"no start"}
 
 
+@pytest.mark.integration
 def test_run_requires_an_organization(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.create(tmp_path / "lake", spark) as lake, pytest.raises(UsageError, match="has no organization with a start time"):
         lake.run(until=timedelta(hours=1))

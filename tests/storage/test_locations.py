@@ -45,6 +45,7 @@ def some_tables(path: Path, spark: SparkSession) -> None:
     (path / "rounds" / "part-00000-4f1d.snappy.parquet").write_bytes(b"a row that never came")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("prepare", [empty_log, half_a_commit, some_tables])
 def test_init_completes_interrupted_creation(
     prepare: Callable[[Path, SparkSession], None], spark: SparkSession, tmp_path: Path, run: Callable[..., str]
@@ -55,6 +56,7 @@ def test_init_completes_interrupted_creation(
     assert Tables.open(spark, path).snapshot().row.round == 1
 
 
+@pytest.mark.integration
 def test_init_adds_missing_first_organization(
     spark: SparkSession, copy_new_lake: Callable[[str], Path], run: Callable[..., str]
 ) -> None:
@@ -65,6 +67,8 @@ def test_init_adds_missing_first_organization(
     run("init", "--lake", str(path), code=2, stderr="Organization 'main' already exists")
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
 def test_init_refuses_lake_with_data_but_no_ledger(
     spark: SparkSession, copy_new_lake: Callable[[str], Path], run: Callable[..., str]
 ) -> None:
@@ -78,6 +82,7 @@ def test_init_refuses_lake_with_data_but_no_ledger(
     assert sorted(path.rglob("*")) == before
 
 
+@pytest.mark.integration
 def test_directory_may_be_named_like_a_schema(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     assert Tables(spark, "mail.lake").local_dir == tmp_path / "mail.lake"
@@ -85,6 +90,8 @@ def test_directory_may_be_named_like_a_schema(spark: SparkSession, tmp_path: Pat
         assert Tables(spark, name).local_dir is None
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
 def test_init_refuses_schema_in_temporary_warehouse(
     spark: SparkSession, tmp_path: Path, run: Callable[..., str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -108,6 +115,7 @@ def test_path_without_scheme_is_not_local_under_hadoop_configuration(tmp_path: P
     assert locations.local_folder(tmp_path) == tmp_path
 
 
+@pytest.mark.integration
 def test_unreachable_file_system_is_not_reported_as_damage(spark: SparkSession) -> None:
     """It is not reported as a missing lake either, and no lake is created."""
     for use in (Lake.open, Lake.create):
@@ -116,6 +124,7 @@ def test_unreachable_file_system_is_not_reported_as_damage(spark: SparkSession) 
         assert not isinstance(raised.value, DamageError | NoLakeError)
 
 
+@pytest.mark.integration
 def test_python_and_spark_resolve_location_identically(spark: SparkSession, tmp_path: Path) -> None:
     """This also holds when the default file system is remote."""
     for name in (f"file:{tmp_path}/a", f"file://{tmp_path}/a/", f"{tmp_path}/a"):
@@ -134,6 +143,7 @@ def test_python_and_spark_resolve_location_identically(spark: SparkSession, tmp_
     assert local.version("agenda") == 0
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("number", "error", "message"),
     [
@@ -156,6 +166,7 @@ def test_missing_lock_support_is_distinguished_from_another_writer(
     assert {file.name for file in tmp_path.iterdir()} <= {WRITER_LOCK, APPEND_LOCK}
 
 
+@pytest.mark.integration
 def test_failed_append_leaves_no_files(copy_new_lake: Callable[[str], Path], spark: SparkSession, tmp_path: Path) -> None:
     """The append fills the disk, and its partial output is deleted."""
     source = copy_new_lake("begun")

@@ -6,6 +6,7 @@ from pyspark.sql import SparkSession
 from pfspark.storage.session_checks import storage_risk
 
 
+@pytest.mark.integration
 def test_in_memory_catalog_is_reported(spark: SparkSession) -> None:
     assert "in-memory catalog" in storage_risk("spark_catalog.lake", lambda: spark)
 
@@ -15,6 +16,7 @@ def test_other_locations_need_no_session(where: str) -> None:
     assert storage_risk(where, lambda: pytest.fail("started Spark")) is None
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("store", "warns"), [(None, True), ("S3SingleDriverLogStore", True), ("S3DynamoDBLogStore", False)])
 def test_s3_needs_a_multi_driver_log_store(spark: SparkSession, store: str | None, warns: bool) -> None:
     setting = "spark.delta.logStore.s3a.impl"
