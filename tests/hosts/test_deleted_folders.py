@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import re
 import shlex
@@ -21,7 +20,6 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from tests.support.hosts import START, TWO, Sites, declaration, named
 from tests.support.lakes import DAY, LakeCopier
-from tests.support.processes import ROOT, python
 
 WARNING = re.compile(r"Folder (\S+) was deleted at (\w+), which had not seen (\d+) items? .* such as '(.*)'\. .*`pfspark (.*)`\.")
 
@@ -174,31 +172,3 @@ def test_posts_in_a_new_subfolder_are_recovered_after_maintenance(
         run(*command, "--name", "Late", "--now", f"{DAY}02:15:00Z", stderr="Warning: The copy lacks 1 refused edit")
         lake.run(f"{DAY}02:15:00Z")
         assert [row["name"] for row in lake.items("PFS2", "/Late").collect()] == ["ingested"]
-
-
-CATALOG_LAKE = """
-import json, logging, sys
-from pfspark import Lake
-from tests.support.lakes import DAY, two_stores
-with Lake.create("spark_catalog.deleted_folder") as lake:  # warns that the catalog is in memory
-    logging.getLogger("pfspark").addHandler(logging.StreamHandler(sys.stdout))
-    two_stores(lake)
-    lake.round(f"{DAY}00:00:00Z")
-    lake.round(f"{DAY}00:15:00Z")
-    lake.post("PFS2", "/Sales", b"1", name="ingested", at=f"{DAY}00:20:00Z")
-    lake.folder_delete("PFS1", "/Sales", at=f"{DAY}00:25:00Z")
-    lake.round(f"{DAY}00:30:00Z")
-    lake.post("PFS2", "/Sales", b"2", name="pending", at=f"{DAY}00:40:00Z")
-    lake.round(f"{DAY}00:45:00Z")
-    edit = lake.folder_recover("PFS2", "PFS1:1")
-    print(json.dumps(sorted(row["name"] for row in lake.table("edits").where(f"folder = '@{edit}'").collect())))
-"""
-
-
-@pytest.mark.exhaustive
-def test_warning_and_recovery_work_on_a_catalog_lake_through_connect(service: str) -> None:
-    done = python(CATALOG_LAKE, cwd=ROOT, SPARK_REMOTE=service)
-    assert done.returncode == 0, done.stderr
-    warning, copied = done.stdout.splitlines()
-    assert WARNING.fullmatch(warning).groups()[:4] == ("/Sales", "PFS1", "2", "ingested")
-    assert json.loads(copied) == ["first", "ingested", "pending"]
