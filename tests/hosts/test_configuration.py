@@ -124,6 +124,7 @@ def test_peers_report_other_settings_and_other_identities(tmp_path):
     assert "the lake there is not a host of organization 'main'" in records["tokyo"]["error"]
 
 
+@pytest.mark.integration
 def test_commands_create_hosts_from_one_file(tmp_path):
     declared = declaration(tmp_path, TWO, SALES) | {"hosts": {host: {"lake": f"lakes/{host}"} for host in TWO}}
     (file := tmp_path / "org.toml").write_text(tomlkit.dumps(declared))

@@ -54,6 +54,7 @@ def row_group_sizes(tables):
 
 
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_large_bodies_never_share_a_row_group(spark, tmp_path, monkeypatch):
     *intact, damaged = random_bodies(5, 5 * MB)
     monkeypatch.setattr(limits, "MAX_BYTES", 8 * MB)

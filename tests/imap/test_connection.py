@@ -64,6 +64,7 @@ def test_invalid_url_is_a_usage_error(refused, url, cause):
     assert code == 2 and cause in message
 
 
+@pytest.mark.integration
 def test_invalid_arguments_are_usage_errors(refused, server, monkeypatch, tmp_path):
     for args, cause in (
         (("--folder", "/Other"), "Unknown folder"),
@@ -80,6 +81,7 @@ def test_invalid_arguments_are_usage_errors(refused, server, monkeypatch, tmp_pa
 
 
 @pytest.mark.parametrize("variable", ["PFSPARK_IMAP_PASSWORD", "PFSPARK_IMAP_TOKEN"])
+@pytest.mark.integration
 def test_wrong_secret_is_reported_but_not_shown(refused, server, monkeypatch, variable):
     monkeypatch.delenv("PFSPARK_IMAP_PASSWORD")
     monkeypatch.setenv(variable, SECRET)
@@ -88,6 +90,7 @@ def test_wrong_secret_is_reported_but_not_shown(refused, server, monkeypatch, va
     assert Secret(SECRET, False).removed_from(f"{SECRET} {SECRET.encode()!r}") == "*** b'***'"
 
 
+@pytest.mark.integration
 def test_certificates_are_verified(refused, server, other):
     for url, args in ((server.tls_url, ()), (server.url, ("--ca-file", str(other.ca_file)))):
         code, message = refused(url, *args)
@@ -98,6 +101,7 @@ def test_certificates_are_verified(refused, server, other):
             assert session.mailboxes(session.names([])) == {"Public": True}
 
 
+@pytest.mark.integration
 def test_token_login(server, monkeypatch):
     monkeypatch.delenv("PFSPARK_IMAP_PASSWORD")
     monkeypatch.setenv("PFSPARK_IMAP_TOKEN", imap_server.TOKEN)
@@ -105,6 +109,7 @@ def test_token_login(server, monkeypatch):
         assert session.supports("UIDPLUS")
 
 
+@pytest.mark.integration
 def test_starttls_is_required_off_loopback(refused, monkeypatch):
     monkeypatch.setattr(connection.ipaddress.IPv4Address, "is_loopback", False)
     with imap_server.running(settings="ssl = no") as plain:
@@ -112,6 +117,7 @@ def test_starttls_is_required_off_loopback(refused, monkeypatch):
         assert code == 1 and "does not offer STARTTLS" in message and "Login" not in plain.log
 
 
+@pytest.mark.integration
 def test_silent_and_absent_servers(refused, monkeypatch):
     monkeypatch.setattr(connection, "TIMEOUT_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
@@ -121,12 +127,14 @@ def test_silent_and_absent_servers(refused, monkeypatch):
             assert code == 1 and cause in message
 
 
+@pytest.mark.integration
 def test_second_sync_of_an_account_exits_with_code_4(refused, lake, server):
     with exclusive(lake._context.tables, {"endpoint": Endpoint.parse(server.url).account}):
         code, message = refused(server.url)
     assert code == 4 and "Another sync" in message
 
 
+@pytest.mark.integration
 def test_listing_and_fetch_handle_gaps_and_sizes(server, monkeypatch):
     for name, value in {"SEARCH_UIDS": 2, "COMMAND_UIDS": 3, "COMMAND_BYTES": 900, "MAX_BODY_BYTES": 2000}.items():
         monkeypatch.setattr(connection, name, value)
@@ -145,6 +153,8 @@ def test_listing_and_fetch_handle_gaps_and_sizes(server, monkeypatch):
         session.open("Public/A", listing.uid_validity)
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_refused_append_and_expunge_by_uid(server):
     server.append("A", mail("marked by a user"), flags=[r"\Deleted"])
     now = datetime.now(UTC)

@@ -14,6 +14,7 @@ from tests.support.imap_sync import mail, subjects, sync
 
 
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_three_servers_agree_after_an_outage_a_deletion_and_lost_lakes(spark, tmp_path):
     start = datetime.now(UTC) - timedelta(minutes=1)
     declared = {**declaration(tmp_path, THREE, {"/Shared": ["PFS1", "PFS2", "PFS3"]}), "start": start}

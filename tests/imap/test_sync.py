@@ -24,6 +24,7 @@ class Killed(BaseException):
     """Ends a sync at once, as a signal would."""
 
 
+@pytest.mark.data_loss
 def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server, capsys):
     names = ["Büro", "v1.2", "v1.2/2009", 'say "hi"', "100% *", "R&D"]
     bodies = [mail("nul", b"a\0b\n"), mail("cr", b"a\rb\n"), mail("twice"), mail("twice"), b"no headers\n"]
@@ -59,7 +60,8 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
     assert secret not in str(lake._context.tables.arrow("imap_mapping").to_pylist())
 
 
-def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypatch, tmp_path):
+@pytest.mark.data_loss
+def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypatch, tmp_path, no_result_cache):
     sent = [f"m{number:02}" for number in range(30)]
     server.append("A", *(mail(subject, b"a\rb\0\n" * 200) for subject in sent))
     monkeypatch.setattr(pull, "BATCH_MESSAGES", 12)
@@ -95,6 +97,7 @@ def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypat
     assert lake.import_mail(tmp_path / "copy/Public/A", "A", "/Shared/A")["known"] == len(other.contents()["A"]) == 31
 
 
+@pytest.mark.data_loss
 def test_faults_of_the_server_delete_nothing(lake, server):
     everything = {"A": ["a1", "a2"], "B": ["b1"]}
     server.append("A", mail("a1"), mail("a2"))
@@ -124,6 +127,7 @@ def test_faults_of_the_server_delete_nothing(lake, server):
     assert subjects(server) == items(lake) == everything
 
 
+@pytest.mark.data_loss
 def test_moves_renames_and_deletions(lake, server, other):
     server.append("A", *map(mail, ["moved", "d1", "d2", "stays"]))
     server.append("B", mail("b"))
@@ -155,6 +159,7 @@ def test_moves_renames_and_deletions(lake, server, other):
     assert items(lake) == {"A": ["moved", "stays"], "C": ["c"]}
 
 
+@pytest.mark.data_loss
 def test_mail_survives_a_move_to_a_recreated_or_skipped_mailbox(lake, server):
     server.append("A", mail("back"), mail("hidden"), mail("stays"))
     server.append("B", mail("back"))
@@ -186,6 +191,7 @@ def test_renamed_parent_without_messages_leaves_no_folder_behind(lake):
         assert subjects(server) == items(lake) == {"Work/x": ["x"], "Work/y": ["y"]}
 
 
+@pytest.mark.data_loss
 def test_moved_mail_stays_on_a_server_that_refuses_its_new_place(lake, server):
     server.append("A", mail("moved"))
     sync(lake, server)
@@ -199,6 +205,7 @@ def test_moved_mail_stays_on_a_server_that_refuses_its_new_place(lake, server):
     assert subjects(server) == {"A": ["moved"]}
 
 
+@pytest.mark.data_loss
 def test_expired_mail_that_a_user_puts_back_is_kept(lake, server, other):
     lake.folder_create("A", "/Shared/Old", ["A"], age_limit="1h")
     server.append("Old", mail("m"))
@@ -215,6 +222,7 @@ def test_expired_mail_that_a_user_puts_back_is_kept(lake, server, other):
     assert sync(lake, other, delete=True) == {}
 
 
+@pytest.mark.data_loss
 def test_items_that_a_store_lacks_are_not_expunged(lake, server):
     lake.store("B", "S")
     lake.folder_create("A", "/Shared/Old", ["A"], age_limit="1h")
@@ -237,6 +245,7 @@ def test_items_that_a_store_lacks_are_not_expunged(lake, server):
     assert subjects(server) == {name: [name] for name in ("Old", "Moved", "Lost")}
 
 
+@pytest.mark.data_loss
 def test_server_without_extensions_gets_each_mail_once_and_no_expunge(lake):
     for subject in ("a", "b"):
         lake.post("A", "/Shared", mail(subject, b"c\rd\n"), name=subject)
