@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from datetime import timedelta
 
 import pytest
@@ -12,27 +11,21 @@ from pfspark.query import json_records
 from pfspark.query.explain.reasons import counted
 from pfspark.query.json_records import format_time
 from pfspark.replication.hosts.peers import TIMEOUT_VARIABLE
-from pfspark.spark.conversion import rows_of
 from pfspark.spark.relation import Relation
-from tests.support.hosts import START, TWO, Sites, declaration
 from tests.support.output_validation import assert_declared
+from tests.support.peers import replace_body
 
-FOLDERS = {"/Sales": ["PFS1", "PFS2"], "/Home": ["PFS1"]}
+pytestmark = pytest.mark.integration
+
 ROUND = timedelta(minutes=5)
 
 
 @pytest.fixture(scope="module")
-def created(spark, tmp_path_factory):
-    with Sites.create(spark, declaration(tmp_path_factory.mktemp("created"), TWO, FOLDERS)) as sites:
-        yield sites
-
-
-@pytest.fixture(scope="module")
-def sent(created, tmp_path_factory):
-    """PFS1 has sent PFS1:1-5 of /Sales, and paris has not pulled them. PFS1:2 has a damaged body, and PFS1:4 has none."""
-    with created.copy(tmp_path_factory.mktemp("sent")) as sites:
-        sites.settle()
+def sent(two_hosts_template, tmp_path_factory):
+    """PFS1 has sent PFS1:2-6 of /Sales, and paris has not pulled them. PFS1:3 has a damaged body, and PFS1:5 has none."""
+    with two_hosts_template.copy(tmp_path_factory.mktemp("sent")) as sites:
         lake = sites["redmond"]
+        lake.folder_create("PFS1", "/Home", ["PFS1"], at=sites.now)
         for second, name in enumerate(("offer", "broken", "draft")):
             edit = lake.post("PFS1", "/Sales", name, name=name, at=sites.now + timedelta(seconds=second))
         for second, body in enumerate(("second", "third"), 10):
@@ -59,15 +52,6 @@ def reported(pulled, tmp_path_factory):
     with pulled.copy(tmp_path_factory.mktemp("reported")) as sites:
         sites.step("redmond")
         yield sites
-
-
-def replace_body(lake, old, new):
-    from deltalake import DeltaTable
-
-    digest = hashlib.sha256(old).hexdigest()
-    DeltaTable(lake._context.tables.local_dir / "content").delete(f"hash = '{digest}'")
-    if new is not None:
-        lake._context.tables.append("content", rows_of("content", [{"hash": digest, "body": new, "size": len(new), "at": START}]))
 
 
 def declared(records):
@@ -103,24 +87,23 @@ REMOTE_QUERIES = {
 
 
 @pytest.mark.parametrize("query", REMOTE_QUERIES)
-def test_query_of_a_remote_store_names_its_host(created, query):
+def test_query_of_a_remote_store_names_its_host(sent, query):
     with pytest.raises(RefusedError, match="Store PFS2 belongs to host paris, and this lake is host redmond") as raised:
-        REMOTE_QUERIES[query](created["redmond"])
-    assert str(created.path("paris")) in str(raised.value)
+        REMOTE_QUERIES[query](sent["redmond"])
+    assert str(sent.path("paris")) in str(raised.value)
 
 
-def test_remote_store_is_listed(created):
-    assert [(each["store"], each["host"]) for each in created["redmond"].lines("stores", store="PFS2")] == [("PFS2", "paris")]
+def test_remote_store_is_listed(sent):
+    assert [(each["store"], each["host"]) for each in sent["redmond"].lines("stores", store="PFS2")] == [("PFS2", "paris")]
 
 
-@pytest.mark.exhaustive
 def test_why_says_that_the_other_host_has_not_pulled(sent):
     lake = sent["redmond"]
     local, remote = found = declared(lake.why_lines("offer", folder="/Sales"))
-    assert causes(found) == [("PFS1", "/Sales", "PFS1:1", "here", True), ("PFS2", "/Sales", "PFS1:1", "not_pulled", False)]
-    assert local["says"] == "PFS1 has PFS1:1."
+    assert causes(found) == [("PFS1", "/Sales", "PFS1:2", "here", True), ("PFS2", "/Sales", "PFS1:2", "not_pulled", False)]
+    assert local["says"] == "PFS1 has PFS1:2."
     assert remote["says"].startswith(
-        f"PFS2 runs at host paris. PFS1 sent PFS1:1 to it in round {last_round(lake)}, which paris has not pulled yet."
+        f"PFS2 runs at host paris. PFS1 sent PFS1:2 to it in round {last_round(lake)}, which paris has not pulled yet."
     )
     assert remote["says"].endswith(f"run `pfspark why` on the lake at {sent.path('paris')}.")
     assert (remote["since"], remote["next"]) == (format_time(sent.now), None)
@@ -128,52 +111,46 @@ def test_why_says_that_the_other_host_has_not_pulled(sent):
     assert (unlisted["folder"], unlisted["cause"]) == ("/Home", "not_listed")
 
 
-@pytest.mark.exhaustive
 def test_unknown_item_mentions_unread_rounds(sent):
     for query in (sent["paris"].why_lines, sent["paris"].trace_lines):
         with pytest.raises(UsageError, match=r"Unknown item.* at another host \(redmond\).*Host redmond has 1 unread round"):
             query("offer", folder="/Sales")
 
 
-@pytest.mark.exhaustive
 def test_nothing_missing_comes_with_a_warning_about_an_unreachable_host(sent, caplog):
     with sent.unreachable("redmond"):
         assert list(sent["paris"].why_lines(folder="/Sales", store="PFS2")) == []
     assert "Host redmond is unreachable" in caplog.text
 
 
-@pytest.mark.exhaustive
 def test_pulled_change_is_not_taken_for_a_report(pulled):
     [record] = declared(pulled["redmond"].why_lines(folder="/Sales", store="PFS2"))
-    assert causes([record]) == [("PFS2", "/Sales", "PFS1:1-5", "pulled", False)]
+    assert causes([record]) == [("PFS2", "/Sales", "PFS1:2-6", "pulled", False)]
     assert "which paris has pulled." in record["says"] and "Host paris has 1 unread round" in record["says"]
     assert [(each["cause"], each["numbers"]) for each in counted([record])] == [("pulled", 5)]
 
 
-@pytest.mark.exhaustive
 def test_why_explains_a_refused_body_and_an_unreachable_source(pulled):
     with pulled.unreachable("redmond"):
         origin, local = found = declared(pulled["paris"].why_lines("broken", folder="/Sales"))
     assert causes(found) == [
-        ("PFS1", "/Sales", "PFS1:2", "reported", True),
-        ("PFS2", "/Sales", "PFS1:2", "waiting_to_ask", False),
+        ("PFS1", "/Sales", "PFS1:3", "reported", True),
+        ("PFS2", "/Sales", "PFS1:3", "waiting_to_ask", False),
     ]
-    assert f"PFS1 runs at host redmond. It is reported to have PFS1:2, as of {format_time(pulled.now)}." in origin["says"]
+    assert f"PFS1 runs at host redmond. It is reported to have PFS1:3, as of {format_time(pulled.now)}." in origin["says"]
     assert "PFS2 refused the copy from PFS1: damaged body." in local["says"]
     assert [each["rule"] for each in local["because"]] == ["R91", "R74"]
     assert all("Host redmond is unreachable" in each["says"] for each in found)
 
 
-@pytest.mark.exhaustive
 def test_report_separates_applied_from_refused_changes(reported):
-    found = declared(reported["redmond"].why_lines("PFS1:1-9", folder="/Sales", store="PFS2"))
+    found = declared(reported["redmond"].why_lines("PFS1:2-9", folder="/Sales", store="PFS2"))
     assert [(each["item"], each["cause"]) for each in found] == [
-        ("PFS1:1", "reported"), ("PFS1:3-5", "reported"), ("PFS1:2", "pulled")
+        ("PFS1:2", "reported"), ("PFS1:4-6", "reported"), ("PFS1:3", "pulled")
     ]  # fmt: skip
     assert f"Its last report, received at {format_time(reported.now)}, does not list the change." in found[2]["says"]
 
 
-@pytest.mark.exhaustive
 def test_trace_of_a_pulled_change_has_only_local_hops(pulled):
     found = declared(pulled["paris"].trace_lines("offer", folder="/Sales"))
     assert [(each["store"], each["what"], each["peer"]) for each in found] == [
@@ -182,7 +159,6 @@ def test_trace_of_a_pulled_change_has_only_local_hops(pulled):
     assert found[0]["says"].endswith(f"(pulled from host redmond; reported as sent at {format_time(pulled.now - ROUND)})")
 
 
-@pytest.mark.exhaustive
 def test_trace_of_a_sent_change_ends_with_the_report(reported):
     _, sending, _ = found = declared(reported["redmond"].trace_lines("offer", folder="/Sales"))
     assert [(each["store"], each["what"], each["peer"]) for each in found] == [
@@ -192,7 +168,6 @@ def test_trace_of_a_sent_change_ends_with_the_report(reported):
     assert sending["until"] is None
 
 
-@pytest.mark.exhaustive
 def test_logs_show_pulled_messages_as_incoming(pulled):
     lake = pulled["paris"]
     refusals = [each for each in declared(pulled.said) if each["kind"] == "refused"]
@@ -204,21 +179,21 @@ def test_logs_show_pulled_messages_as_incoming(pulled):
     assert ("0x4", "PFS1") in {(each.get("type"), each.get("server")) for each in events}
     messages = list(lake.lines("messages", store="PFS1", folder="/Sales"))
     assert sorted((each["from"], each["folder"], each["carries"]) for each in messages if each["type"] == "0x4") == [
-        ("PFS1", "/Sales", "PFS1:1:3-5"), ("PFS1", "/Sales", "PFS1:2"), ("PFS2", "/Sales", "PFS2:1")
+        ("PFS1", "/Sales", "PFS1:1"), ("PFS1", "/Sales", "PFS1:2:4-6"), ("PFS1", "/Sales", "PFS1:3"),
+        ("PFS2", "/Sales", "PFS2:1"),
     ]  # fmt: skip
     assert {each["store"] for each in lake.diff_lines(1)} == {"PFS2"}
     streamed = json_records.messages(lake._context.state(), Relation.lazy(lake.table("messages")))
     assert list(streamed) == list(lake.lines("messages"))
 
 
-@pytest.mark.exhaustive
 def test_local_items_are_read_without_any_peer(pulled, monkeypatch, tmp_path):
     lake = pulled["paris"]
     monkeypatch.setenv(TIMEOUT_VARIABLE, "invalid")  # any attempt to read a peer fails
-    assert sorted(each["name"] for each in lake.lines("items", store="PFS2")) == ["draft", "offer", "reply"]
-    assert lake.export_mail("PFS2", "/Sales", tmp_path / "sales.mbox") == 3
+    assert sorted(each["name"] for each in lake.lines("items", store="PFS2")) == ["draft", "offer", "old", "reply"]
+    assert lake.export_mail("PFS2", "/Sales", tmp_path / "sales.mbox") == 4
     assert lake.read("PFS2", "/Sales", "draft") == b"third"
-    with pytest.raises(RefusedError, match=r"no body for version PFS1:4 of item PFS1:3\. .* lake of host redmond"):
-        lake.read("PFS2", "/Sales", "PFS1:4")
+    with pytest.raises(RefusedError, match=r"no body for version PFS1:5 of item PFS1:4\. .* lake of host redmond"):
+        lake.read("PFS2", "/Sales", "PFS1:5")
     with pytest.raises(UsageError, match="invalid"):
         list(lake.status_lines())
