@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 
+from pfspark.mail import mail_ids
 from pfspark.mail.identity import OUTLOOK_PREFIX, identify
 from pfspark.mail.outlook import fingerprint
 from pfspark.model import edit_ids
@@ -28,8 +29,8 @@ def match_keys(body: bytes, *, is_from_mbox: bool) -> list[str]:
 class Register:
     """An index of the messages in this import and earlier ones, kept in a temporary SQLite database to bound memory.
 
-    An edit ID is `mail:<folder>:<identity>:<occurrence>`, where the occurrence numbers the copies with one identity
-    (`mail.identity`). Importing a file again therefore adds nothing, and a file that has grown adds only its new messages.
+    Edit IDs derive from the messages (`mail_ids`). Importing a file again therefore adds nothing, and a file that has grown adds
+    only its new messages.
 
     A stored message can have another identity in its ID: an earlier release computed it differently, or it is an Outlook item and
     the import has its export. Such an edit is an alias, and stands for one copy that has no edit of its own.
@@ -52,8 +53,8 @@ class Register:
         An edit is effective if one of its submissions was neither refused nor lost in a restore.
         """
         for edit in earlier:
-            if (folder := edit[0].removeprefix("mail:").rsplit(":", 2)[0]) in self._folders:
-                self.used_folders.add(folder)
+            if (fields := mail_ids.parse(edit[0])) and fields.folder in self._folders:
+                self.used_folders.add(fields.folder)
                 self._execute(
                     "insert into earlier values (?, ?, ?) on conflict (id) do update "
                     "set submissions = submissions + excluded.submissions, is_effective = is_effective or excluded.is_effective",
@@ -65,7 +66,7 @@ class Register:
         occurrence = self._occurrence(folder, source, sha256, identity)
         if occurrence is None:
             return None
-        original_id = f"mail:{folder}:{identity}:{occurrence}"
+        original_id = mail_ids.build(folder, identity, occurrence)
         if folder not in self.used_folders:
             return original_id
         submissions, is_effective = self._history(original_id)
@@ -74,8 +75,8 @@ class Register:
     def add_alias(self, edit_id: str, key: str) -> None:
         """Record one of the `match_keys` of the message that an earlier edit posted."""
         original_id = edit_ids.original_id(edit_id)
-        if self._history(original_id)[1]:
-            folder, identity, _ = original_id.removeprefix("mail:").rsplit(":", 2)
+        if self._history(original_id)[1] and (fields := mail_ids.parse(original_id)):
+            folder, identity, _ = fields
             if key != identity and not (key.startswith(OUTLOOK_PREFIX) and identity.startswith(OUTLOOK_PREFIX)):
                 self._execute("insert or ignore into aliases values (?, ?, ?, 0)", (folder, key, original_id))
 

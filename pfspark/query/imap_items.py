@@ -11,7 +11,7 @@ from enum import StrEnum
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark.mail import delivery
+from pfspark.mail import delivery, mail_ids
 from pfspark.mail.posts import ENVELOPE
 from pfspark.model.constants import Action
 from pfspark.query import pending, store_state
@@ -31,7 +31,6 @@ OUTGOING = ", ".join(f"{name} {kind}" for name, kind in _OUTGOING.items())
 """What a push needs to know about an item."""
 ITEMS = "items array<struct<folder:string,item:string,pending_at:timestamp>>"
 
-_MAIL_ID = r"(?s)\Amail:.*:([^:]+):([0-9]{1,9})\z"
 _VERSIONS = (
     f"id string, folder string, edit_id string, {OUTGOING}, is_current boolean, is_pending boolean, changed_at timestamp, "
     "deletion struct<is_pending:boolean,by_sync_at:timestamp>"
@@ -117,7 +116,7 @@ def unidentified(versions: DataFrame, *, identities: DataFrame) -> DataFrame:
 @rule(f"{_VERSIONS}, identity string, is_mail boolean", inline=True)
 def identified(versions: DataFrame, *, identities: DataFrame) -> DataFrame:
     """Add the `identity`, and whether the body `is_mail`. That of a former body, which may be purged, is in its edit ID."""
-    imported = F.nullif(F.regexp_extract("edit_id", _MAIL_ID, 1), F.lit(""))
+    imported, _ = mail_ids.identity_and_occurrence("edit_id")
     is_former = F.expr("not is_current or deletion is not null")
     return versions.join(identities, "hash", "left").withColumns(
         {
@@ -145,7 +144,7 @@ def copies(identified: DataFrame) -> DataFrame:
     of copies, not the sum. A deletion by a sync also covers older items that its site had not received. Any other deletion covers
     only its item, so that users can remove a duplicate.
     """
-    numbered = F.regexp_extract("edit_id", _MAIL_ID, 2).try_cast("bigint")
+    _, numbered = mail_ids.identity_and_occurrence("edit_id")
     counted = Window.partitionBy("id", "identity", numbered.isNull()).orderBy("posted_us", "folder", "item")
     rows = identified.where("identity is not null").withColumn("occurrence", F.coalesce(numbered, F.dense_rank().over(counted)))
     deleted_until = F.max("deletion.by_sync_at").over(Window.partitionBy(*COPY_KEY))

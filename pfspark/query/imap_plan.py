@@ -7,6 +7,7 @@ from enum import StrEnum
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
+from pfspark.mail import mail_ids
 from pfspark.model.constants import MappingKind
 from pfspark.query.imap_items import COPY_KEY, ITEMS, OUTGOING, Status
 from pfspark.spark.dag import rule
@@ -123,7 +124,7 @@ def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame, removed: 
         F.col("messages").alias("message"), F.slice(free, 1, amount).alias("slot"), occurrences.alias("occurrence")
     )
     has_item = F.col("slot").isNotNull()
-    new_id = F.concat_ws(":", F.lit("mail"), "message.folder_name", "identity", "occurrence")
+    new_id = mail_ids.build_column("message.folder_name", "identity", "occurrence")
     return groups.select(*same, F.inline(pairs)).select(
         "id", "message.uid", "message.is_new", "occurrence", has_item.alias("has_item"),
         F.when(has_item, F.col("slot.edit_id")).otherwise(new_id).alias("original_id"),

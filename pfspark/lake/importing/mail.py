@@ -21,6 +21,7 @@ from pfspark.lake.context import LakeContext, When
 from pfspark.lake.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import earlier_keys, stable_names
+from pfspark.mail import mail_ids
 from pfspark.model.constants import Action
 from pfspark.model.paths import escape_name, slash_path
 
@@ -144,7 +145,7 @@ def _import_locally(context: LakeContext, org: str, request: Request, posting: m
     names = [*request.names.values()]
     try:
         with closing(Register(names)) as register:
-            register.load(submissions(context, org, f"mail:{names[0]}:" if len(names) == 1 else "mail:"))
+            register.load(submissions(context, org, mail_ids.folder_prefix(names[0]) if len(names) == 1 else mail_ids.PREFIX))
             selection = Selection(request, register, partial(earlier_keys, context, org))
             for mails in mail.read_locally(request.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
                 new = selection.select(mails)

@@ -13,6 +13,7 @@ from pyspark.sql import functions as F
 
 from pfspark import mail
 from pfspark.lake.context import LakeContext
+from pfspark.mail import mail_ids
 from pfspark.model import edit_ids
 from pfspark.model.constants import HIERARCHY, Action
 from pfspark.spark.runtime.tuning import local_iterator
@@ -52,7 +53,7 @@ def earlier_keys(context: LakeContext, org: str, new: Iterable[Mapping[str, Any]
             headers.add((each["original_subject"], each["message_id"]))
     unread: dict[str, list[tuple[str, bool]]] = {}
     for edit, properties in _edits(context, org, {"name": {subject for subject, _ in headers}, "hash": keys}):
-        if not edit_ids.original_id(edit["edit_id"] or "").startswith("mail:"):
+        if not edit_ids.original_id(edit["edit_id"] or "").startswith(mail_ids.PREFIX):
             continue
         if edit["hash"] in keys:
             yield from ((edit["edit_id"], key) for key in keys[edit["hash"]])

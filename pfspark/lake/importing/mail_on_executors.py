@@ -13,6 +13,7 @@ from pyspark.sql import functions as F
 from pfspark import mail
 from pfspark.lake.context import LakeContext
 from pfspark.lake.submission import bulk, duplicates
+from pfspark.mail import mail_ids
 from pfspark.mail.identity import OUTLOOK_PREFIX
 from pfspark.mail.mime import Reason
 from pfspark.mail.posts import EDIT_COLUMNS
@@ -111,7 +112,7 @@ def _numbered(messages: DataFrame) -> DataFrame:
         .withColumn("occurrence", F.greatest("exact", "in_source"))
         .withColumn("highest", F.coalesce(F.max("occurrence").over(earlier), F.lit(0)))
         .where("occurrence > highest")
-        .withColumn("edit_id", F.concat_ws(":", F.lit("mail"), *same, "occurrence"))
+        .withColumn("edit_id", mail_ids.build_column(*same, "occurrence"))
     )
 
 
@@ -130,7 +131,7 @@ def _ids(numbered: DataFrame) -> DataFrame:
 
 
 def _earlier_keys(context: LakeContext, org: str, new: Relation) -> Relation | None:
-    """Return the effective edits that may be one of the `new` messages, with their `key`. See `import_history.earlier_keys`."""
+    """Return the effective edits that may be one of the `new` messages, with their `key`. See `mail_history.earlier_keys`."""
     lookup, columns = context.current(), ("edit_id", "name", "hash", "properties")
     evaluator, snapshot = lookup.evaluator, context.tables.snapshot()
     earlier = lookup.where(scan(snapshot, "edits"), *columns, org=org)
@@ -156,7 +157,8 @@ def _with_property_map(changes: DataFrame) -> DataFrame:
 @rule("original_id string, hash string, is_from_mbox boolean, key string", needs=("earlier", "new"))
 def _similar(earlier: DataFrame, *, new: DataFrame) -> DataFrame:
     """Select the imports with the bytes of a new message, with its `key`, and those with only its subject and Message-ID."""
-    imported = earlier.withColumn("original_id", resubmission.original_id("edit_id")).where("startswith(original_id, 'mail:')")
+    is_mail = F.col("original_id").startswith(mail_ids.PREFIX)
+    imported = earlier.withColumn("original_id", resubmission.original_id("edit_id")).where(is_mail)
     subject = F.explode(F.array("subject", F.coalesce("original_subject", "subject")))
     headers = new.select(subject.alias("subject"), "message_id", F.lit(True).alias("has_same_headers")).distinct()
     is_same = F.col("name").eqNullSafe(F.col("subject")) & F.try_element_at("properties", F.lit("message-id")).eqNullSafe(
@@ -185,7 +187,7 @@ def _match_keys(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
 @rule(like="new")
 def _without_aliased(new: DataFrame, *, keys: DataFrame) -> DataFrame:
     """Drop one message for each alias with its key. See `Register.add_alias`."""
-    folder_name, identity = (F.regexp_extract("original_id", r"(?s)\Amail:(.*):([^:]+):[^:]+\z", group) for group in (1, 2))
+    folder_name, identity = mail_ids.folder_and_identity("original_id")
     are_outlook = F.col("key").startswith(OUTLOOK_PREFIX) & identity.startswith(OUTLOOK_PREFIX)
     aliases = keys.where((F.col("key") != identity) & ~are_outlook).groupBy(folder_name.alias("folder_name"), "key")
     copy = F.row_number().over(Window.partitionBy("folder_name", "key").orderBy("row"))
