@@ -72,6 +72,12 @@ TAKE_A_TABLE_NAME = {
     "append", "exists", "frame", "input_schema", "load_from", "node", "records", "relation", "replace", "rule", "schema_of",
     "source", "table", "values", "where",
 }  # fmt: skip
+EDIT_WRITERS = {
+    "pfspark.lake.edit_writer",
+    # These are in layers below `lake`, and append no new edit of a user.
+    "pfspark.replication.hosts.rejoining",
+    "pfspark.sim.lake_writer",
+}
 VAGUE_NAMES = {"base", "common", "core", "helper", "helpers", "manager", "util", "utils"}
 
 
@@ -223,11 +229,21 @@ def tables_have_their_stored_names(module: str, tree: ast.AST) -> Iterator[str]:
             yield f"line {call.lineno} names the table {name!r}: use {TABLE_ALIASES[name]!r}"
 
 
+def edits_have_one_writer(module: str, tree: ast.AST) -> Iterator[str]:
+    if module in EDIT_WRITERS:
+        return
+    for call in calls(tree):
+        appends_edits = callee(call) == "append" and len(call.args) > 1 and getattr(call.args[0], "value", None) == "edits"
+        if appends_edits and ast.unparse(call.func) != "state.append":  # a simulation's state is in memory
+            yield f"line {call.lineno} appends to `edits`: call `lake.edit_writer.append_edits`, which writes the bodies first"
+
+
 CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     aliases_are_not_imported,
     code_runs_on_oldest_spark,
     code_runs_on_serverless,
     code_runs_on_spark_connect,
+    edits_have_one_writer,
     exchange_versions_differ_by_data,
     phases_bind_each_name_once,
     rules_are_pure,
@@ -272,6 +288,7 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.lake.rounds", "x = result.world['in_flight']", "reads .world, which collects"),
         ("pfspark.sim.player", "from pfspark.between import Between", "imports pfspark.between.Between"),
         ("pfspark.sim.player", "from pfspark import words", "imports pfspark.words"),
+        ("pfspark.lake.items", "context.tables.append('edits', rows)", "appends to `edits`: call `lake.edit_writer"),
         ("pfspark.query.gaps", "x = F.chr('a')", "line 1 calls F.chr: it needs Spark 4.1"),
         ("pfspark.storage.ledger", "from pyspark.sql.pandas.types import to_arrow_schema", "use pfspark.spark.conversion"),
     ],

@@ -16,6 +16,7 @@ from pyspark.sql import DataFrame
 from pfspark.errors import RefusedError
 from pfspark.lake import name_warnings
 from pfspark.lake.context import LakeContext, When
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.folder_batch import FolderBatch
 from pfspark.lake.record_queries import referral_records
 from pfspark.maintenance.hosts.copies import lost_edits
@@ -32,7 +33,6 @@ from pfspark.query.store_view import StoreView
 from pfspark.replication import resubmission
 from pfspark.replication.loading import scan
 from pfspark.rules import rollback
-from pfspark.spark.conversion import rows_of
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
@@ -96,10 +96,8 @@ def submit_edit(
         check_edit(context, row, folder or "")
         if edit_id:
             row["edit_id"] = submission_id(context, org, edit_id)
-    edit = rows_of("edits", [row])
-    if body is not None:  # write the body first, so that no edit refers to a missing body
-        context.tables.append("content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": written}]))
-    context.tables.append("edits", edit)
+    bodies = None if body is None else [{"hash": digest, "body": body, "size": len(body), "at": written}]
+    append_edits(context, [row], bodies=bodies)
     return str(row["edit_id"])
 
 
@@ -122,8 +120,8 @@ def submit_batch(context: LakeContext, batch: FolderBatch, at: When) -> None:
         edited = folder_refs.intersection(row["folder"] or f"@{row['edit_id']}" for row in edits)
         times = (context.default_time(batch.org, batch.store, folder, is_update=True) for folder in edited)
         when = max(times, default=datetime.now(UTC))
-    rows = rows_of("edits", [{**row, "at": when} for row in batch.rows])
-    context.tables.append("edits", rows, precondition=lambda: batch.revalidate(context.current()))
+    rows = [{**row, "at": when} for row in batch.rows]
+    append_edits(context, rows, precondition=lambda: batch.revalidate(context.current()))
 
 
 def check_edit(context: LakeContext, row: JsonRecord, label: str) -> None:

@@ -19,6 +19,7 @@ from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying, name_warnings
 from pfspark.lake.configuration.planning import unique_folder
 from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import check_edit, start_batch, submit_batch, submit_edit
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
@@ -211,9 +212,7 @@ class Folders:
                 f"Cannot recover {folder}: maintenance removed the bodies of {missing_count} of its items, "
                 f"such as {example!r}. Nothing was recovered. Select an earlier round with as_of (--as-of)."
             )
-        # Write all bodies again, even those that exist: maintenance keeps recent bodies, and the edits are not written yet.
-        context.tables.append("content", bodies.withColumn("at", F.lit(datetime.now(UTC))))
-        context.tables.append("edits", edits.frame(evaluator.spark) if edits.rows is None else edits.rows)
+        append_edits(context, edits, bodies=bodies.withColumn("at", F.lit(datetime.now(UTC))))
         return str(creation["edit_id"])
 
 

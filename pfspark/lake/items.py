@@ -13,6 +13,7 @@ from pfspark import cntext
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying
 from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import resolve_item, submission_id, submit_edit
 from pfspark.model.constants import Action, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
@@ -22,7 +23,6 @@ from pfspark.query.bodies import CORRUPT, MISSING, NOT_TRANSFERRED
 from pfspark.query.item_lookup import ItemLookup
 from pfspark.query.lookup import Lookup
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.spark.conversion import rows_of
 from pfspark.spark.relation import Relation
 from pfspark.storage.snapshot import Snapshot
 
@@ -194,7 +194,7 @@ class Items:
         when = context.checked_time(at) or context.default_time(org, store, target, item_id, is_update=True)
         edit = submission_id(context, org, copying.resolution_id(versions, keep, store=store, folder=target, item=item_id))
         rows = copying.resolution_edits(versions, keep, edit, org=org, store=store, folder=target, item=item_id, at=when)
-        context.tables.append("edits", rows_of("edits", rows))
+        append_edits(context, rows)
         return [str(row["edit_id"]) for row in rows]
 
 

@@ -8,6 +8,7 @@ from functools import partial
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.snapshots import open_reader
 from pfspark.maintenance.hosts.copies import read_copies
 from pfspark.maintenance.restore import Losses, RestorePlan
@@ -124,7 +125,7 @@ def restore_store(
             # Appending before the commit means that a crash in between loses nothing. A retry repeats the same IDs.
             edits = plan.resubmissions(scan(head.snapshot, "edits"), scan(head.snapshot, "receipts"), at)
             if not edits.is_empty:
-                context.tables.append("edits", edits.rows if edits.is_cached else edits.frame(head.state.spark))
+                append_edits(context, edits)
 
     return run_restore_round(context.runner, org, store, backup_round, backup, context.checked_time(now), check_and_resubmit)
 

@@ -88,6 +88,10 @@ class Evaluator:
         """Return a relation as a DataFrame to be written, in the session that suits its size."""
         return self.materializer.in_session(self.spark, relation.frame, relation.estimated_rows)
 
+    def writable(self, relation: Relation) -> pa.Table | DataFrame:
+        """Return a relation in the form in which to append it: its cached rows, which may need no Spark, or else `frame`."""
+        return relation.rows if relation.is_cached else self.frame(relation)
+
     def view(self, output: DataFrame) -> Relation:
         """Materialize a node if all its inputs are cached. Otherwise return its plan, into which filters can be pushed."""
         is_small = all(_relation(step).is_cached for step in steps([output]) if step.rule is None)

@@ -24,6 +24,7 @@ from pfspark.lake.configuration import host_planning, planning
 from pfspark.lake.configuration.directory import links_of
 from pfspark.lake.configuration.planning import OrganizationState, Plan
 from pfspark.lake.context import LakeContext, When
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.hosts import check_hierarchy_is_current, check_peers
 from pfspark.lake.record_queries import query_records
 from pfspark.lake.snapshots import open_reader
@@ -38,7 +39,6 @@ from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView, converged_view, properties_of
 from pfspark.replication.hosts.topology import hosts_of
 from pfspark.replication.state import organizations
-from pfspark.spark.conversion import rows_of
 from pfspark.spark.dag import rule
 
 
@@ -161,7 +161,7 @@ def commit_plan(context: LakeContext, plan: Plan) -> None:
         check_unchanged()  # check before the first write, and again when the edits are committed
     for table, rows in plan.rows.items():  # edits come last, after the stores that they refer to
         if rows and table == "edits":
-            context.tables.append(table, rows_of(table, rows), precondition=check_unchanged)
+            append_edits(context, rows, precondition=check_unchanged)
         elif rows:
             context.write_directory(table, *rows)
 

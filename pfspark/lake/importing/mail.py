@@ -18,6 +18,7 @@ import pyarrow as pa
 from pfspark import mail
 from pfspark.errors import MailError
 from pfspark.lake.context import LakeContext, When
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import earlier_keys, stable_names
@@ -149,9 +150,9 @@ def _import_locally(context: LakeContext, org: str, request: Request, posting: m
             selection = Selection(request, register, partial(earlier_keys, context, org))
             for mails in mail.read_locally(request.sources, batch_bytes=LOCAL_BATCH_BYTES, progress=progress):
                 new = selection.select(mails)
-                if posting and new.num_rows:  # bodies first, so that no edit refers to a missing body
-                    context.tables.append("content", mail.bodies(new, datetime.now(UTC)))
-                    context.tables.append("edits", pa.Table.from_batches(mail.edits(new.to_batches(), posting)))
+                if posting and new.num_rows:
+                    edits = pa.Table.from_batches(mail.edits(new.to_batches(), posting))
+                    append_edits(context, edits, bodies=mail.bodies(new, datetime.now(UTC)))
                 del mails, new  # free this batch before the next one is read
     except sqlite3.OperationalError as error:
         raise MailError(

@@ -16,15 +16,14 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.submission import columns, duplicates, validation
 from pfspark.model.constants import MAX_TIME, Action
 from pfspark.model.schemas import TABLES
 from pfspark.model.units import MAX_AHEAD, counted
 from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.requirements import validate_session
-from pfspark.spark.runtime.tuning import max_tasks
 
 logger = logging.getLogger(__name__)
 
@@ -154,25 +153,17 @@ def _check_frame(context: LakeContext, df: object) -> None:
 
 
 def commit(context: LakeContext, edits: Relation, bodies: Relation, *, keys: DataFrame, largest_body: int) -> None:
-    """Append edits in one commit, after their bodies, so that no edit refers to a missing body.
+    """Append edits with their bodies. Equal bodies are written once.
 
     `bodies` is materialized, with a unique `row`, `body`, `hash` and `size`. `keys` has the `row` and `hash` of each edit.
-    Equal bodies are written once. A body that the lake has is written again, because maintenance may be removing it.
     """
-    evaluator, tables = context.current().evaluator, context.tables
-    needed = evaluator.run(_first_bodies(keys))
+    evaluator = context.current().evaluator
+    needed, content = evaluator.run(_first_bodies(keys)), None
     if not needed.is_empty:
         chosen = bodies.node if needed.count == bodies.count else _chosen(bodies.node, needed=needed.node)
         written = Relation.of([{"written": datetime.now(UTC)}], "written timestamp")
         content = evaluator.view(_as_content(chosen, written=written.node))
-        tables.append("content", content.rows if content.is_cached else _limited(evaluator, content, largest_body))
-    tables.append("edits", edits.rows if edits.is_cached else evaluator.frame(edits))
-
-
-def _limited(evaluator: Evaluator, bodies: Relation, largest_body: int) -> DataFrame:
-    frame = evaluator.frame(bodies)
-    tasks = max_tasks(evaluator.spark, largest_body)
-    return frame.coalesce(tasks) if tasks else frame
+    append_edits(context, edits, bodies=content, largest_body=largest_body)
 
 
 @rule(

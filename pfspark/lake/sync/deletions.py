@@ -15,13 +15,13 @@ from typing import Any
 from pfspark.errors import ImapRefusedError
 from pfspark.imap.connection import COMMAND_UIDS
 from pfspark.lake.copying import edit_row
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.sync.session import Pair, Session
 from pfspark.model.constants import MAX_SYNC_DELETIONS, Action, MappingKind
 from pfspark.model.units import TICK, counted
 from pfspark.query import imap_plan
 from pfspark.query.imap_items import DELETION_PREFIX
 from pfspark.query.imap_plan import Step
-from pfspark.spark.conversion import rows_of
 from pfspark.spark.relation import Relation
 
 logger = logging.getLogger(__name__)
@@ -112,7 +112,7 @@ class Deletions:
                 edit = edit_row(session.org, session.store, Action.DELETE, item["folder"], edit_id, at, time.time_ns())
                 edits.append({**edit, "item": item["item"], "written": now})
         if not session.options.dry_run:
-            session.context.tables.append("edits", rows_of("edits", edits))
+            append_edits(session.context, edits)
         session.mapping.write(MappingKind.MESSAGE, (row for row in rows if row["uid"] is not None), deleted=True)
 
     def _expunge(self, pair: Pair, rows: list[dict[str, Any]]) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from pfspark.errors import RefusedError
 from pfspark.imap.names import Path
 from pfspark.lake.copying import edit_row
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import check_edit
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import stable_names
@@ -19,7 +20,6 @@ from pfspark.model.paths import unescape_name
 from pfspark.query import pending
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
-from pfspark.spark.conversion import rows_of
 
 
 class FolderTree:
@@ -101,5 +101,5 @@ class FolderTree:
             row = edit_row(session.org, session.store, Action.SET_FOLDER, folder, edit_id, at, time.time_ns())
             rows.append({**row, "properties": properties})
             check_edit(context, rows[-1], session.label(path))  # one at a time, because a batch would refuse the shared path
-        context.tables.append("edits", rows_of("edits", rows))
+        append_edits(context, rows)
         self._load()

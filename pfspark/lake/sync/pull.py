@@ -15,6 +15,7 @@ from typing import Any
 import pyarrow as pa
 
 from pfspark import mail
+from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.submission import duplicates
 from pfspark.lake.sync.session import Pair, Session
 from pfspark.mail import delivery
@@ -164,5 +165,5 @@ class Pull:
             )  # fmt: skip
         mails = pa.Table.from_pylist(rows, _POST_SCHEMA)
         posting = mail.Import(session.org, session.store, tuple(self._targets.values()), (time.time_ns(),) * len(numbers), now)
-        session.context.tables.append("content", mail.bodies(mails, now))
-        session.context.tables.append("edits", pa.Table.from_batches(mail.edits(mails.to_batches(), posting)))
+        edits = pa.Table.from_batches(mail.edits(mails.to_batches(), posting))
+        append_edits(session.context, edits, bodies=mail.bodies(mails, now))

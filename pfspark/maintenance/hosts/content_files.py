@@ -48,7 +48,7 @@ def remove(tables: TableIO, evaluator: Evaluator, names: Collection[str]) -> Non
     for rows in (rows for path in files for rows in _row_groups(path) if rows is not None):
         intact = evaluator.run(transfer.verified_bodies(Relation.of(rows, schema_of("content")).node, clock=clock.node))
         if not intact.is_empty:
-            tables.append("content", intact.rows if intact.is_cached else evaluator.frame(intact))
+            tables.append("content", evaluator.writable(intact))
     try:
         _drop(tables.local_dir, files)
     except OSError as error:

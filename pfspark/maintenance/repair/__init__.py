@@ -245,7 +245,7 @@ def refill_content(head: Head, read_peers: PeerSource) -> None:
         return
     unused = damaged_files.read_files(tables, "content", file_repair.unused_files(tables.local_dir / "content"))
     if not (intact := evaluator.run(_intact_bodies(unused.node, hashes=needed.node))).is_empty:
-        tables.append("content", evaluator.frame(intact) if intact.rows is None else intact.rows)
+        tables.append("content", evaluator.writable(intact))
     fetch(evaluator, snapshot, evaluator.run(hashes_except(needed.node, others=(intact.node,))), read_peers())
 
 

@@ -208,7 +208,7 @@ def read_files(tables: TableIO, name: str, files: Collection[Path]) -> Relation:
 
 def _append(tables: Tables, evaluator: Evaluator, name: str, query: DataFrame) -> None:
     if not (rows := evaluator.run(query)).is_empty:
-        tables.append(name, evaluator.frame(rows) if rows.rows is None else rows.rows)
+        tables.append(name, evaluator.writable(rows))
 
 
 @rule(like="rows")

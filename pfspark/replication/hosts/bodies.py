@@ -122,7 +122,7 @@ def _copy_materialized(
     verified = _verified(evaluator.matching(candidates, hashes).node, datetime.now(UTC))
     intact = evaluator.run(evaluator.plan(verified).select(HASHES).node if dry_run else verified)
     if not dry_run and not intact.is_empty:
-        target.tables.append("content", evaluator.frame(intact) if intact.rows is None else intact.rows)
+        target.tables.append("content", evaluator.writable(intact))
     return evaluator.run(transfer.absent_bodies(hashes.node, present=intact.select(HASHES).node))
 
 

@@ -243,7 +243,7 @@ def _resubmit(head: Head, org: str, findings: Findings, now: datetime) -> None:
     ids = losses.new_ids(changes, receipts=scan(snapshot, "receipts").node)
     edits = evaluator.run(losses.resubmitted(originals, changes=changes, ids=ids, clocks=times({org: now}).node))
     if not edits.is_empty:
-        snapshot.tables.append("edits", edits.rows if edits.is_cached else edits.frame(evaluator.spark))
+        snapshot.tables.append("edits", evaluator.writable(edits))
 
 
 def _remove_changes(head: Head, withdrawn: Relation) -> str:
