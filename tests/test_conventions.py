@@ -72,6 +72,11 @@ TAKE_A_TABLE_NAME = {
     "append", "exists", "frame", "input_schema", "load_from", "node", "records", "relation", "replace", "rule", "schema_of",
     "source", "table", "values", "where",
 }  # fmt: skip
+LOCALITY = {
+    "REMOTE", "files_are_local", "is_absolute_directory", "isabs", "local_dir", "local_folder", "local_path",
+    "unambiguous_local_folder",
+}  # fmt: skip
+"""The names that tell whether a lake is a local directory."""
 EDIT_WRITERS = {
     "pfspark.lake.edit_writer",
     # These are in layers below `lake`, and append no new edit of a user.
@@ -238,6 +243,16 @@ def edits_have_one_writer(module: str, tree: ast.AST) -> Iterator[str]:
             yield f"line {call.lineno} appends to `edits`: call `lake.edit_writer.append_edits`, which writes the bodies first"
 
 
+def only_storage_knows_where_a_lake_is(module: str, tree: ast.AST) -> Iterator[str]:
+    if module.startswith("pfspark.storage"):
+        return
+    used = [(line, target.rpartition(".")[2]) for line, target in imports(tree)]
+    used += [(node.lineno, node.attr) for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
+    for line, name in used:
+        if name in LOCALITY:
+            yield f"line {line} uses {name}: move the decision or the operation into `pfspark.storage`"
+
+
 CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     aliases_are_not_imported,
     code_runs_on_oldest_spark,
@@ -245,6 +260,7 @@ CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     code_runs_on_spark_connect,
     edits_have_one_writer,
     exchange_versions_differ_by_data,
+    only_storage_knows_where_a_lake_is,
     phases_bind_each_name_once,
     rules_are_pure,
     tables_are_not_collected,
@@ -289,6 +305,8 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.sim.player", "from pfspark.between import Between", "imports pfspark.between.Between"),
         ("pfspark.sim.player", "from pfspark import words", "imports pfspark.words"),
         ("pfspark.lake.items", "context.tables.append('edits', rows)", "appends to `edits`: call `lake.edit_writer"),
+        ("pfspark.lake.rounds", "if tables.local_dir is None: pass", "uses local_dir: move the decision"),
+        ("pfspark.replication.runner", "from os.path import isabs", "uses isabs: move the decision"),
         ("pfspark.query.gaps", "x = F.chr('a')", "line 1 calls F.chr: it needs Spark 4.1"),
         ("pfspark.storage.ledger", "from pyspark.sql.pandas.types import to_arrow_schema", "use pfspark.spark.conversion"),
     ],

@@ -93,14 +93,13 @@ def run(where: str, *, json: bool) -> None:
 
 def _create_directory(where: str) -> Path:
     """Create the demo's directory. It must be new, because the demo deletes a lake in it."""
-    path = locations.normalize_path(where)
-    if locations.REMOTE.match(path):
+    if (path := locations.as_directory(where)) is None:
         raise UsageError(f"Cannot run the demo with --sites at {where}. Pass a local directory as --lake.")
     try:
-        Path(path).mkdir(parents=True)
+        path.mkdir(parents=True)
     except OSError as error:
         raise LakeError(f"Cannot create {path}: {error.strerror}. Pass a new directory as --lake.") from None
-    return Path(path)
+    return path
 
 
 class _Walkthrough:

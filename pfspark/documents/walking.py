@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from pfspark.errors import UsageError
@@ -44,8 +44,8 @@ class Tree:
         skipped: The other entries that `files` has found.
     """
 
-    def __init__(self, root: str | os.PathLike[str], *, lake: str | os.PathLike[str] | None = None) -> None:
-        """Check that the root, which may be a link, is a readable directory. The directory of the `lake` is skipped.
+    def __init__(self, root: str | os.PathLike[str], *, is_lake: Callable[[bytes], bool] = lambda path: False) -> None:
+        """Check that the root, which may be a link, is a readable directory. A directory that `is_lake` is skipped.
 
         Raises:
             UsageError: If it is not.
@@ -56,10 +56,10 @@ class Tree:
             raise _root_error(root, error.strerror) from error
         except ValueError as error:
             raise _root_error(root, str(error)) from error
-        self._lake = None if lake is None else os.fsencode(os.path.realpath(lake))
+        self._is_lake = is_lake
         self.directories = [Directory(None, os.fsencode(os.path.realpath(root)))]
         self.skipped: list[Skipped] = []
-        if self.directories[0].path == self._lake:
+        if is_lake(self.directories[0].path):
             raise _root_error(root, f"It is {_LAKE}")
 
     def files(self) -> Iterator[File]:
@@ -80,11 +80,11 @@ class Tree:
             status = entry.stat(follow_symlinks=False)
             if stat.S_ISREG(status.st_mode):
                 return File(directory, entry.path, status.st_size)
-            if stat.S_ISDIR(status.st_mode) and entry.path != self._lake:
+            if stat.S_ISDIR(status.st_mode) and not self._is_lake(entry.path):
                 os.scandir(entry.path).close()  # an unreadable directory must not become an empty folder
                 self.directories.append(Directory(directory, entry.path))
                 return None
-            reason = _LAKE if entry.path == self._lake else _LINK if stat.S_ISLNK(status.st_mode) else "not a regular file"
+            reason = _LAKE if self._is_lake(entry.path) else _LINK if stat.S_ISLNK(status.st_mode) else "not a regular file"
         except OSError as error:
             reason = f"unreadable: {error.strerror}"
         self.skipped.append(Skipped(directory, entry.path, reason))

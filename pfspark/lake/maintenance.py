@@ -17,7 +17,6 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.replication.head import Head
 from pfspark.spark.conversion import Session
 from pfspark.spark.session import open_session
-from pfspark.storage import certificates
 from pfspark.storage.tables import Tables
 
 if TYPE_CHECKING:
@@ -55,8 +54,8 @@ class Maintenance:
             raise UsageError("Cannot compare a past round with the peers. Omit either as_of (--as-of) or peers (--peers).")
         compare_peers = partial(_compare_peers, context) if peers else tuple
         for record in audit.audit(context.tables, context.runner.materializer, round_or_time(as_of), compare_peers):
-            if record["kind"] == "certificate" and as_of is None and context.tables.local_dir:
-                certificates.save(context.tables.local_dir, record, datetime.now(UTC))
+            if record["kind"] == "certificate" and as_of is None:
+                context.tables.save_certificate(record, datetime.now(UTC))
             yield record
 
     def backup(self, target: str | os.PathLike[str], *, verify: bool = True) -> JsonRecord:
@@ -176,7 +175,6 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
 def _repair_files(context: LakeContext, remedies: Sequence[Remedy], *, accept_loss: bool) -> None:
     """Apply the repairs of damaged files. They need no round, and no round can start before them."""
     from pfspark.maintenance import repair
-    from pfspark.maintenance.hosts import content_files
     from pfspark.maintenance.repair import damaged_files
 
     runner = context.runner
@@ -193,7 +191,7 @@ def _repair_files(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
                 "--yes to give up their bodies until then."
             )
             return
-        content_files.remove(context.tables, head.state.evaluator, [each.target for each in files])
+        repair.remove_content_files(head, [each.target for each in files])
     if files or any(each.target == "content" for each in discards):
         head = runner.head()
         repair.refill_content(head, partial(runner.exchange.peers, head))

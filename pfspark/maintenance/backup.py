@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple
 
 from pfspark.errors import LakeError, NoLakeError, RefusedError, UsageError, ViolationError
@@ -16,10 +15,10 @@ from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.peers import ledger_digests
 from pfspark.spark.checkpoint import Materializer
-from pfspark.storage import backup_files, backup_rows, durability, table_creation
+from pfspark.storage import backup_rows, table_creation
+from pfspark.storage.backup_files import FileCopy, Manifest
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, short_cause
 from pfspark.storage.ledger import LEDGER
-from pfspark.storage.locks import append_lock
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
@@ -35,15 +34,15 @@ class _Copy(NamedTuple):
 
 def back_up(source: Tables, target: Tables, materializer: Materializer, *, verify: bool) -> JsonRecord:
     """Create or update a backup, and return its `backup` record. See `Lake.backup`."""
-    _check_separate(source, target)
+    if source.contains(target):
+        raise UsageError(f"The backup location {target.where} is the lake or lies inside it. Choose another location.")
     for table, file in source.damaged_files():
         raise damage_error(table, source.where, file)
     try:
-        if source.local_dir is not None and target.local_dir is not None:
-            if not backup_files.is_usable(target.local_dir):
+        if file_copy := FileCopy.between(source, target):
+            if not file_copy.prepare():
                 raise _occupied(target)
-            durability.make_directory(target.local_dir)
-            copy: Callable[[LedgerWriter], _Copy] = partial(_copy_files, source, target, source.local_dir, target.local_dir)
+            copy: Callable[[LedgerWriter], _Copy] = partial(_copy_files, source, target, file_copy)
         else:
             target.recover()
             if not backup_rows.prepare(source, target, ledger_digests(source.snapshot(), [1])[1]):
@@ -63,12 +62,6 @@ def back_up(source: Tables, target: Tables, materializer: Materializer, *, verif
     return {"kind": "backup", "target": target.where, "round": copied.round, "files": files, "bytes": size, "verified": verify}
 
 
-def _check_separate(source: Tables, target: Tables) -> None:
-    one, other = (Path(each.where) if each.local_dir is None else each.local_dir.resolve() for each in (source, target))
-    if other.is_relative_to(one):
-        raise UsageError(f"The backup location {target.where} is the lake or lies inside it. Choose another location.")
-
-
 def _consistent_snapshot(source: Tables) -> Snapshot:
     """Return the last round with the pending edits, and with the stores and bodies to which they refer."""
     optional = source.versions(table_creation.optional_tables(source))  # first, because their rows refer to edits
@@ -78,32 +71,27 @@ def _consistent_snapshot(source: Tables) -> Snapshot:
     return replace(snapshot, user_table_versions=user_versions | optional)
 
 
-def _copy_files(source: Tables, target: Tables, source_dir: Path, target_dir: Path, _writer: LedgerWriter) -> _Copy:
+def _copy_files(source: Tables, target: Tables, files: FileCopy, _writer: LedgerWriter) -> _Copy:
     target.recover()
-    previous = backup_files.read_manifest(target_dir)
-    if backup_files.was_written_to(target_dir, previous):
+    previous = files.previous()
+    if files.was_written_to(previous):
         raise _in_use(target)
     ledger_version, snapshot = source.version(LEDGER), _consistent_snapshot(source)
     while ledger_version != (ledger_version := source.version(LEDGER)):
         snapshot = _consistent_snapshot(source)
     names = {**snapshot.row.versions, **snapshot.user_table_versions}
     versions = {name: snapshot.version(name) or 0 for name in names} | {LEDGER: ledger_version}
-    for name in versions:  # a power failure must not take a commit from the source that the backup has
-        durability.sync_if_behind(source_dir / name)
+    files.sync_source(versions)
     if previous:
-        diverged = {*backup_files.diverged(source_dir, versions, target_dir, previous)}
+        diverged = {*files.diverged(versions, previous)}
         if diverged - OPTIONAL_TABLES.keys() or not _has_round(snapshot, previous.round, previous.digest):
             raise _diverged(source, target)
         for name in diverged:  # a repair has discarded its commits, which hold nothing that cannot be rebuilt
-            backup_files.remove_table(target_dir, name)
-    manifest = backup_files.Manifest(snapshot.row.round, snapshot.row.digest, versions)
-    sizes = backup_files.stage(source_dir, target_dir, manifest)
-    with append_lock(target_dir):
-        if backup_files.was_written_to(target_dir, previous):
-            raise _in_use(target)
-        backup_files.commit(target_dir)
-    backup_files.publish(target_dir)
-    return _Copy(manifest.round, sizes, partial(backup_files.prune, source_dir, target_dir, manifest))
+            files.remove_table(name)
+    manifest = Manifest(snapshot.row.round, snapshot.row.digest, versions)
+    if (sizes := files.write(manifest, previous)) is None:
+        raise _in_use(target)
+    return _Copy(manifest.round, sizes, partial(files.prune, manifest))
 
 
 def _copy_rows(source: Tables, target: Tables, writer: LedgerWriter) -> _Copy:

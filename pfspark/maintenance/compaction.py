@@ -7,7 +7,6 @@ rounds (`rules.aging`, `rules.removal`).
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -35,7 +34,7 @@ from pfspark.rules import transitions
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import log_files, scratch, sidecar_files, table_creation
+from pfspark.storage import cleanup, scratch, table_creation
 from pfspark.storage.digests import table_digests
 from pfspark.storage.failures import is_write_conflict
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES
@@ -51,8 +50,6 @@ MIN_SUPERSEDED = 1_000
 MIN_SUPERSEDED_SHARE = 0.2
 """The minimum number and share of superseded rows for rewriting a single-file state table. A Spark commit takes seconds."""
 
-OLD_SNAPSHOT, OLD_SNAPSHOT_COLUMNS = "base", ("digest", "name", "piece", "rows")
-"""The table in which format 3 saved the state of a remote lake."""
 
 Progress = Callable[[str], object]
 
@@ -69,8 +66,8 @@ def maintain(head: Head, now: datetime | None, progress: Progress) -> tuple[dict
     optional = table_creation.optional_tables(tables)
     mapped = _compact_mapping(snapshot, evaluator, progress) if IMAP_MAPPING in optional else 0
     _compact_files(tables, [*TABLES, *optional], digests, progress)
-    _clean_logs(snapshot, optional)
-    _remove_old_snapshots(tables)
+    cleanup.clean_logs(snapshot, optional)
+    cleanup.remove_old_snapshots(tables)
     scratch.sweep(tables)
     removed = {name: rows - tables.count(name) for name, rows in row_counts.items()} | {"content": bodies, IMAP_MAPPING: mapped}
     return {name: rows for name, rows in removed.items() if rows}, digests
@@ -226,31 +223,3 @@ def _compact_files(tables: TableIO, names: Collection[str], rewritten: Collectio
         # OPTIMIZE would merge the sorted files of a rewritten table.
         if not tables.optimize_and_vacuum(name, optimize=name not in rewritten):
             progress(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
-
-
-def _clean_logs(snapshot: Snapshot, optional: Collection[str]) -> None:
-    """Delete the expired log files and abandoned temporary files of a local lake. Delta cleans the logs of any other."""
-    tables, row = snapshot.tables, snapshot.row
-    if tables.local_dir is None:
-        return
-    pinned = {**row.versions, "edits": min(row.versions["edits"], row.cursors["edits"]), LEDGER: tables.version(LEDGER)}
-    pinned |= tables.versions(optional)
-    for name in (*TABLES, *optional):
-        retention = tables.properties(name).get("delta.logRetentionDuration", "30 days")
-        log_files.remove_expired(tables.local_dir / name, retention, pinned[name])
-        log_files.remove_staging_files(tables.local_dir / name)
-
-
-def _remove_old_snapshots(tables: TableIO) -> None:
-    """Remove the state snapshots of format 3. A table of the same name with other columns is left alone."""
-    if tables.local_dir is not None:
-        shutil.rmtree(tables.local_dir / sidecar_files.BASE_FILES, ignore_errors=True)
-        for file in tables.local_dir.glob(f"{sidecar_files.BASE}*"):
-            file.unlink(missing_ok=True)
-    elif table_creation.existing_columns(tables, OLD_SNAPSHOT) == OLD_SNAPSHOT_COLUMNS:
-        if tables.in_schema:
-            table_creation.drop(tables, OLD_SNAPSHOT)
-            return
-        if tables.count(OLD_SNAPSHOT):  # Spark cannot drop a table that is only a path
-            tables.delete(OLD_SNAPSHOT, "true")
-        tables.optimize_and_vacuum(OLD_SNAPSHOT)

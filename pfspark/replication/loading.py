@@ -32,7 +32,7 @@ from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.spark.traversal import steps
-from pfspark.storage import cursors, delta_rs
+from pfspark.storage import cursors
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 from pfspark.storage.snapshot import Snapshot
 
@@ -40,9 +40,6 @@ logger = logging.getLogger(__name__)
 
 COMMITTED = (*STATE_TABLES, "changes", "state", "replicas", "agenda", "in_flight_statuses", "floors")
 """The tables of the state that only rounds change."""
-
-COMPRESSION = 4
-"""Assumed ratio of a table's size in memory to the size of its files."""
 
 
 def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: bool = False) -> ReplicationState:
@@ -61,20 +58,12 @@ def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: 
     return state
 
 
-def is_small(snapshot: Snapshot, name: str) -> bool:
-    """Return whether a table's log shows that delta-rs can read it within the limits of the cache."""
-    path = snapshot.tables.local_path(name)
-    return path is not None and delta_rs.is_within(
-        path, snapshot.version(name), limits.cache_rows(), limits.MAX_BYTES // COMPRESSION
-    )
-
-
 def scan(snapshot: Snapshot, name: str) -> Relation:
     """Return the committed rows of a Delta table: cached if delta-rs can read them within the limits, or else as a lazy scan."""
     schema = schema_of(name)
     if snapshot.is_unwritten(name):
         return Relation.empty(schema)
-    if is_small(snapshot, name):
+    if snapshot.fits_cache(name):
         rows = snapshot.arrow(name)
         if rows is not None and limits.can_cache(rows):
             return Relation.of(rows, schema)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -26,7 +25,7 @@ from pfspark.spark import labels
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.requirements import validate_session
-from pfspark.storage import cursors, locations
+from pfspark.storage import cursors
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.ledger import ROUND_TABLES, LedgerRow, RestoredStore
 from pfspark.storage.round_commit import LedgerWriter
@@ -36,10 +35,6 @@ from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
-POLL_INTERVAL_S = 2.0
-"""Seconds between checks for new edits and directory changes when rounds run in real time."""
-REMOTE_POLL_INTERVAL_S = 30.0
-"""The same if the lake or a peer is not a local directory. Each check then lists Delta logs or queries a catalog."""
 VERSION_REFRESH_INTERVAL = timedelta(hours=1)
 """The time between refreshes of all table versions in a lake that is not local."""
 VERSIONS_REFRESHED = "versions_refreshed"
@@ -194,8 +189,7 @@ class Runner:
     def _seconds_to_next_check(self, due: Mapping[str, datetime], checked_at: datetime) -> float:
         """Return the poll interval, or less if work is due sooner. Work that was due but did not run at `checked_at` waits."""
         hosts = self._head.hosts.values() if self._head else ()
-        peers_are_local = all(os.path.isabs(locations.normalize_path(each.lakes[peer])) for each in hosts for peer in each.peers)
-        interval = POLL_INTERVAL_S if self.tables.local_dir is not None and peers_are_local else REMOTE_POLL_INTERVAL_S
+        interval = self.tables.poll_interval_s(each.lakes[peer] for each in hosts for peer in each.peers)
         now = datetime.now(UTC)
         return min([interval, *(max((at - now).total_seconds(), 0) for at in due.values() if at > checked_at)])
 
@@ -366,8 +360,8 @@ class Runner:
         # external maintenance removes the files of old versions. After a long pause, it may already have done so.
         digests = appended.digests | {name: digest for name, (_, digest) in removals.items()}
         age = began - cursors.from_micros(previous.cursors.get(VERSIONS_REFRESHED, 0))
-        is_stale = tables.local_dir is None and abs(age) > VERSION_REFRESH_INTERVAL  # the clock may have been set back
-        tables_to_refresh = ROUND_TABLES if tables.local_dir is not None or is_stale else digests
+        is_stale = not tables.lists_versions_cheaply and abs(age) > VERSION_REFRESH_INTERVAL  # the clock may have been set back
+        tables_to_refresh = ROUND_TABLES if tables.lists_versions_cheaply or is_stale else digests
         refreshed = {VERSIONS_REFRESHED: cursors.to_micros(began)} if is_stale else {}
         edits_cursor = {} if restored else {"edits": user_versions["edits"]}  # a restore ingests nothing
         row = LedgerRow(

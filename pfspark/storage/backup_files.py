@@ -10,8 +10,9 @@ import json
 import logging
 import os
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,6 +23,7 @@ from pfspark.storage.delta_log import LOG, Log, commit_name, size_of
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.locks import UNKNOWN_VERSION, append_lock
 from pfspark.storage.sidecar_files import APPEND_LOCK, BACKUP, BACKUP_READY, BACKUP_STAGED, WRITER_LOCK
+from pfspark.storage.table_io import TableIO
 
 logger = logging.getLogger(__name__)
 
@@ -44,33 +46,73 @@ def read_manifest(directory: Path) -> Manifest | None:
     return None
 
 
-def is_usable(target: Path) -> bool:
-    """Return whether a directory is new or empty, or holds a complete or an interrupted backup."""
-    names = {*os.listdir(target)} if target.exists() else set()
-    return names <= {WRITER_LOCK, APPEND_LOCK, "lost+found"} or not names.isdisjoint({BACKUP, BACKUP_STAGED, BACKUP_READY})
+@dataclass(frozen=True)
+class FileCopy:
+    """A backup from one directory into another."""
 
+    source: Path
+    target: Path
 
-def was_written_to(target: Path, manifest: Manifest | None) -> bool:
-    """Return whether a table of a backup has a commit that no backup wrote."""
-    versions = {**dict.fromkeys((LEDGER, *OPTIONAL_TABLES), UNKNOWN_VERSION), **(manifest.versions if manifest else {})}
-    return any(Log(target / name).latest > version for name, version in versions.items())
+    @classmethod
+    def between(cls, source: TableIO, target: TableIO) -> FileCopy | None:
+        """Return the copy from one lake into another, or None if only their rows can be copied (`backup_rows`)."""
+        return None if source.local_dir is None or target.local_dir is None else cls(source.local_dir, target.local_dir)
 
+    def prepare(self) -> bool:
+        """Create the target. Return False unless it is new or empty, or holds a complete or an interrupted backup."""
+        names = {*os.listdir(self.target)} if self.target.exists() else set()
+        if names - {WRITER_LOCK, APPEND_LOCK, "lost+found"} and names.isdisjoint({BACKUP, BACKUP_STAGED, BACKUP_READY}):
+            return False
+        durability.make_directory(self.target)
+        return True
 
-def diverged(source: Path, versions: Mapping[str, int], target: Path, previous: Manifest) -> Iterator[str]:
-    """Yield the tables of the source that lack the last commit of a backup, as far as their logs still reach back."""
-    for name, version in previous.versions.items():
-        ours, theirs = Log(source / name).commit(version), Log(target / name).commit(version)
-        if versions.get(name, UNKNOWN_VERSION) < version or (ours and theirs and ours != theirs):
-            yield name
+    def previous(self) -> Manifest | None:
+        """Return the manifest of the backup in the target, if any."""
+        return read_manifest(self.target)
 
+    def was_written_to(self, previous: Manifest | None) -> bool:
+        """Return whether a table of the target has a commit that no backup wrote."""
+        versions = {**dict.fromkeys((LEDGER, *OPTIONAL_TABLES), UNKNOWN_VERSION), **(previous.versions if previous else {})}
+        return any(Log(self.target / name).latest > version for name, version in versions.items())
 
-def remove_table(target: Path, name: str) -> None:
-    """Remove an optional table from a backup in one step. `stage` deletes its files."""
-    durability.make_directory(staged := target / BACKUP_STAGED)
-    if (target / name).exists():
-        shutil.rmtree(staged / name, ignore_errors=True)
-        (target / name).rename(staged / name)
-        durability.flush([target])
+    def sync_source(self, names: Iterable[str]) -> None:
+        """Sync tables to disk, so that a power failure cannot take a commit from the source that the backup has."""
+        for name in names:
+            durability.sync_if_behind(self.source / name)
+
+    def diverged(self, versions: Mapping[str, int], previous: Manifest) -> Iterator[str]:
+        """Yield the tables of the source that lack the last commit of a backup, as far as their logs still reach back."""
+        for name, version in previous.versions.items():
+            ours, theirs = Log(self.source / name).commit(version), Log(self.target / name).commit(version)
+            if versions.get(name, UNKNOWN_VERSION) < version or (ours and theirs and ours != theirs):
+                yield name
+
+    def remove_table(self, name: str) -> None:
+        """Remove an optional table from the target in one step. `write` deletes its files."""
+        durability.make_directory(staged := self.target / BACKUP_STAGED)
+        if (self.target / name).exists():
+            shutil.rmtree(staged / name, ignore_errors=True)
+            (self.target / name).rename(staged / name)
+            durability.flush([self.target])
+
+    def write(self, manifest: Manifest, previous: Manifest | None) -> list[int] | None:
+        """Copy and commit a backup, and return the sizes of its new files. Return None if the target `was_written_to`."""
+        sizes = stage(self.source, self.target, manifest)
+        with append_lock(self.target):
+            if self.was_written_to(previous):
+                return None
+            commit(self.target)
+        publish(self.target)
+        return sizes
+
+    def prune(self, manifest: Manifest) -> None:
+        """Delete the files that maintenance has removed from the source, except those that the backup's last round needs."""
+        for name, version in manifest.versions.items():
+            log = Log(self.target / name)
+            oldest = log.checkpoint_before(min([version, *Log(self.source / name).commits]))
+            expired = {*_data_files(self.target / name)} - {*_data_files(self.source / name)} - log.data_files(version).keys()
+            for path in (*log.paths(range(oldest)), *(self.target / name / each for each in expired)):
+                path.unlink(missing_ok=True)
 
 
 def stage(source: Path, target: Path, manifest: Manifest) -> list[int]:
@@ -151,13 +193,3 @@ def publish(target: Path) -> None:
             (ready / BACKUP).replace(target / BACKUP)
             durability.flush([target])
         shutil.rmtree(ready, ignore_errors=True)
-
-
-def prune(source: Path, target: Path, manifest: Manifest) -> None:
-    """Delete the files that maintenance has removed from the source, except those that the backup's last round needs."""
-    for name, version in manifest.versions.items():
-        log = Log(target / name)
-        oldest = log.checkpoint_before(min([version, *Log(source / name).commits]))
-        expired = {*_data_files(target / name)} - {*_data_files(source / name)} - log.data_files(version).keys()
-        for path in (*log.paths(range(oldest)), *(target / name / each for each in expired)):
-            path.unlink(missing_ok=True)

@@ -107,3 +107,22 @@ def require_persistent(location: str, session: Callable[[], SparkSession]) -> No
             f"Schema {path} would be stored in a temporary directory and deleted when this command's Spark session ends. "
             "Specify a directory, or use a catalog in an external Spark session (SPARK_REMOTE, spark-submit or Databricks)."
         )
+
+
+def absolute(location: str, directory: Path) -> str:
+    """Make a relative directory absolute. URLs and `catalog.schema` names are kept as they are."""
+    is_schema = SCHEMA.fullmatch(location) and not (directory / location).exists()
+    if is_schema or REMOTE.match(location):
+        return location.rstrip("/")
+    return os.path.normpath(directory / os.path.expanduser(location))
+
+
+def as_directory(location: str) -> Path | None:
+    """Return the directory that a location names if it is used without Spark, or None for a URL."""
+    path = normalize_path(location)
+    return None if REMOTE.match(path) else Path(path)
+
+
+def is_absolute_directory(location: str) -> bool:
+    """Return whether a location has the form of a local directory. This needs no session and does not touch the location."""
+    return os.path.isabs(normalize_path(location))

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import hashlib
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import BinaryIO, cast
 
 from pfspark.errors import LakeError, NoLakeError
-from pfspark.storage.sidecar_files import APPEND_LOCK, WRITER_LOCK
+from pfspark.storage.sidecar_files import APPEND_LOCK, SYNC_LOCKS, WRITER_LOCK
 
 UNKNOWN_VERSION = -1
 
@@ -63,10 +64,25 @@ def append_lock(lake_dir: Path) -> Iterator[None]:
             unlock(file)
 
 
-@contextmanager
-def writer_lock_if_free(lake_dir: Path) -> Iterator[bool]:
+def writer_lock_if_free(lake_dir: Path) -> AbstractContextManager[bool]:
     """Hold the round writer's lock for the duration of the block, unless it is taken. Yield whether it is held."""
-    with open_lock_file(lake_dir / WRITER_LOCK) as file:
+    return _lock_if_free(lake_dir, WRITER_LOCK)
+
+
+def sync_lock_if_free(lake_dir: Path, account: str) -> AbstractContextManager[bool]:
+    """Do the same with the lock for syncs of an IMAP account."""
+    try:
+        (lake_dir / SYNC_LOCKS).mkdir(exist_ok=True)
+    except OSError as error:
+        raise LakeError(
+            f"Directory {lake_dir} cannot be written: {error.strerror}. Only a dry run needs no write access."
+        ) from error
+    return _lock_if_free(lake_dir, f"{SYNC_LOCKS}/{hashlib.sha256(account.encode()).hexdigest()[:32]}.lock")
+
+
+@contextmanager
+def _lock_if_free(lake_dir: Path, name: str) -> Iterator[bool]:
+    with open_lock_file(lake_dir / name) as file:
         try:
             lock(file, lake_dir, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import reduce
+from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -29,6 +30,8 @@ from pfspark.storage.table_io import TableIO
 
 logger = logging.getLogger(__name__)
 
+COMPRESSION = 4
+"""Assumed ratio of a table's size in memory to the size of its files."""
 MAX_UNCOMMITTED = 10_000
 """Maximum number of uncommitted round numbers that a snapshot holds. Above that, readers join with the ledger."""
 LEDGER_PAGE = 5_000
@@ -120,6 +123,17 @@ class Snapshot(WithAliases):
         """Return whether delta-rs can read a table and some of its columns fit in memory."""
         table_dir = self.tables.local_path(name)
         return table_dir is not None and delta_rs.fits_in_memory(table_dir, self.version(name))
+
+    def fits_cache(self, name: str) -> bool:
+        """Return whether a table's log shows that delta-rs can read it within the limits of the cache."""
+        table_dir, max_bytes = self.tables.local_path(name), limits.MAX_BYTES // COMPRESSION
+        return table_dir is not None and delta_rs.is_within(table_dir, self.version(name), limits.cache_rows(), max_bytes)
+
+    def mounted_files(self, name: str) -> Iterator[Path]:
+        """Yield the data files of a table that Spark would open through this machine's file system."""
+        if (lake_dir := self.tables.local_dir) is not None and not self.is_unwritten(name):
+            files = delta_rs.paths(table_dir, self.version(name)) if (table_dir := self.tables.local_path(name)) else None
+            yield from (lake_dir / name).glob("*.parquet") if files is None else files
 
     def version(self, name: str) -> int | None:
         """Return the version at which a table is read, or None for the latest.

@@ -10,8 +10,9 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any, cast
 
 from pyspark.errors import AnalysisException
@@ -22,7 +23,7 @@ from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.schemas import OPTIONAL_TABLES, STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session, to_arrow
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import backup_files, damage, delta_log, locations, table_creation, torn_commits
+from pfspark.storage import backup_files, certificates, damage, delta_log, locations, locks, table_creation, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
 from pfspark.storage.locks import UNKNOWN_VERSION, recorded_ledger_version
@@ -33,6 +34,10 @@ from pfspark.storage.table_io import Hook, TableIO
 
 logger = logging.getLogger(__name__)
 
+POLL_INTERVAL_S = 2.0
+"""Seconds between checks for new edits and directory changes when rounds run in real time."""
+REMOTE_POLL_INTERVAL_S = 30.0
+"""The same if the lake or a peer is not a local directory. Each check then lists Delta logs or queries a catalog."""
 MIN_FILE_RETENTION = timedelta(days=1)
 """Time after a round during which its files are assumed not to be vacuumed.
 
@@ -79,6 +84,50 @@ class Tables(TableIO):
         tables.snapshot()
         return tables
 
+    def peer(self, where: str) -> Tables:
+        """Return the tables of another lake, which share this session. Raise `LakeError` for a directory that holds no lake."""
+        if locations.is_absolute_directory(where):
+            self.require_lake(where)
+        return Tables(self.session, where)
+
+    def start_session_for(self, peers: Iterable[str]) -> None:
+        """Start Spark now if reading the ledger at one of these locations may need it."""
+        if not all(map(locations.is_absolute_directory, peers)):
+            _ = self.spark
+
+    def poll_interval_s(self, peers: Iterable[str]) -> float:
+        """Return the seconds between checks of this lake and of those at the `peers` locations."""
+        is_cheap = self.lists_versions_cheaply and all(map(locations.is_absolute_directory, peers))
+        return POLL_INTERVAL_S if is_cheap else REMOTE_POLL_INTERVAL_S
+
+    @property
+    def lists_versions_cheaply(self) -> bool:
+        """Whether `version` costs a directory listing, instead of a query or a listing of a whole log on an object store."""
+        return self.local_dir is not None
+
+    @property
+    def address(self) -> str:
+        """The location under which any session finds this lake, whatever its default file system."""
+        return self.where if self.local_dir is None else f"file:{self.where}"
+
+    def is_stored_at(self, directory: bytes) -> bool:
+        """Return whether the lake is this local directory, whose path must contain no links."""
+        return self.local_dir is not None and os.fsencode(os.path.realpath(self.local_dir)) == directory
+
+    def contains(self, other: Tables) -> bool:
+        """Return whether another lake has the same location or one inside it."""
+        outer, inner = (Path(each.where) if each.local_dir is None else each.local_dir.resolve() for each in (self, other))
+        return inner.is_relative_to(outer)
+
+    def sync_lock(self, account: str) -> contextlib.AbstractContextManager[bool] | None:
+        """Return the lock that admits one sync of an IMAP account (`locks.sync_lock_if_free`), or None if there are no locks."""
+        return None if self.local_dir is None else locks.sync_lock_if_free(self.local_dir, account)
+
+    def save_certificate(self, certificate: Mapping[str, Any], at: datetime) -> None:
+        """Keep the result of an audit, if the lake can store files beside its tables."""
+        if self.local_dir is not None:
+            certificates.save(self.local_dir, certificate, at)
+
     def recover(self) -> None:
         """Finish an interrupted backup into a local lake, and set aside the commits that a power failure left incomplete."""
         if (lake := self.local_dir) is None:
@@ -115,6 +164,11 @@ class Tables(TableIO):
         if lake_dir and not any((lake_dir / name).is_dir() for name in TABLES):
             raise NoLakeError(f"{lake_dir} is not a lake: it contains no pfspark tables. Create a lake with `pfspark init`.")
 
+    def require_present(self) -> None:
+        """Raise `LakeError` if the lake's directory no longer holds a lake. A read would start Spark only to report that."""
+        if self.local_dir is not None:
+            self.require_lake(self.address)
+
     def snapshot(self, as_of: AsOf = None, org: str | None = None) -> Snapshot:
         """Return the snapshot of the latest round, of a round number, or of the last round at or before a time.
 
@@ -150,8 +204,9 @@ class Tables(TableIO):
             each["round"]: parse_restored(each["restored"]) for each in resolved["restores"] if each["round"] <= row.round
         }
         user_versions = {} if as_of is None else {name: row.versions[name] for name in USER_TABLES}
-        # In a local directory, finding the latest equivalent version is cheap.
-        follows_maintenance = as_of is None and (self.local_dir is not None or datetime.now(UTC) - row.ended > MIN_FILE_RETENTION)
+        follows_maintenance = as_of is None and (
+            self.lists_versions_cheaply or datetime.now(UTC) - row.ended > MIN_FILE_RETENTION
+        )
         return Snapshot(
             self,
             row,

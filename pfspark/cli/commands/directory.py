@@ -93,6 +93,7 @@ def _init_from(file: str, lake: str | None, org: str | None, *, host: str | None
     from pfspark.config.files.documents import organization_document
     from pfspark.lake.configuration import host_planning
     from pfspark.lake.configuration.planning import validate_new
+    from pfspark.storage import locations
 
     document, source = organization_document(file)
     declared = organization.read(document, source, {})
@@ -101,9 +102,9 @@ def _init_from(file: str, lake: str | None, org: str | None, *, host: str | None
     if host and not lake:
         if host not in declared.hosts:
             raise unknown_name("host", host, declared.hosts)
-        lake = host_planning.resolve_location(declared.hosts[host], directory)
+        lake = locations.absolute(declared.hosts[host], directory)
     where = options.require_lake(lake)
-    location = host_planning.resolve_location(where, Path.cwd())
+    location = locations.absolute(where, Path.cwd())
     hosting = host_planning.plan(declared, None, {}, where=location, directory=directory, host=host, rejoin=rejoin)
     validate_new(declared, name, hosting)  # validate before creating anything
     with progress.activity("creating the lake"), _open_or_create(where) as opened:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -73,14 +72,6 @@ def directory_of(source: Document, file: str) -> Path:
     return path.absolute().parent if path.is_file() else Path.cwd()
 
 
-def resolve_location(location: str, directory: Path) -> str:
-    """Make a relative directory absolute. URLs and `catalog.schema` names are kept as they are."""
-    is_schema = locations.SCHEMA.fullmatch(location) and not (directory / location).exists()
-    if is_schema or locations.REMOTE.match(location):
-        return location.rstrip("/")
-    return os.path.normpath(directory / os.path.expanduser(location))
-
-
 def plan(
     declared: OrganizationSpec,
     entry: Row | None,
@@ -111,7 +102,7 @@ def plan(
     before: dict[str, str] = {}
     with suppress(UsageError):  # invalid hosts are replaced
         before = lakes_of(entry or {})
-    lakes = before | {name: resolve_location(location, directory) for name, location in declared.hosts.items()}
+    lakes = before | {name: locations.absolute(location, directory) for name, location in declared.hosts.items()}
     if not lakes:
         if host or rejoin:
             raise UsageError(f"{declared.file}: No hosts are declared. Add a [hosts.NAME] table with `lake` for each site.")

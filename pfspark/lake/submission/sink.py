@@ -29,7 +29,7 @@ class Sink:
         if folder is not None:
             context.resolve_folder(self._org, store, folder)
         self._store, self._folder, self._app_id, self._ahead = store, folder, app_id, context.allow_ahead
-        self._where = f"file:{context.where}" if context.tables.local_dir else context.where
+        self._where = context.tables.address
         self._session: Session | None = context.tables.session
         self._context: LakeContext | None = None
 

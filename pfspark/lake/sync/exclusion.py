@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-import fcntl
-import hashlib
 import os
 import socket
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 from pyspark.sql import functions as F
 
-from pfspark.errors import LakeError, OtherWriterError
+from pfspark.errors import OtherWriterError
 from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.model.units import TICK
 from pfspark.query.imap_mapping import current_rows
 from pfspark.spark.conversion import rows_of, to_arrow
-from pfspark.storage import locks, table_creation
-from pfspark.storage.sidecar_files import SYNC_LOCKS
+from pfspark.storage import table_creation
 from pfspark.storage.tables import Tables
 
 LEASE = timedelta(minutes=15)
@@ -32,7 +28,8 @@ Renew = Callable[[], None]
 
 def exclusive(tables: Tables, scope: Mapping[str, str]) -> AbstractContextManager[Renew]:
     """Exclude other syncs of the `endpoint` in `scope`, or raise OtherWriterError. Yield a function to call before each batch."""
-    return _Lease(tables, scope).held() if tables.local_dir is None else _locked(tables.local_dir, scope["endpoint"])
+    lock = tables.sync_lock(scope["endpoint"])
+    return _Lease(tables, scope).held() if lock is None else _locked(lock, scope["endpoint"])
 
 
 def _running(account: str, detail: str = "") -> OtherWriterError:
@@ -40,20 +37,11 @@ def _running(account: str, detail: str = "") -> OtherWriterError:
 
 
 @contextmanager
-def _locked(lake: Path, account: str) -> Iterator[Renew]:
-    try:
-        (lake / SYNC_LOCKS).mkdir(exist_ok=True)
-    except OSError as error:
-        raise LakeError(f"Directory {lake} cannot be written: {error.strerror}. Only a dry run needs no write access.") from error
-    with locks.open_lock_file(lake / SYNC_LOCKS / f"{hashlib.sha256(account.encode()).hexdigest()[:32]}.lock") as file:
-        try:
-            locks.lock(file, lake, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise _running(account) from None
-        try:
-            yield lambda: None
-        finally:
-            locks.unlock(file)
+def _locked(lock: AbstractContextManager[bool], account: str) -> Iterator[Renew]:
+    with lock as is_held:
+        if not is_held:
+            raise _running(account)
+        yield lambda: None
 
 
 class _Lease:

@@ -2,7 +2,7 @@
 
 A plan contains only the first kind of repair that is needed, in this order: undo changes by external writers and replace damaged
 bodies; rebuild state tables from the history; start new incarnations of the stores whose replication state is wrong. A host also
-fetches missing bodies from its peers. Damaged files come before anything else: see `damaged_files` and `hosts.content_files`.
+fetches missing bodies from its peers. Damaged files come before anything else: see `damaged_files` and `remove_content_files`.
 The repairs of the IMAP mapping depend on no others, and are added to any plan.
 """
 
@@ -30,7 +30,6 @@ from pfspark.maintenance.audit_invariants import (
     missing_bodies,
 )
 from pfspark.maintenance.compaction import needed_bodies, rewrite
-from pfspark.maintenance.hosts import content_files
 from pfspark.maintenance.hosts.bodies import fetch
 from pfspark.maintenance.hosts.copies import PeerSource
 from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tables
@@ -44,14 +43,14 @@ from pfspark.query.reader import SnapshotReader
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.bodies import content_of
 from pfspark.replication.loading import load_state, scan
-from pfspark.rules import invariants
+from pfspark.rules import invariants, transfer
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.transfer import INTACT
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import file_repair
+from pfspark.storage import content_files, table_repair
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, short_cause
 from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.quoting import in_list
@@ -236,14 +235,25 @@ def apply(head: Head, remedies: Collection[Remedy], read_peers: PeerSource) -> d
     return rewrite(snapshot, evaluator, rows)
 
 
+def remove_content_files(head: Head, names: Collection[str]) -> None:
+    """Append the intact bodies of these damaged files of `content` again, and then take the files out of the table."""
+    tables, evaluator = head.snapshot.tables, head.state.evaluator
+    clock = Relation.of([{"now": datetime.now(UTC)}], "now timestamp")
+
+    def salvage(rows: Relation) -> None:
+        if not (intact := evaluator.run(transfer.verified_bodies(rows.node, clock=clock.node))).is_empty:
+            tables.append("content", evaluator.writable(intact))
+
+    content_files.remove(tables, names, salvage)
+
+
 def refill_content(head: Head, read_peers: PeerSource) -> None:
     """After `content` has lost files or commits, append the needed bodies from its unused files, and then from peers."""
     snapshot, tables, evaluator = head.snapshot, head.snapshot.tables, head.state.evaluator
-    assert tables.local_dir is not None
     needed = evaluator.run(_absent_hashes(*needed_bodies(head, datetime.now(UTC)), content=content_of(snapshot).node))
     if needed.is_empty:
         return
-    unused = damaged_files.read_files(tables, "content", file_repair.unused_files(tables.local_dir / "content"))
+    unused = table_repair.unused_rows(tables, "content")
     if not (intact := evaluator.run(_intact_bodies(unused.node, hashes=needed.node))).is_empty:
         tables.append("content", evaluator.writable(intact))
     fetch(evaluator, snapshot, evaluator.run(hashes_except(needed.node, others=(intact.node,))), read_peers())

@@ -9,13 +9,12 @@ import logging
 import shlex
 from collections.abc import Collection, Iterator
 from dataclasses import replace
-from pathlib import Path
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.errors import LakeError, RefusedError
+from pfspark.errors import RefusedError
 from pfspark.maintenance.repair.remedy import Remedy, repair_command
 from pfspark.maintenance.restore import RestorePlan
 from pfspark.model.constants import HIERARCHY, MAX_TIME, Action, Outcome
@@ -33,15 +32,11 @@ from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import file_repair
+from pfspark.storage import table_repair
 from pfspark.storage.damage import Damage
-from pfspark.storage.delta_log import Log, commit_name
 from pfspark.storage.failures import short_cause
 from pfspark.storage.file_repair import FileRepair
-from pfspark.storage.ledger import LEDGER
-from pfspark.storage.locks import append_lock
 from pfspark.storage.sha256_digests import absent_rows
-from pfspark.storage.table_io import TableIO
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
@@ -52,7 +47,7 @@ LISTED_FILES = 5
 
 def plan(tables: Tables) -> list[Remedy]:
     """Return the repairs for the damaged files of a local lake, other than the data files of `content`."""
-    if tables.local_dir is None or not (repair := file_repair.plan(tables.local_dir)).damaged:
+    if (repair := table_repair.plan(tables)) is None:
         return []
     if repair.row is None:
         says = (
@@ -62,8 +57,8 @@ def plan(tables: Tables) -> list[Remedy]:
         )
         command = shlex.join(("pfspark", "backup", tables.where, "--lake", "BACKUP"))
         return [Remedy(RESTORE_FILES, repair.damaged[0].table, says, command)]
-    with file_repair.rehearsal(tables.local_dir, repair) as repaired:
-        runner = Runner(Tables(tables.session, f"file:{repaired}"))
+    with table_repair.rehearsal(tables, repair) as repaired:
+        runner = Runner(repaired)
         try:
             return [*_remedies(tables, repair, runner)]
         finally:
@@ -96,14 +91,13 @@ def _listed(damaged: Collection[Damage]) -> str:
 
 
 def _loss_of_writes(tables: Tables, name: str, repair: FileRepair, repaired: Runner, head: Head) -> str | None:
-    assert tables.local_dir is not None and repair.row is not None
+    assert repair.row is not None
     if name == "content":
         has_peer = any(peer.snapshot for peer in repaired.exchange.peers(head))
         return None if has_peer else "Bodies that no other file has are lost."
     if name != "edits":
         return "The configuration may lose these changes: run `pfspark apply` afterwards."
-    cursor = repair.row.cursors["edits"]
-    ingested = Log(tables.local_dir / name).data_files(cursor).keys() | {commit_name(each) for each in range(cursor + 1)}
+    ingested = table_repair.files_up_to(tables, name, repair.row.cursors["edits"])
     if all(each.file in ingested for each in repair.damaged if each.table == name):
         return None
     return "Pending edits may be lost: check `pfspark log edits` afterwards, and submit them again."
@@ -111,11 +105,8 @@ def _loss_of_writes(tables: Tables, name: str, repair: FileRepair, repaired: Run
 
 def _loss_of_rounds(tables: Tables, repaired: Runner, head: Head) -> str | None:
     """Describe a change that only the discarded rounds have, or an edit that depends on them."""
-    assert tables.local_dir is not None
     state, evaluator = head.state.copy(), head.state.evaluator
-    log = Log(tables.local_dir / "changes")
-    files = [path for name in log.data_files(log.latest) if file_repair.is_readable(path := log.table / name)]
-    later = read_files(tables, "changes", files if head.hosts else [])
+    later = table_repair.readable_rows(tables, "changes") if head.hosts else Relation.empty(schema_of("changes"))
     held, at_peers = _at_peers(repaired, head)
     only_here = _without_copy(
         later.node,
@@ -176,34 +167,22 @@ def apply(tables: Tables, materializer: Materializer, remedies: Collection[Remed
         OtherWriterError: If another process is running rounds.
         LakeError: If the damage differs from that of the plan.
     """
-    assert tables.local_dir is not None
+
+    def is_as_planned(repair: FileRepair) -> bool:
+        rounds = [str(repair.row.round)] if repair.row and repair.last_versions else []
+        return sorted([*rounds, *repair.lost_commits]) == sorted(each.target for each in remedies)
+
     with tables.writing() as writer:
-        with append_lock(tables.local_dir):
-            repair = file_repair.plan(tables.local_dir)
-            rounds = [str(repair.row.round)] if repair.row and repair.last_versions else []
-            if repair.row is None or sorted([*rounds, *repair.lost_commits]) != sorted(each.target for each in remedies):
-                raise LakeError(
-                    f"The lake at {tables.where} has changed since the repair was planned. Run `pfspark audit` again."
-                )
-            file_repair.apply(tables.local_dir, repair)
-            writer.forget_rounds(tables.version(LEDGER))
+        repair = table_repair.apply(tables, writer, is_as_planned)
         evaluator = Evaluator(tables.session, materializer)
         for name in sorted(repair.lost_commits.keys() - {"content"}):
-            unused = read_files(tables, name, file_repair.unused_files(tables.local_dir / name))
+            unused = table_repair.unused_rows(tables, name)
             _append(tables, evaluator, name, _absent(unused.node, others=scan(tables.snapshot(), name).node, table=name))
         if "edits" in repair.lost_commits:
             snapshot = replace(tables.snapshot(), user_table_versions={})
             changes, receipts, edits = (scan(snapshot, name).node for name in ("changes", "receipts", "edits"))
             deferred = load_state(snapshot, materializer).node("deferred_edits")
             _append(tables, evaluator, "edits", _rebuilt_edits(changes, deferred, receipts=receipts, edits=edits))
-
-
-def read_files(tables: TableIO, name: str, files: Collection[Path]) -> Relation:
-    """Return the rows of some Parquet files of a local table."""
-    schema = schema_of(name)
-    if not files:
-        return Relation.empty(schema)
-    return Relation(lambda spark: spark.read.schema(schema).parquet(*(f"file:{path}" for path in files)), schema=schema)
 
 
 def _append(tables: Tables, evaluator: Evaluator, name: str, query: DataFrame) -> None:

@@ -142,7 +142,7 @@ def _hosts(reader: SnapshotReader, all_hosts: ReplicationState, org: str) -> Rep
 
 def last_audit(snapshot: Snapshot) -> JsonRecord | None:
     """Return the last saved audit result, if any: its time, its round, and the checks that failed or could not run."""
-    certificate = certificates.load(snapshot.tables.local_dir) if snapshot.tables.local_dir else None
+    certificate = certificates.load(snapshot.tables)
     if certificate is None:
         return None
     rows = snapshot.tables.read_raw(LEDGER).where(F.col("round") == certificate["round"]).select("digest").toArrow().to_pylist()

@@ -20,7 +20,7 @@ from pfspark.replication.state import ReplicationState
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.runtime import temp_dirs
 from pfspark.spark.watchdog import Watched, report_progress
-from pfspark.storage import delta_rs, failures
+from pfspark.storage import failures
 from pfspark.storage.sidecar_files import SCRATCH
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import TableIO
@@ -85,14 +85,8 @@ def open_files(snapshot: Snapshot, tables: Iterable[str]) -> None:
     On a dead mount, this blocks only the calling thread. A Spark task that is blocked in `open` cannot be cancelled, and would
     keep one of the few task slots of a local master.
     """
-    if (lake_dir := snapshot.tables.local_dir) is None:
-        return
     for name in tables:
-        if snapshot.is_unwritten(name):
-            continue
-        table_dir = snapshot.tables.local_path(name)
-        files = delta_rs.paths(table_dir, snapshot.version(name)) if table_dir else None
-        for file in (lake_dir / name).glob("*.parquet") if files is None else files:
+        for file in snapshot.mounted_files(name):
             with suppress(OSError):  # the read that follows reports the error
                 file.open("rb").close()
             report_progress()

@@ -21,7 +21,7 @@ from pfspark.replication.directory import DIRECTORY, directory, policy_of
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.spark.arrow_keys import TablesByName
 from pfspark.spark.watchdog import in_background
-from pfspark.storage import cursors, locations
+from pfspark.storage import cursors
 from pfspark.storage.cursors import Cursor, PeerRecord
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.storage.ledger import FORMAT, LEDGER
@@ -176,8 +176,7 @@ class PeerReader:
         if not peers:
             return []
         timeout = peer_timeout()
-        if not all(os.path.isabs(locations.normalize_path(peer.lake)) for peer in peers):
-            _ = self._tables.spark  # the time to start Spark does not count against a peer
+        self._tables.start_session_for(peer.lake for peer in peers)  # the time to start Spark does not count against a peer
         attempts = [self._attempt(peer) for peer in peers]
         wait([future for future, waits_full_timeout in attempts if waits_full_timeout], timeout.total_seconds())
         wait(
@@ -210,11 +209,8 @@ class PeerReader:
 
     def _read_ledger(self, peer: Peer) -> _Ledger:
         if (tables := self._opened.get(peer.lake)) is None:
-            if os.path.isabs(locations.normalize_path(peer.lake)):
-                Tables.require_lake(peer.lake)
-            tables = self._opened[peer.lake] = Tables(self._tables.session, peer.lake)
-        if tables.local_dir is not None:  # without this check, Spark would be started only to report a missing directory
-            Tables.require_lake(f"file:{tables.local_dir}")
+            tables = self._opened[peer.lake] = self._tables.peer(peer.lake)
+        tables.require_present()
         snapshot = tables.snapshot()
         digests = ledger_digests(snapshot, {1, peer.record.cursor.round if peer.record.cursor else 1})
         return _Ledger(snapshot, self._committed_directory(peer, snapshot) or self._directory(peer, snapshot, None), digests)
@@ -224,7 +220,7 @@ class PeerReader:
 
         That lookup lists a whole log on an object store, and needs a history that a shared table may not offer.
         """
-        if snapshot.tables.local_dir is not None:
+        if self._opened[peer.lake].lists_versions_cheaply:
             return None
         try:
             entries = self._directory(peer, snapshot, snapshot.row.versions)

@@ -17,7 +17,7 @@ from pfspark.replication.hosts.access import PeerError, is_local_failure, open_f
 from pfspark.replication.hosts.bodies import HASHES, copy_bodies, copy_from_period, lacking_hashes, stored_hashes
 from pfspark.replication.hosts.peers import READ_ERRORS, Peer
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.replication.loading import is_small, scan
+from pfspark.replication.loading import scan
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.replication.tree_rebuild import of_hierarchy
@@ -160,7 +160,7 @@ class Puller:
     def _copy_recent(self, source: Snapshot, hashes: Relation, ranges: Relation) -> Relation:
         """Copy the bodies that the peer stored together with the changes in `ranges`. Return the other hashes."""
         open_files(source, ("content",))
-        if is_small(source, "content") and is_small(self._snapshot, "content"):
+        if source.fits_cache("content") and self._snapshot.fits_cache("content"):
             return hashes
         changes = narrowed(scan(source, "changes").select(CHANGE_ROUNDS), ranges, BY_RANGES)
         pulled = self._evaluator.view(in_ranges(changes.node, ranges.node))

@@ -5,16 +5,13 @@ Delta's SQL cannot remove a file without reading it, so this needs a lake in a l
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
-from datetime import UTC, datetime
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from pfspark.rules import transfer
 from pfspark.spark.conversion import schema_of
-from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage import log_files
 from pfspark.storage.delta_log import Log
@@ -36,19 +33,16 @@ def damaged(tables: TableIO, reported: str) -> list[str]:
     return sorted(name for name, path in files if path.name == reported or any(rows is None for rows in _row_groups(path)))
 
 
-def remove(tables: TableIO, evaluator: Evaluator, names: Collection[str]) -> None:
-    """Append the intact bodies of these files again, and then take the files out of the table.
+def remove(tables: TableIO, names: Collection[str], salvage: Callable[[Relation], None]) -> None:
+    """Pass each readable row group of these files to `salvage`, and then take the files out of the table.
 
     Raises:
         LakeError: If the table cannot be written.
     """
     assert tables.local_dir is not None
     files = [path for name, path in _data_files(tables).items() if name in names]
-    clock = Relation.of([{"now": datetime.now(UTC)}], "now timestamp")
     for rows in (rows for path in files for rows in _row_groups(path) if rows is not None):
-        intact = evaluator.run(transfer.verified_bodies(Relation.of(rows, schema_of("content")).node, clock=clock.node))
-        if not intact.is_empty:
-            tables.append("content", evaluator.writable(intact))
+        salvage(Relation.of(rows, schema_of("content")))
     try:
         _drop(tables.local_dir, files)
     except OSError as error:
