@@ -95,7 +95,7 @@ def test_walk_skips_links_special_files_and_the_lake(tmp_path):
     write_files(tmp_path, {"a": b"", "sub/b": b"", "lake/table": b""})
     (tmp_path / "link").symlink_to("sub")
     os.mkfifo(tmp_path / "pipe")
-    tree, files = walked(tmp_path, lake=tmp_path / "lake")
+    tree, files = walked(tmp_path, is_lake=lambda path: path == bytes(tmp_path / "lake"))
     assert files == ["a", "sub/b"]
     assert {os.path.basename(each.path): each.reason.split(".")[0] for each in tree.skipped} == {
         b"link": "a symbolic link", b"pipe": "not a regular file", b"lake": "the lake itself",
