@@ -53,7 +53,7 @@ CLASSIC_API = {"_jdf", "_jsc", "_jsparkSession", "_jvm", "_sc", "rdd", "sparkCon
 SESSION_MODULES = {
     *(f"pfspark.spark.runtime.{name}" for name in ("file_systems", "requirements", "tuning")),
     "pfspark.spark.connect_child",
-    *(f"pfspark.spark.{name}" for name in ("labels", "prepared", "repeatable_query", "session", "small", "watchdog")),
+    *(f"pfspark.spark.{name}" for name in ("labels", "prepared", "repeatable_query", "session", "small", "threads", "watchdog")),
 }
 """The modules that start, inspect and tune sessions. Only they may use the classic API."""
 NOT_IN_CONNECT = "Spark Connect lacks it; use DataFrames and SQL, or move the code to a session module"

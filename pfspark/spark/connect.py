@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 import pyarrow as pa
 from pyspark.sql.types import LongType, StructField, StructType
 
+from pfspark.spark.runtime import private_api
 from pfspark.spark.runtime.external_session import is_classic
 
 if TYPE_CHECKING:
@@ -26,9 +27,9 @@ _SELF_CHECKS: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()
 
 
 def saves_requests(spark: SparkSession) -> bool:
-    """Return whether this is a Spark Connect session whose client has passed the self-check."""
+    """Return whether this is a Spark Connect session that allows private API, and whose client has passed the self-check."""
     if spark not in _SELF_CHECKS:
-        _SELF_CHECKS[spark] = not is_classic(spark) and _self_check(spark)
+        _SELF_CHECKS[spark] = not is_classic(spark) and private_api.is_enabled(spark) and _self_check(spark)
     return _SELF_CHECKS[spark]
 
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
-import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -15,9 +13,10 @@ import pyarrow as pa
 from py4j.protocol import Py4JError
 from pyspark.errors import PySparkException
 
-from pfspark.errors import SparkStartError
 from pfspark.spark import labels, prepared
 from pfspark.spark.conversion import arrow, local_frame, struct
+from pfspark.spark.runtime import private_api
+from pfspark.spark.runtime.private_api import SETTING
 from pfspark.spark.step import Input, Step
 
 if TYPE_CHECKING:
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-SETTING = "spark.pfspark.planReuse.enabled"
 KNOWN_ROWS = (([1, 1, 2], [1, 3], [(1, 2)]), ([4, 5, 5, 5], [4, 5], [(4, 1), (5, 3)]))
 """The two inputs and the result of each run of the self-check."""
 FAILURES = (Py4JError, PySparkException, pa.ArrowException, TypeError, AttributeError)
@@ -48,7 +46,7 @@ class PlanReuse:
 
     def start(self, spark: SparkSession) -> prepared.PlanCache | None:
         """Return the prepared plans if the session may use them. The first call checks the version and runs the self-check."""
-        is_wanted = _is_wanted(spark)
+        is_wanted = private_api.is_enabled(spark)
         with self._lock:
             if not is_wanted:
                 if not self._has_logged_setting:
@@ -56,9 +54,9 @@ class PlanReuse:
                 self._has_logged_setting = True
                 return None
             if not self._is_decided:
-                if untested := _untested_runtime(spark):
+                if untested := private_api.untested_runtime(spark):
                     logger.info(
-                        "Plans are not reused: that is tested only on Spark %sx, not on %s.", prepared.SPARK_VERSION, untested
+                        "Plans are not reused: that is tested only on Spark %sx, not on %s.", private_api.SPARK_VERSION, untested
                     )
                 else:
                     with labels.labelled(spark, "pfspark: self-check of plan reuse"):
@@ -95,21 +93,6 @@ class PlanReuse:
         logger.warning(
             "Plans are not reused, so small rounds are slower. To skip the attempt, set %s to false. Cause: %s", SETTING, cause
         )
-
-
-def _is_wanted(spark: SparkSession) -> bool:
-    """Read the user's setting, which can change at any time."""
-    value = str(spark.conf.get(SETTING, "true"))
-    if value.strip().lower() not in ("true", "false"):
-        raise SparkStartError(f"The Spark session has {SETTING} set to {value!r}. Set it to true or false.")
-    return value.strip().lower() == "true"
-
-
-def _untested_runtime(spark: SparkSession) -> str | None:
-    """Name the runtime unless it is tested. A vendor's Spark has other internals, even if it reports the same version."""
-    if version := os.environ.get("DATABRICKS_RUNTIME_VERSION"):
-        return f"Databricks Runtime {version}"
-    return None if re.fullmatch(rf"{re.escape(prepared.SPARK_VERSION)}\d+", spark.version) else f"Spark {spark.version}"
 
 
 def _known_step(left: list[int], right: list[int]) -> Step:

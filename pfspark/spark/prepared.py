@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
     from pfspark.spark.step import Step
 
-SPARK_VERSION = "4.2."
 SETTINGS = {
     # Every Arrow input becomes an RDD, whose rows the optimizer cannot copy into the plan.
     "spark.sql.execution.arrow.localRelationThreshold": "0",

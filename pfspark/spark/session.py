@@ -1,8 +1,11 @@
 """Creation of the Spark session, or reuse of an existing one.
 
 On a cluster, under `spark-submit`, with Spark Connect or if a session is already active, that session is used. It must
-support Delta and use UTC, and the only lasting change to it is to allow reading old table versions. Otherwise a tuned local
-session is started, which binds to the loopback interface and logs to a file.
+support Delta and use UTC. Otherwise a tuned local session is started, which binds to the loopback interface and logs to a file.
+
+One setting of a supplied session is changed, to allow reading old table versions. Unless `runtime.private_api` forbids it, rounds
+also patch PySpark and Py4J for the rest of the process. The patches act only in pfspark's threads, except for a faster decoder of
+the byte arrays that Py4J receives.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import TYPE_CHECKING
 from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
 from pfspark.spark.labels import CALL_SITE
+from pfspark.spark.runtime import private_api
 from pfspark.spark.runtime.external_session import external_session_variable, is_classic
 from pfspark.spark.runtime.installation import class_archive, delta_jars, find_java, last_lines, require_pyspark, spark_home
 from pfspark.spark.runtime.lazy_pandas import enable_pandas
@@ -199,7 +203,8 @@ def _has_delta_settings(spark: SparkSession) -> bool:
     """Return whether a classic session names Delta's classes and has them. That saves a new JVM the cost of a Delta statement."""
     from py4j.java_gateway import JavaClass
 
-    return is_classic(spark) and all(
+    can_look_up = is_classic(spark) and private_api.is_allowed(spark)
+    return can_look_up and all(
         name in (spark.conf.get(key, None) or "").split(",") and isinstance(getattr(spark._jvm, name), JavaClass)
         for key, name in DELTA_SETTINGS.items()
     )
@@ -285,13 +290,15 @@ def _start(settings: dict[str, str], log: Path) -> SparkSession:
         # earlier, the JVM cannot report its port and stays alive forever.
         with log.open("a") as log_file, defer_interrupts():
             gateway = SparkContext._gateway or launch_gateway(conf, {"stdout": log_file, "stderr": log_file})
-        cache_lookups(gateway.jvm)
         context = SparkContext(conf=conf, gateway=gateway)
-        # If the JVM is killed, the waiting call already fails, so do not also print the lost accumulator connection.
-        context._accumulatorServer.handle_error = lambda *_: None  # type: ignore[method-assign]
         for key in CALL_SITE:
             context.setLocalProperty(key, settings["spark.app.name"])
-        return SparkSession.builder.getOrCreate()
+        spark = SparkSession.builder.getOrCreate()
+        if private_api.is_allowed(spark):
+            cache_lookups(gateway.jvm)
+            # If the JVM is killed, the waiting call already fails, so do not also print the lost accumulator connection.
+            context._accumulatorServer.handle_error = lambda *_: None  # type: ignore[method-assign]
+        return spark
     except (PySparkException, Py4JError) as error:
         log_tail = last_lines(log.read_text() or str(error))
         raise SparkStartError(f"Spark did not start. Check the end of its log:\n{log_tail}") from error

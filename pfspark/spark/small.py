@@ -72,9 +72,7 @@ class _Children:
 
     def __init__(self, spark: SparkSession) -> None:
         from pfspark.spark import plan_reuse, prepared  # import PySpark, which `session` must be able to report as missing
-        from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
 
-        cache_lookups_in_own_threads(spark._jvm)
         self.context = spark.sparkContext
         # Holds no reference to `spark`, which would keep its key in `_CHILDREN` alive.
         self.ordinary = child_session(spark, SINGLE_PARTITION)

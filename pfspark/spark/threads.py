@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import partial
+from functools import cached_property, partial
 from typing import ParamSpec, TypeVar
 
 from py4j.protocol import Py4JError
@@ -14,6 +14,9 @@ from pyspark.sql import SparkSession
 
 from pfspark.spark import round_progress
 from pfspark.spark.conversion import Session
+from pfspark.spark.runtime import private_api
+from pfspark.spark.runtime.external_session import is_classic
+from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
 from pfspark.spark.runtime.own_threads import adopt_thread
 
 P = ParamSpec("P")
@@ -24,10 +27,10 @@ def inheriting_thread_pool(spark: Session, max_workers: int) -> ThreadPoolExecut
     """Return a thread pool that inherits the caller's job group, tags, scheduler pool and progress display.
 
     Canceling the job group, as a notebook does, therefore also cancels the pool's jobs. A session that has not started yet has
-    no properties to inherit.
+    no properties to inherit. If the session allows private API, the threads build plans faster (`own_threads`).
     """
     session = SparkSession.getActiveSession() if callable(spark) else spark
-    start_thread = partial(_start_thread, round_progress.CURRENT.get())
+    start_thread = partial(round_progress.CURRENT.set, round_progress.CURRENT.get())
     if session is None:
         return ThreadPoolExecutor(max_workers, initializer=start_thread)
     return _InheritingPool(session, max_workers, start_thread)
@@ -42,16 +45,17 @@ class _InheritingPool(ThreadPoolExecutor):
         super().__init__(max_workers, initializer=lambda: _initialize(start_thread, initializers.pop()))
         self._spark, self._initializers, self._unprepared = spark, initializers, max_workers
 
+    @cached_property
+    def _is_patched(self) -> bool:
+        if (is_allowed := private_api.is_allowed(self._spark)) and is_classic(self._spark):
+            cache_lookups_in_own_threads(self._spark._jvm)
+        return is_allowed
+
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if self._unprepared:
             self._unprepared -= 1
-            self._initializers.append(inheritable_thread_target(self._spark)(lambda: None))
+            self._initializers.append(inheritable_thread_target(self._spark)(adopt_thread if self._is_patched else lambda: None))
         return super().submit(fn, *args, **kwargs)
-
-
-def _start_thread(progress: round_progress.RoundProgress | None) -> None:
-    adopt_thread()
-    round_progress.CURRENT.set(progress)
 
 
 def _initialize(start_thread: Callable[[], object], set_properties: Callable[[], None]) -> None:

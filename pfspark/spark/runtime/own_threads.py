@@ -13,11 +13,11 @@ from functools import cache
 from pyspark.errors import utils
 
 IS_OWN: ContextVar[bool] = ContextVar("IS_OWN", default=False)
-"""Whether pfspark started the current thread, so that it runs no code of the user."""
+"""Whether the patches apply to the current thread: pfspark started it, so it runs no code of the user, and they are allowed."""
 
 
 def adopt_thread() -> None:
-    """Mark the current thread as one that pfspark started."""
+    """Mark the current thread as one that pfspark started. This patches PySpark, so check `private_api.is_allowed` first."""
     _skip_call_sites()
     IS_OWN.set(True)
 
