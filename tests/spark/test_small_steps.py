@@ -207,7 +207,7 @@ def call_missing_method(parameter, _rows):
 @pytest.mark.parametrize(
     ("sabotage", "cause"),
     [
-        (lambda patch: patch.setattr(prepared, "SPARK_VERSION", "3.5."), "only on Spark 3.5.x, not on Spark 4."),
+        (lambda patch: patch.setattr(plan_reuse.private_api, "SPARK_VERSION", "3.5."), "only on Spark 3.5.x, not on Spark 4."),
         (lambda patch: patch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0"), "not on Databricks Runtime 19.0"),
         (lambda patch: patch.setattr(prepared._Parameter, "bind", bind_only_once), "self-check returned [(1, 2)] instead of"),
         (lambda patch: patch.setattr(prepared._Parameter, "bind", call_missing_method), "noSuchMethod"),
