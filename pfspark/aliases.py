@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import sys
 from abc import ABCMeta
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 _EVENTLOG_MODULES = (
     "csv_format", "dates", "decoding", "description", "event", "powershell_format", "reading", "records", "text_format",
@@ -363,6 +364,7 @@ ALIASES: dict[str, str] = {
     "sim.ground": "sim.baseline",
     "sim.invention": "sim.initial_state",
     "sim.player:Line": "model.output_schemas:JsonRecord",
+    "sim.player:Played.made": ".outputs",
     "sim.playing": "sim.run_state",
     "sim.playing:Playing": "sim.run_state:ScenarioRun",
     "sim.run_state:ScenarioRun.at_end": "sim.run_state:ScenarioRun.end_time",
@@ -447,6 +449,34 @@ Renamed parameters follow the target as `released=current`. An attribute maps to
 name. The class of a member must extend `WithAliases`.
 """
 
+RENAMED_ARGUMENTS: dict[str, Mapping[str, str]] = {
+    "cnset:join_up": {"pieces": "ranges", "alike": "attributes"},
+    "cnset:label_of": {"life": "incarnation"},
+    "cnset:meet": {"pieces": "rows"},
+    "cntext:label": {"life": "incarnation"},
+    "cntext:run_set": {"verb": "operation"},
+    "errors:DamageError.__init__": {"said": "message"},
+    "lake:Lake.apply": {"said": "document"},
+    "lake:Lake.explain_round": {"cut": "disconnected"},
+    "lake:Lake.maintain": {"told": "progress"},
+    "lake:Lake.restore": {"again": "resubmit_lost", "agreed": "accepted_losses"},
+    "lake:Lake.round": {"cut": "disconnected"},
+    "lake:Lake.run": {"cut": "disconnected", "resting": "on_idle"},
+    **{f"model.round_data:{owner}.__init__": TABLE_ALIASES for owner in _RENAMED_FIELDS},
+    "sim.player:Played.__init__": {"made": "outputs"},
+    "sim.player:play_on": {"world": "state", "playing": "runs"},
+    "sim.player:rounds": {"world": "state", "playing": "runs", "past": "history"},
+    **{
+        f"{owner}.{method}": keywords
+        for owner in ("sim.player:Record", "sim.lake_writer:LakeWriter")
+        for method, keywords in {"restored": {"world": "state"}, "round": {"turns": "round_times", "made": "outputs"}}.items()
+    },
+}
+"""Maps a current `module:function` or `module:Class.method` to its renamed arguments, each from released to current name.
+
+Decorate the function or the class with `accepts_released_keywords`.
+"""
+
 
 def renamed(module: str, name: str) -> object:
     """Return the object that `module` offered as `name`. A module that has not moved calls this from its `__getattr__`."""
@@ -481,14 +511,7 @@ class WithAliases(metaclass=_AliasType):
     @staticmethod
     def _as_member(name: str, target: Any, keywords: Mapping[str, str]) -> Any:
         """Return the descriptor for a former member's target. Override this if the targets need an adapter."""
-        if not keywords:
-            return target
-
-        @wraps(target)
-        def method(*args: Any, **kwargs: Any) -> Any:
-            return target(*args, **{keywords.get(key, key): value for key, value in kwargs.items()})
-
-        return method
+        return _with_keywords(target, keywords) if keywords else target
 
     if not TYPE_CHECKING:
 
@@ -498,18 +521,33 @@ class WithAliases(metaclass=_AliasType):
             return _former_member(type(self), name).__get__(self, type(self))
 
 
-def accepts_released_fields(cls: type[T]) -> type[T]:
-    """Let the constructor of a dataclass whose fields are tables take their released names as keywords."""
-    initialize = cls.__init__
+def accepts_released_keywords(target: F) -> F:
+    """Decorate a function or a class, so that it or its methods take the keywords that `RENAMED_ARGUMENTS` lists."""
+    name = f"{target.__module__.removeprefix('pfspark.')}:{target.__qualname__}"
+    if not isinstance(target, type):
+        return cast(F, _with_keywords(target, RENAMED_ARGUMENTS[name]))
+    for key, keywords in RENAMED_ARGUMENTS.items():
+        owner, _, method = key.rpartition(".")
+        if owner == name:
+            # `dataclasses.replace` passes every field under its current name, in addition to the caller's keywords.
+            may_repeat = method == "__init__" and hasattr(target, "__dataclass_fields__")
+            setattr(target, method, _with_keywords(getattr(target, method), keywords, may_repeat=may_repeat))
+    return target
 
-    @wraps(initialize)
-    def with_current_names(self: T, *args: Any, **kwargs: Any) -> None:
-        # `dataclasses.replace` passes every field under its current name, so the released name takes precedence.
-        released_last = sorted(kwargs, key=TABLE_ALIASES.__contains__)
-        initialize(self, *args, **{current_table(name): kwargs[name] for name in released_last})
 
-    cls.__init__ = with_current_names  # type: ignore[method-assign,assignment]
-    return cls
+def _with_keywords(function: Callable[..., T], keywords: Mapping[str, str], *, may_repeat: bool = False) -> Callable[..., T]:
+    """Wrap a function to take released keywords. If an argument `may_repeat` under both names, the released one is used."""
+
+    @wraps(function)
+    def with_current_names(*args: Any, **kwargs: Any) -> T:
+        for released in kwargs.keys() & keywords.keys():
+            if keywords[released] in kwargs and not may_repeat:
+                raise TypeError(f"{function.__qualname__}() got both {keywords[released]!r} and its former name {released!r}")
+            kwargs[keywords[released]] = kwargs.pop(released)
+        return function(*args, **kwargs)
+
+    vars(with_current_names)["released_keywords"] = keywords
+    return with_current_names
 
 
 def current_table(name: str) -> str:

@@ -15,6 +15,8 @@ from functools import reduce
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
+from pfspark.aliases import accepts_released_keywords
+
 KEYS = ("origin",)
 """Default key columns: one set per origin."""
 
@@ -84,31 +86,32 @@ line = coverage
 """Alias of `coverage`, kept for compatibility."""
 
 
-def join_up(pieces: DataFrame, keys: Sequence[str], alike: Sequence[str]) -> DataFrame:
+@accepts_released_keywords
+def join_up(ranges: DataFrame, keys: Sequence[str], attributes: Sequence[str]) -> DataFrame:
     """Merge adjacent ranges that have equal attributes.
 
     Args:
-        pieces: Ranges that are disjoint within each key.
+        ranges: Ranges that are disjoint within each key.
         keys: Columns that identify a set.
-        alike: Columns that must be equal. Nulls compare equal.
+        attributes: Columns that must be equal. Nulls compare equal.
 
     Returns:
-        The keys, `cn_min`, `cn_max` and `alike` columns of the merged ranges.
+        The keys, `cn_min`, `cn_max` and `attributes` columns of the merged ranges.
 
     Raises:
         AnalysisException: If a required column is missing.
 
     >>> ddl = "origin string, cn_min bigint, cn_max bigint, heard bigint"
-    >>> pieces = spark.createDataFrame([("PFS1", 12, 13, 5), ("PFS1", 14, 16, 5), ("PFS1", 17, 17, 9)], ddl)
-    >>> join_up(pieces, ["origin"], ["heard"]).select("cn_min", "cn_max").orderBy("cn_min").collect()
+    >>> ranges = spark.createDataFrame([("PFS1", 12, 13, 5), ("PFS1", 14, 16, 5), ("PFS1", 17, 17, 9)], ddl)
+    >>> join_up(ranges, ["origin"], ["heard"]).select("cn_min", "cn_max").orderBy("cn_min").collect()
     [Row(cn_min=12, cn_max=16), Row(cn_min=17, cn_max=17)]
     """
     window = Window.partitionBy(*keys).orderBy("cn_min")
-    is_equal = [F.col(name).eqNullSafe(F.lag(name).over(window)) for name in alike]
+    is_equal = [F.col(name).eqNullSafe(F.lag(name).over(window)) for name in attributes]
     continues = reduce(lambda left, right: left & right, is_equal, F.col("cn_min") == F.lag("cn_max").over(window) + 1)
-    islands = pieces.withColumn("_begins", F.when(continues, 0).otherwise(1)).withColumn("_island", F.sum("_begins").over(window))
+    islands = ranges.withColumn("_begins", F.when(continues, 0).otherwise(1)).withColumn("_island", F.sum("_begins").over(window))
     bounds = (F.min("cn_min").alias("cn_min"), F.max("cn_max").alias("cn_max"))
-    return islands.groupBy(*keys, *alike, "_island").agg(*bounds).select(*keys, *_RANGE, *alike)
+    return islands.groupBy(*keys, *attributes, "_island").agg(*bounds).select(*keys, *_RANGE, *attributes)
 
 
 def settle(keys: Sequence[str], keep: Column, *layers: DataFrame) -> DataFrame:
@@ -279,11 +282,12 @@ def within(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame
     return rows.join(bounds, list(keys)).where("cn between _min and _max").drop("_min", "_max")
 
 
-def meet(pieces: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame:
+@accepts_released_keywords
+def meet(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame:
     """Clip ranges to the ranges they overlap.
 
     Args:
-        pieces: Ranges to clip.
+        rows: Ranges to clip.
         ranges: DataFrame with the keys, `cn_min` and `cn_max`.
         keys: Columns that identify a set.
 
@@ -300,7 +304,7 @@ def meet(pieces: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame
     [Row(origin='PFS1', cn_min=10, cn_max=11), Row(origin='PFS1', cn_min=14, cn_max=15)]
     """
     bounds = ranges.withColumnsRenamed({"cn_min": "_min", "cn_max": "_max"})
-    overlapping = pieces.join(bounds, list(keys)).where("cn_min <= _max and _min <= cn_max")
+    overlapping = rows.join(bounds, list(keys)).where("cn_min <= _max and _min <= cn_max")
     return overlapping.withColumns({"cn_min": F.greatest("cn_min", "_min"), "cn_max": F.least("cn_max", "_max")}).drop(
         "_min", "_max"
     )
@@ -380,17 +384,20 @@ def life_of(label: str | Column) -> Column:
     return F.coalesce(F.try_element_at(F.split(_column(label), "~"), F.lit(2)).cast("bigint"), F.lit(1))
 
 
-def label_of(store: str | Column, life: str | Column) -> Column:
+@accepts_released_keywords
+def label_of(store: str | Column, incarnation: str | Column) -> Column:
     """Build an origin label.
 
     Args:
         store: Column of store names, or its name.
-        life: Column of incarnations, or its name.
+        incarnation: Column of incarnations, or its name.
 
     Returns:
         A string column, such as `PFS1` for incarnation 1 and `PFS1~2` for incarnation 2.
     """
-    return F.when(_column(life) == 1, _column(store)).otherwise(F.concat_ws("~", _column(store), _column(life).cast("string")))
+    return F.when(_column(incarnation) == 1, _column(store)).otherwise(
+        F.concat_ws("~", _column(store), _column(incarnation).cast("string"))
+    )
 
 
 def number_of(label: str | Column, cn: str | Column) -> Column:

@@ -18,6 +18,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from operator import itemgetter
 
+from pfspark.aliases import accepts_released_keywords
 from pfspark.errors import CnSetError, PfsparkError, UsageError
 
 __all__ = [
@@ -76,12 +77,13 @@ def is_number(text: str) -> bool:
     return match is not None and (match[3] is None or 1 < int(match[3]) <= MAX_LIFE) and int(match[4]) <= MAX_CN
 
 
-def label(store: str, life: int) -> str:
+@accepts_released_keywords
+def label(store: str, incarnation: int) -> str:
     """Build an origin label.
 
     Args:
         store: Store name.
-        life: Incarnation, starting at 1.
+        incarnation: Incarnation, starting at 1.
 
     Returns:
         The store name, followed by `~N` from the second incarnation on.
@@ -89,7 +91,7 @@ def label(store: str, life: int) -> str:
     >>> label("PFS1", 2)
     'PFS1~2'
     """
-    return store if life == 1 else f"{store}~{life}"
+    return store if incarnation == 1 else f"{store}~{incarnation}"
 
 
 def split_label(text: str) -> tuple[str, int]:
@@ -414,7 +416,8 @@ def _subtract_ranges(ranges: Ranges, removed: Ranges) -> Iterator[tuple[int, int
 _OPERATIONS = {"union": union, "subtract": subtract, "intersect": intersect}
 
 
-def run_set(verb: str, a: str, b: str) -> str:
+@accepts_released_keywords
+def run_set(operation: str, a: str, b: str) -> str:
     """Return the output of `pfspark set OPERATION A B`.
 
     `contains` gives `true` if B is a subset of A, otherwise `false`. Raise UsageError for an unknown operation and CnSetError for
@@ -423,13 +426,13 @@ def run_set(verb: str, a: str, b: str) -> str:
     >>> run_set("subtract", "PFS1:1-17,PFS2:1-28", "PFS1:1-11:17,PFS2:1-20")
     'PFS1:12-16,PFS2:21-28'
     """
-    if verb == "contains":
+    if operation == "contains":
         return "true" if contains(parse(a), parse(b)) else "false"
-    if verb not in _OPERATIONS:
-        nearest = difflib.get_close_matches(verb, [*_OPERATIONS, "contains"], 1)
+    if operation not in _OPERATIONS:
+        nearest = difflib.get_close_matches(operation, [*_OPERATIONS, "contains"], 1)
         hint = f" Did you mean {nearest[0]!r}?" if nearest else ""
-        raise UsageError(f"Unknown set operation {verb!r}.{hint} Use union, subtract, intersect or contains.")
-    return show(_OPERATIONS[verb](parse(a), parse(b)))
+        raise UsageError(f"Unknown set operation {operation!r}.{hint} Use union, subtract, intersect or contains.")
+    return show(_OPERATIONS[operation](parse(a), parse(b)))
 
 
 def run_lines(lines: Iterable[str]) -> Iterator[str]:

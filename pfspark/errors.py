@@ -13,6 +13,8 @@ All commands use these exit codes:
 
 from __future__ import annotations
 
+from pfspark.aliases import accepts_released_keywords
+
 
 class NameWarning(UserWarning):
     """A new folder, store or site has a name that is easy to confuse with another, or that had to be shortened."""
@@ -76,11 +78,12 @@ class NoPlaceError(NoLakeError):
     exit_code = 2
 
 
+@accepts_released_keywords
 class DamageError(LakeError):
     """A table's files do not match its Delta log. The `table` and `file` attributes locate the damage."""
 
-    def __init__(self, said: str, table: str, file: str) -> None:
-        super().__init__(said)
+    def __init__(self, message: str, table: str, file: str) -> None:
+        super().__init__(message)
         self.table, self.file = table, file
 
 

@@ -15,13 +15,15 @@ from pathlib import Path
 import pytest
 
 import pfspark
-from pfspark.aliases import ALIASES
+from pfspark import cntext
+from pfspark.aliases import ALIASES, RENAMED_ARGUMENTS
 from pfspark.cli import run
 from pfspark.config.resources import conf_folder
-from pfspark.errors import UsageError
+from pfspark.errors import DamageError, UsageError
 from pfspark.lake import Lake
 from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState
+from pfspark.sim.player import Played
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import FOLDER_PROPERTIES, Folder, read
 from tests.support.processes import python
@@ -168,6 +170,38 @@ def test_former_method_accepts_its_former_keywords() -> None:
     assert (simulation.place, simulation.to_come) == (-1, list(scenario.steps))
     assert simulation.take_steps(place=1000) == list(scenario.steps)
     assert (simulation.place, simulation.to_come) == (1000, [])
+
+
+@pytest.mark.parametrize("name", [name for name in RENAMED_ARGUMENTS if not name.startswith("model.")])
+def test_renamed_arguments_match_their_function(name: str) -> None:
+    """`tests/test_table_aliases.py` covers the classes whose fields are tables."""
+    function, keywords = resolve(f"pfspark.{name}"), RENAMED_ARGUMENTS[name]
+    parameters = inspect.signature(function).parameters.keys()
+    assert function.released_keywords == keywords
+    assert parameters >= {*keywords.values()} and parameters.isdisjoint(keywords)
+
+
+@pytest.mark.filterwarnings("error")
+def test_renamed_arguments_work_under_both_names(lake: Lake) -> None:
+    assert cntext.label("PFS1", life=2) == cntext.label("PFS1", incarnation=2) == "PFS1~2"
+    assert DamageError(said="lost", table="t", file="f").args == DamageError(message="lost", table="t", file="f").args
+    lake.apply(said={"stores": {"PFS2": {"site": "Redmond"}}})
+    lake.apply(document={"stores": {"PFS3": {"site": "Redmond"}}})
+    assert [store for _, store in lake.stores_by_name()] == ["PFS1", "PFS2", "PFS3"]
+    with pytest.raises(TypeError, match="got both 'incarnation' and its former name 'life'"):
+        cntext.label("PFS1", life=2, incarnation=3)
+
+
+@pytest.mark.parametrize("keyword", ["cut", "disconnected"])
+def test_renamed_argument_is_type_checked(lake: Lake, keyword: str) -> None:
+    with pytest.raises(UsageError, match=r"Invalid value 'PFS1' for Lake.round\(disconnected=…\)"):
+        lake.round(**{keyword: "PFS1"})
+
+
+def test_renamed_field_can_be_passed_read_and_replaced() -> None:
+    result = Played({}, made="first")
+    assert result == Played({}, outputs="first") and result.made == "first"
+    assert replace(result, made="second").outputs == replace(result, outputs="second").made == "second"
 
 
 def test_link_defaults_to_the_set_subcommand(tmp_path: Path) -> None:

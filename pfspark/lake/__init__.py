@@ -20,6 +20,7 @@ import os
 from datetime import timedelta
 from types import TracebackType
 
+from pfspark.aliases import accepts_released_keywords
 from pfspark.errors import PfsparkError
 from pfspark.lake import display
 from pfspark.lake.configuration.directory import Directory
@@ -60,6 +61,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 """The errors of a damaged or unreachable lake. After one of them, the display omits the lake's status."""
 
 
+@accepts_released_keywords  # outermost, so that the types are checked under the current names
 @type_checked
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,

@@ -82,7 +82,7 @@ class Maintenance:
         source = self._context.tables
         return back_up(source, Tables(source.session, target), self._context.runner.materializer, verify=verify)
 
-    def maintain(self, now: When = None, told: Callable[[str], object] = lambda step: None) -> dict[str, int]:
+    def maintain(self, now: When = None, progress: Callable[[str], object] = lambda step: None) -> dict[str, int]:
         """Remove uncommitted and superseded rows, merge ranges and compact files.
 
         No store's folders, items, CNSets or gaps change. `trace` and `report` then show less detail about earlier rounds, unless
@@ -90,7 +90,7 @@ class Maintenance:
 
         Args:
             now: Time of the round. Defaults to the system time.
-            told: Called with a description of each step.
+            progress: Called with a description of each step.
 
         Returns:
             The number of rows removed per table.
@@ -101,7 +101,9 @@ class Maintenance:
         from pfspark.maintenance import compaction
 
         context = self._context
-        return run_maintenance_round(context.runner, partial(compaction.maintain, now=context.checked_time(now), progress=told))
+        return run_maintenance_round(
+            context.runner, partial(compaction.maintain, now=context.checked_time(now), progress=progress)
+        )
 
 
 def _compare_peers(context: LakeContext) -> Iterator[JsonRecord]:

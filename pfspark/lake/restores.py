@@ -60,13 +60,13 @@ class Restores:
         *,
         org: str | None = None,
         now: When = None,
-        again: bool = False,
-        agreed: Iterable[JsonRecord] | None = None,
+        resubmit_lost: bool = False,
+        accepted_losses: Iterable[JsonRecord] | None = None,
     ) -> RoundResult:
         """Restore a store to an earlier round (R132).
 
         Its replicas start a new incarnation, send status requests and backfill from their peers. Changes that no other
-        store holds are lost unless `again` is set. Required bodies that maintenance removed are recovered from history
+        store holds are lost unless `resubmit_lost` is set. Required bodies that maintenance removed are recovered from history
         or from peers first.
 
         Args:
@@ -74,8 +74,8 @@ class Restores:
             to: Round number or time to restore to.
             org: Organization name. Optional if the lake has only one.
             now: Time of the round. Defaults to the system time.
-            again: Ingest the edits that would be lost again, under new change numbers.
-            agreed: Accepted result of `losses`. Ignored with `again`.
+            resubmit_lost: Ingest the edits that would be lost again, under new change numbers.
+            accepted_losses: Accepted result of `losses`. Ignored with `resubmit_lost`.
 
         Returns:
             The result of the restore round.
@@ -83,10 +83,13 @@ class Restores:
         Raises:
             UsageError: If the store is unknown, or `to` is missing or invalid.
             LakeError: If the round is not available.
-            RefusedError: As for `losses`, if the losses exceed `agreed`, or if `again` is set and the loss is unknown.
+            RefusedError: As for `losses`, if the losses exceed `accepted_losses`, or if `resubmit_lost` is set and the loss is
+                unknown.
             OtherWriterError: If another writer holds the lake.
         """
-        return restore_store(self._context, store, to, org=org, now=now, resubmit_lost=again, accepted_losses=agreed)
+        return restore_store(
+            self._context, store, to, org=org, now=now, resubmit_lost=resubmit_lost, accepted_losses=accepted_losses
+        )
 
 
 def restore_store(

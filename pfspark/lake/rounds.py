@@ -26,7 +26,7 @@ class Rounds:
 
     _context: LakeContext
 
-    def round(self, now: When = None, dry_run: bool = False, cut: Iterable[str] = ()) -> RoundResult:
+    def round(self, now: When = None, dry_run: bool = False, disconnected: Iterable[str] = ()) -> RoundResult:
         """Run one replication round for all organizations that have work due.
 
         An idle round commits nothing. An organization whose clock is ahead of `now` runs at its next due time.
@@ -37,7 +37,7 @@ class Rounds:
         Args:
             now: Time of the round. Defaults to the system time.
             dry_run: Compute the round without committing it.
-            cut: Stores that are disconnected, and so neither send nor receive.
+            disconnected: Stores that neither send nor receive.
 
         Returns:
             The result, with the `round` number (None if idle or a dry run), the `turns` (time per organization) and new row
@@ -49,18 +49,18 @@ class Rounds:
             ViolationError: If a round would violate an invariant.
         """
         context = self._context
-        context.runner.disconnected = frozenset(cut)
+        context.runner.disconnected = frozenset(disconnected)
         with round_progress.reporting(progress_display()):
             result = context.runner.round(context.checked_time(now), dry_run=dry_run)
         warn_about_lost_posts(context, result)
         return result
 
-    def explain_round(self, now: When = None, cut: Iterable[str] = ()) -> list[JsonRecord]:
+    def explain_round(self, now: When = None, disconnected: Iterable[str] = ()) -> list[JsonRecord]:
         """Return the Spark plans of gap detection and source ranking for the round that would run. Commits nothing.
 
         Args:
             now: Time of the round. Defaults to the system time.
-            cut: Stores that are disconnected, and so neither send nor receive.
+            disconnected: Stores that neither send nor receive.
 
         Returns:
             One `query_plan` record for each step, with its row counts and its physical plan in `plan`. A step that has no
@@ -71,15 +71,15 @@ class Rounds:
         """
         from pfspark.query import round_plans  # imports every rule, which short commands do not need
 
-        return self._context.runner.preview(self._context.checked_time(now), frozenset(cut), round_plans.explain)
+        return self._context.runner.preview(self._context.checked_time(now), frozenset(disconnected), round_plans.explain)
 
     def run(
         self,
         until: When | timedelta = None,
         until_quiet: bool = False,
         progress: Callable[[RoundResult], object] | None = None,
-        cut: Iterable[str] = (),
-        resting: Callable[[Mapping[str, datetime]], object] = lambda due: None,
+        disconnected: Iterable[str] = (),
+        on_idle: Callable[[Mapping[str, datetime]], object] = lambda due: None,
     ) -> int:
         """Run replication rounds.
 
@@ -92,8 +92,8 @@ class Rounds:
             until_quiet: Run without waiting until no work is pending. May advance the organization's clock past the system
                 time. A host stops earlier if only timeouts remain and a peer is unreachable or has not pulled its messages.
             progress: Called with the result of each round.
-            cut: Stores that are disconnected, and so neither send nor receive.
-            resting: Called with each organization's next due time when waiting in real time.
+            disconnected: Stores that neither send nor receive.
+            on_idle: Called with each organization's next due time when waiting in real time.
 
         Returns:
             The number of rounds run.
@@ -104,11 +104,11 @@ class Rounds:
             ViolationError: If a round would violate an invariant.
         """
         context = self._context
-        context.runner.disconnected = frozenset(cut)
+        context.runner.disconnected = frozenset(disconnected)
         until_now = until == NOW
         end = _after_last_round(context, until) if isinstance(until, timedelta) else None if until_now else time_of(until)
         count = 0
-        results, display = context.runner.run(end, until_quiet, by_now=until_now, on_idle=resting), progress_display()
+        results, display = context.runner.run(end, until_quiet, by_now=until_now, on_idle=on_idle), progress_display()
         while True:
             with round_progress.reporting(display, may_wait=not (end or until_quiet or until_now)):
                 result = next(results, None)

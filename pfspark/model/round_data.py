@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pfspark.aliases import WithAliases, accepts_released_fields
+from pfspark.aliases import WithAliases, accepts_released_keywords
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
 
 
-@accepts_released_fields
+@accepts_released_keywords
 @dataclass(frozen=True)
 class Hierarchy(WithAliases):
     """Each store's view of the hierarchy: folder properties, folders and replica lists."""
@@ -21,7 +21,7 @@ class Hierarchy(WithAliases):
     replica_lists: DataFrame
 
 
-@accepts_released_fields
+@accepts_released_keywords
 @dataclass(frozen=True)
 class RoundInputs(WithAliases):
     """The inputs of a round: the directory, pending edits and each store's replication state (`state_schemas.VIEWS`).
@@ -59,7 +59,7 @@ class RoundInputs(WithAliases):
         return Hierarchy(self.folder_properties, self.hierarchy, self.replica_lists)
 
 
-@accepts_released_fields
+@accepts_released_keywords
 @dataclass(frozen=True)
 class RoundOutputs(WithAliases):
     """The outputs of a round: new table rows, and rows that replace state by key (`state_schemas.REPLACEMENT_KEYS`).

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from pfspark.aliases import ByTableName
+from pfspark.aliases import ByTableName, accepts_released_keywords
 from pfspark.config.policy import differences, load_profile
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import RoundKind
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 
+@accepts_released_keywords
 class LakeWriter:
     """A `sim.player.Record` that writes a simulation to a lake, which can then be queried and run like any other."""
 
@@ -64,24 +65,24 @@ class LakeWriter:
 
     def round(
         self,
-        turns: Mapping[str, datetime],
+        round_times: Mapping[str, datetime],
         edits: Sequence[Mapping[str, Any]],
-        made: TablesByName,
+        outputs: TablesByName,
         due: Mapping[str, datetime],
         suspended: Collection[str],
     ) -> None:
         """Write a round. Directory changes and edits are written before its outputs, as they are in a regular lake."""
-        self._write_suspensions(turns, suspended)
+        self._write_suspensions(round_times, suspended)
         if edits:
             self._tables.append("edits", rows_of("edits", edits))
-        assert isinstance(made, ArrowTables)
-        self._write(stored_outputs(made), turns, due)
+        assert isinstance(outputs, ArrowTables)
+        self._write(stored_outputs(outputs), round_times, due)
 
-    def restored(self, org: str, store: str, to: datetime, now: datetime, world: ReplicationState) -> None:
+    def restored(self, org: str, store: str, to: datetime, now: datetime, state: ReplicationState) -> None:
         """Write a restore round that replaces the state of the restored store."""
         number = max(number for number, turns in self._rounds if not turns or turns.get(org, now) <= to)
         restores = (RestoredStore(org, store, number),)
-        self._write(recovery.restored_rows(world, org, [store], now), {org: now}, {}, restores)
+        self._write(recovery.restored_rows(state, org, [store], now), {org: now}, {}, restores)
 
     def _with_interval(self, store: Mapping[str, Any]) -> Mapping[str, Any]:
         """Set a store's interval explicitly if the policy's interval differs from the scenario's round interval.

@@ -40,6 +40,7 @@ if not TYPE_CHECKING:
     __getattr__ = partial(aliases.renamed, __name__)
 
 
+@aliases.accepts_released_keywords
 class Record(Protocol):
     """A sink that persists the rounds of a simulation."""
 
@@ -48,24 +49,24 @@ class Record(Protocol):
 
     def round(
         self,
-        turns: Mapping[str, datetime],
+        round_times: Mapping[str, datetime],
         edits: Sequence[initial_state.Row],
-        made: ArrowTables,
+        outputs: ArrowTables,
         due: Mapping[str, datetime],
         suspended: Collection[str],
     ) -> None:
         """Record a round.
 
         Args:
-            turns: The round time of each organization that took part.
+            round_times: The round time of each organization that took part.
             edits: The edits submitted in the round.
-            made: The round's output rows.
+            outputs: The round's output rows.
             due: When each organization next has work.
             suspended: The organizations whose content replication is suspended.
         """
 
-    def restored(self, org: str, store: str, to: datetime, now: datetime, world: ReplicationState) -> None:
-        """Record that a store was restored to the last round at or before `to`. `world` is the state after the restore."""
+    def restored(self, org: str, store: str, to: datetime, now: datetime, state: ReplicationState) -> None:
+        """Record that a store was restored to the last round at or before `to`. `state` is the state after the restore."""
 
 
 def play(
@@ -82,21 +83,23 @@ def play(
     yield from play_on(state, {scenario.name: ScenarioRun(scenario) for scenario in scenarios}, record)
 
 
-def play_on(world: ReplicationState, playing: Mapping[str, ScenarioRun], record: Record | None = None) -> Iterator[JsonRecord]:
-    """Continue the organizations in `playing` from the state `world`, and yield their records."""
-    history = WhyHistory(world, [run.scenario for run in playing.values()])
-    names = _NameCache(world, playing)
-    for result in rounds(world, playing, history, record):
-        yield from _records(world, playing, history, result, names.current())
-    yield from ends(world, playing)
+@aliases.accepts_released_keywords
+def play_on(state: ReplicationState, runs: Mapping[str, ScenarioRun], record: Record | None = None) -> Iterator[JsonRecord]:
+    """Continue the organizations in `runs` from `state`, and yield their records."""
+    history = WhyHistory(state, [run.scenario for run in runs.values()])
+    names = _NameCache(state, runs)
+    for result in rounds(state, runs, history, record):
+        yield from _records(state, runs, history, result, names.current())
+    yield from ends(state, runs)
 
 
+@aliases.accepts_released_keywords
 @dataclass(frozen=True)
-class Played:
+class Played(aliases.WithAliases):
     """The result of a round: each organization's `clock` row, without `org`, and the new rows of every table."""
 
     clock: Mapping[str, Mapping[str, Any]]
-    made: ArrowTables
+    outputs: ArrowTables
 
     @property
     def turns(self) -> dict[str, datetime]:
@@ -104,17 +107,18 @@ class Played:
         return {org: columns["now"] for org, columns in self.clock.items()}
 
 
+@aliases.accepts_released_keywords
 def rounds(
-    world: ReplicationState, playing: Mapping[str, ScenarioRun], past: WhyHistory, record: Record | None = None
+    state: ReplicationState, runs: Mapping[str, ScenarioRun], history: WhyHistory, record: Record | None = None
 ) -> Iterator[Played]:
     """Run rounds lazily and yield their results, without producing output records."""
-    for run in playing.values():
-        run.save_backup(world)
+    for run in runs.values():
+        run.save_backup(state)
     numbers = count(1)
-    due = due_times(world, suspended=_suspended(playing))
-    while indexes := _next_rounds(playing, due):
+    due = due_times(state, suspended=_suspended(runs))
+    while indexes := _next_rounds(runs, due):
         with labels.in_round(next(numbers)):
-            result, due = _round(world, playing, indexes, past, record)
+            result, due = _round(state, runs, indexes, history, record)
         yield result
 
 
@@ -191,7 +195,7 @@ def _records(
     names: Mapping[str, FolderNames],
 ) -> Iterator[JsonRecord]:
     """Yield a round's refusals and messages, and then the results of its `show` and `why` steps."""
-    outputs, round_times = result.made, result.turns
+    outputs, round_times = result.outputs, result.turns
     yield from output.refusals(state, outputs.relation("receipts"))
     yield from json_records.messages(state, outputs.relation("messages"), names)
     yield from output.show_records(state, {org: runs[org] for org in round_times})

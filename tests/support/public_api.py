@@ -24,7 +24,10 @@ MODULES = ("pfspark.cnset", "pfspark.cntext", "pfspark.errors", "pfspark.sim.pla
 """Modules in which every definition without a leading underscore is public."""
 
 Entry = dict[str, Any]
-"""A Python name or a command. `positional` and `named` list its parameters, `required` those without a default."""
+"""A Python name or a command. `positional` and `named` list its parameters, `required` those without a default.
+
+`renamed` maps each released keyword that is still accepted to the current name.
+"""
 
 
 def resolve(name: str) -> Any:
@@ -64,6 +67,8 @@ def describe(value: Any) -> Entry:
     if not (inspect.isfunction(function) or inspect.ismethod(function)) or function.__module__ == "enum":
         return entry
     entry |= {"positional": [], "named": [], "required": []}
+    if keywords := getattr(value.__init__ if inspect.isclass(value) else value, "released_keywords", None):
+        entry["renamed"] = keywords
     for name, parameter in inspect.signature(function).parameters.items():
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             kind, marker = ("positional", "*") if parameter.kind == parameter.VAR_POSITIONAL else ("named", "**")
@@ -117,6 +122,9 @@ def incompatibilities(old: Entry, new: Entry | None) -> Iterator[str]:
         return
     yield from (f"no longer extends {base}" for base in old.get("bases", ()) if base not in new.get("bases", ()))
     if "named" in old:
+        renamed = new.get("renamed", {})
+        yield from (f"no longer accepts {name}" for name in old.get("renamed", ()) if name not in renamed)
+        old = {key: [renamed.get(name, name) for name in old[key]] for key in ("positional", "named", "required")}
         if new["positional"][: len(old["positional"])] != old["positional"]:
             yield f"changed its positional parameters from {old['positional']} to {new['positional']}"
         yield from (f"no longer accepts {name}" for name in old["named"] if name not in new["named"])

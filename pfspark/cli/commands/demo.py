@@ -126,7 +126,7 @@ class _Walkthrough:
             "not acknowledged, so the loss goes unnoticed. PFS2 then imports and sends one more email.",
         )
         self._import("PFS2", NIGHT, _at(MONDAY, 23, 40))
-        self._run(_at(MONDAY, 23, 45), cut=["PFS3"])
+        self._run(_at(MONDAY, 23, 45), disconnected=["PFS3"])
         self._compare()
         self.last_disconnected_round = self._last_round
 
@@ -165,8 +165,8 @@ class _Walkthrough:
         counts = self._lake.import_mail(file, store, FOLDER, org=ORG, at=at)
         self._narrator.print_import(counts, store, at)
 
-    def _run(self, until: datetime, cut: Iterable[str] = ()) -> None:
-        self._lake.run(until, progress=self._on_round, cut=cut)
+    def _run(self, until: datetime, disconnected: Iterable[str] = ()) -> None:
+        self._lake.run(until, progress=self._on_round, disconnected=disconnected)
 
     def _on_round(self, result: RoundResult) -> None:
         from pfspark.lake.rounds import round_records

@@ -58,7 +58,7 @@ def restore(
             raise PfsparkError(
                 f"Restore canceled: {summary} would be lost. Use --again to reapply them or --yes to discard them."
             )
-        result = opened.restore(store, when, org=org, now=at, again=again, agreed=lost)
+        result = opened.restore(store, when, org=org, now=at, resubmit_lost=again, accepted_losses=lost)
         if json:
             screen.print_round_json("restored", result)
         outcome = "will be reapplied" if again else "lost"

@@ -111,7 +111,7 @@ def run(
 
         if end is None and not until_quiet:
             _warn_if_clock_ahead(opened)  # a real-time run ends only on Ctrl-C, so warn now
-        count = opened.run(end, until_quiet, on_round, resting=on_idle)
+        count = opened.run(end, until_quiet, on_round, on_idle=on_idle)
         screen.note(f"{counted(count, 'round')} completed")
         if until_quiet:
             _report_awaited(opened)

@@ -49,7 +49,7 @@ class Organizations:
 
     def apply(
         self,
-        said: Document,
+        document: Document,
         *,
         store: str | None = None,
         prune: bool = False,
@@ -61,7 +61,7 @@ class Organizations:
         """Update an organization to match a declaration.
 
         Args:
-            said: Path of an organization file, or a mapping with the same structure.
+            document: Path of an organization file, or a mapping with the same structure.
             store: Store at which folders are edited. Defaults to the first declared store that has the hierarchy.
             prune: Remove entries that the declaration omits.
             org: Organization to create or update. Defaults to the declared `name`, then to the only organization, or to
@@ -79,7 +79,7 @@ class Organizations:
             UsageError: If `store` is unknown, or `prune` is set and no stores are declared.
             RefusedError: If the store would refuse a change.
         """
-        plan = plan_declaration(self._context, said, store=store, prune=prune, org=org, at=at, host=host, rejoin=rejoin)
+        plan = plan_declaration(self._context, document, store=store, prune=prune, org=org, at=at, host=host, rejoin=rejoin)
         commit_plan(self._context, plan)
         return plan
 
