@@ -239,7 +239,7 @@ def edits_have_one_writer(module: str, tree: ast.AST) -> Iterator[str]:
         return
     for call in calls(tree):
         appends_edits = callee(call) == "append" and len(call.args) > 1 and getattr(call.args[0], "value", None) == "edits"
-        if appends_edits and ast.unparse(call.func) != "state.append":  # a simulation's state is in memory
+        if appends_edits and not ast.unparse(call.func).endswith("state.append"):  # the replication state is in memory
             yield f"line {call.lineno} appends to `edits`: call `lake.edit_writer.append_edits`, which writes the bodies first"
 
 
