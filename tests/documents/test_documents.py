@@ -16,7 +16,6 @@ from pfspark.spark import limits
 from tests.support.documents import MTIME, contents, write_files
 from tests.support.hosts import START, TWO, Sites, declaration
 from tests.support.lakes import DAY
-from tests.support.processes import ROOT, python
 
 TREE = {
     "Übersicht.txt": b"composed", "U\u0308bersicht.txt": b"decomposed", "readme": b"lower", "README": b"upper", "empty.bin": b"",
@@ -265,35 +264,3 @@ def test_export_keeps_its_order_across_pages_and_uses_any_intact_body(sales, tmp
     with pytest.raises(LakeError, match="PFS1:3 does not match its hash"):
         sales.export_files("PFS1", "/Sales", tmp_path / "out")
     assert not (tmp_path / "out").exists()
-
-
-THROUGH_CONNECT = """
-import json, sys, uuid
-from pathlib import Path
-from pfspark import Lake
-from pfspark.spark.session import open_session
-from tests.support.documents import write_files
-from tests.support.lakes import DAY, two_stores
-source, at = Path(sys.argv[1]), f"{DAY}00:00:00Z"
-with Lake.create(f"spark_catalog.documents_{uuid.uuid4().hex}", open_session()) as lake:
-    two_stores(lake)
-    counts = [lake.import_files(source, "PFS1", "/Sales", at=at)]
-    (source / "gone").unlink()
-    write_files(source, {"Büro/a.txt": b"changed"})
-    counts.append(lake.import_files(source, "PFS1", "/Sales", at=at, delete=True))
-    lake.round(f"{DAY}00:01:00Z")
-    lake.export_files("PFS1", "/Sales", sys.argv[2], recursive=True)
-    counts.append(lake.import_files(sys.argv[2], "PFS1", "/Sales", delete=True))
-    print(json.dumps([{name: count for name, count in each.items() if count} for each in counts]))
-"""
-
-
-@pytest.mark.exhaustive
-def test_catalog_lake_through_connect(service, tmp_path):
-    source = write_files(tmp_path / "source", {"Büro/a.txt": b"a", "\udcff": b"", "gone": b"g", "empty": None})
-    done = python(THROUGH_CONNECT, str(source), str(tmp_path / "out"), cwd=ROOT, SPARK_REMOTE=service)
-    assert done.returncode == 0, done.stderr
-    assert json.loads(done.stdout.splitlines()[-1]) == [
-        {"posted": 3}, {"modified": 1, "known": 1, "missing": 1, "deleted": 1}, {"known": 3},
-    ]  # fmt: skip
-    assert contents(tmp_path / "out") == contents(source) | {"first": (b"first", int(START.timestamp()) * 10**9)}

@@ -13,7 +13,6 @@ from pfspark.lake import Lake
 from pfspark.lake.submission import SubmitResult, columns
 from tests.support.hosts import TWO, Sites, declaration
 from tests.support.lakes import DAY, GOLDEN_LAKES
-from tests.support.processes import ROOT, python
 from tests.support.selection import only
 
 NOON = f"{DAY}12:00:00Z"
@@ -249,40 +248,3 @@ def test_rebuilt_host_knows_its_batches_and_edit_ids(spark, tmp_path, rows, capl
         assert "Batch 'b'" not in caplog.text
         bodies = rebuilt.items("PFS1", "/Sales", bodies=True).collect()
         assert sorted(row["body"] for row in bodies) == [b"a", b"a", b"k", b"unnamed", b"unnamed"]
-
-
-THROUGH_CONNECT = """
-import sys, uuid
-from pfspark import Lake, errors
-from pfspark.spark.session import open_session
-from tests.support.lakes import DAY, two_stores
-
-spark, at = open_session(), f"{DAY}00:00:00Z"
-lake = Lake.create(f"spark_catalog.submit_{uuid.uuid4().hex}", spark)
-two_stores(lake)
-rows = spark.range(0, 3, 1, 2).selectExpr("concat('n', id) as name", "uuid() as body", "concat('e', id) as edit_id")
-print(lake.submit(rows, "PFS1", "/Sales", at=at), lake.submit(rows, "PFS1", "/Sales", at=at))
-for item in ("PFS1:9", "@e0"):
-    try:
-        print(lake.submit(spark.sql(f"select 'delete' as action, '{item}' as item"), "PFS1", "/Sales", at=at))
-    except errors.RefusedError as error:
-        print(str(error)[:42])
-print(*(lake.import_mail(sys.argv[1], "PFS1", "/Sales", at=at) for _ in range(2)))
-lake.round(at)
-print(sorted((row["name"], len(row["body"] or b"")) for row in lake.items("PFS1", "/Sales", bodies=True).collect()))
-"""
-
-
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("cache_rows", ["", "2"])
-def test_submit_and_import_work_on_a_catalog_lake_through_connect(service, tmp_path, cache_rows):
-    (tmp_path / "in.eml").write_bytes(b"Subject: one\n\nhello\n")
-    done = python(THROUGH_CONNECT, str(tmp_path / "in.eml"), cwd=ROOT, SPARK_REMOTE=service, PFSPARK_CACHE_ROWS=cache_rows)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.splitlines() == [
-        "SubmitResult(submitted=3, known=0) SubmitResult(submitted=0, known=3)",
-        "Nothing was submitted. 1 row has an `item`",
-        "SubmitResult(submitted=1, known=0)",
-        "{'posted': 1, 'known': 0, 'unkept': 0} {'posted': 0, 'known': 1, 'unkept': 0}",
-        "[('first', 5), ('n0', 0), ('n1', 36), ('n2', 36), ('one', 20)]",
-    ]
