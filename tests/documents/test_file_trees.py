@@ -58,6 +58,7 @@ def test_export_names(name, plain, suffixed):
     assert names.file_keys(third)[1] == names.entry_keys(name, "A~2:7")[1] == second
 
 
+@pytest.mark.data_loss
 def test_unsafe_and_equal_names_stay_inside_the_target(tmp_path):
     folders = {**ROOT, **{f"A:{number}": TreeFolder("A:1", name) for number, name in enumerate(["..", "x", "x", "a/b", ""], 2)}}
     documents = [document("x (A-3)", 1), document("../up", 2, "A:2"), document("x", 3), document("..", 4)]
@@ -68,6 +69,7 @@ def test_unsafe_and_equal_names_stay_inside_the_target(tmp_path):
     }  # fmt: skip
 
 
+@pytest.mark.data_loss
 def test_target_that_ignores_case_gets_suffixes(tmp_path, monkeypatch):
     write_private = writing.write_private
 
@@ -109,6 +111,7 @@ def test_root_must_be_a_directory(tmp_path, name):
         Tree(f"{tmp_path}/{name}")
 
 
+@pytest.mark.data_loss
 def test_only_listed_and_gone_folders_can_have_missing_items(tmp_path, monkeypatch):
     write_files(tmp_path, {"locked/a": b"", "twice/new/a": b"", "x (A-9)/new/a": b"", "e\u0301/a": b"", "kept/new/a": b""})
     (tmp_path / "link").symlink_to("twice")
@@ -128,6 +131,7 @@ def test_only_listed_and_gone_folders_can_have_missing_items(tmp_path, monkeypat
     assert sorted(match.new.values()) == [("A:1", ("kept", "new")), ("A:5", ("new",)), ("A:9", ("new",))]
 
 
+@pytest.mark.data_loss
 def test_file_that_keeps_changing_is_not_read(tmp_path, monkeypatch):
     path, fstat = tmp_path / "log", os.fstat
     path.touch()

@@ -38,6 +38,7 @@ def test_html_escapes_names() -> None:
     assert "<td" in display.as_html("x", 1, []) and "no organization yet" in display.as_html("x", 1, [])
 
 
+@pytest.mark.integration
 def test_repr_uses_cached_state_and_survives_damage(spark: SparkSession, gap_lake_path: Path, tmp_path: Path) -> None:
     """`repr` reads nothing that is not cached, and an unreadable lake is shown by its location."""
     with Lake.open(gap_lake_path.as_uri(), spark) as lake:
@@ -51,6 +52,7 @@ def test_repr_uses_cached_state_and_survives_damage(spark: SparkSession, gap_lak
         assert repr(Lake.examine(gap_lake_path.as_uri(), spark)) == f"Lake({str(gap_lake_path)!r})"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("method", "arguments", "message"),
     [
@@ -74,6 +76,7 @@ def test_wrong_argument_type_raises_usage_error(gap_lake: Lake, method: str, arg
     assert str(raised.value) == message and gap_lake.version() == version
 
 
+@pytest.mark.integration
 def test_type_checks_preserve_calls_type_errors_and_docstrings(gap_lake: Lake) -> None:
     assert gap_lake.overdue(timedelta(days=9), as_of=9) == []
     with pytest.raises(TypeError, match="missing 1 required positional argument: 'folder'"):

@@ -12,6 +12,7 @@ from pfspark.errors import UsageError
 DECLARATION = {"stores": {"A": {"site": "X"}, "B": {"site": "X"}}, "folders": {"/Sales": {"replicas": ["A", "B"]}}}
 
 
+@pytest.mark.integration
 def test_apply_post_and_import_need_no_spark(tmp_path: Path) -> None:
     box = tmp_path / "in.mbox"
     box.write_bytes(b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n")

@@ -14,6 +14,8 @@ from pfspark.lake import whatif_baseline
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.conversion import rows_of
 
+pytestmark = pytest.mark.integration
+
 START = datetime(2026, 1, 5, tzinfo=UTC)
 
 

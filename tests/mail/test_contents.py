@@ -178,6 +178,7 @@ def test_headers_and_limits_are_those_of_the_importer(generator) -> None:
             assert (mail.subject, mail.sent_at, mail.message_id) == (sample.subject, sample.sent_at, sample.message_id)
 
 
+@pytest.mark.integration
 @given(st.lists(st.binary(max_size=200), max_size=4), st.text(st.characters(categories=["L", "N"]), min_size=1, max_size=90))
 def test_attachments_written_by_the_standard_library_are_recovered(files: list[bytes], text: str) -> None:
     mail = EmailMessage(email.policy.SMTP)

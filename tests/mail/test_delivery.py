@@ -176,6 +176,8 @@ def test_mbox_item_without_properties_exports_its_own_state(tmp_path, caplog):
     assert "'Order' without its keywords 'k26'" in caplog.text
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_state_survives_import_and_export(spark, tmp_path):
     at = "2026-01-05T00:00:00Z"
     read(tmp_path / f"cur/{SECONDS}.M1.hub:2,FRSa", MAIL)

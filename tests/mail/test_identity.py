@@ -14,6 +14,8 @@ from pfspark.mail.outlook import parts, read_msg
 from pfspark.mail.outlook.items import STRING8, Tag, Value
 from tests.mail.outlook_files import Folder, Message, msg_bytes, pst_bytes
 
+pytestmark = pytest.mark.data_loss
+
 GOLDEN = Path(__file__).parents[1] / "golden" / "outlook"
 """`ITEMS` as b9fe019 converted them. Importing these files gives the edit IDs and bodies that it stored."""
 LINE = b"From a@example.com Mon Jan  5 08:00:00 2026\n"
@@ -81,6 +83,7 @@ def test_stored_bytes_are_those_of_the_first_import(lake, tmp_path):
     assert lake._context.tables.arrow("content")["body"].to_pylist() == [b"X-TUID: a\r\n" + CRLF]
 
 
+@pytest.mark.integration
 def test_copies_that_an_earlier_identity_told_apart_are_all_known(lake, tmp_path, monkeypatch):
     box = b"".join(LINE + message + b"\n" for message in (CRLF, MAIL, b"X-TUID: a\n" + MAIL))
     with monkeypatch.context() as patch:
@@ -91,6 +94,7 @@ def test_copies_that_an_earlier_identity_told_apart_are_all_known(lake, tmp_path
     assert [posted(lake, tmp_path / "in", {"box": box + LINE + MAIL}) for _ in range(2)] == [1, 0]
 
 
+@pytest.mark.integration
 def test_outlook_items_that_an_earlier_release_converted_are_known(lake, tmp_path):
     assert posted(lake, tmp_path / "in", {file.name: file.read_bytes() for file in GOLDEN.iterdir()}) == len(ITEMS)
     assert posted(lake, tmp_path / "in", msg_files(ITEMS)) == 0
@@ -102,6 +106,7 @@ def test_outlook_items_that_an_earlier_release_converted_are_known(lake, tmp_pat
     assert posted(lake, tmp_path / "in", msg_files(similar)) == 2
 
 
+@pytest.mark.integration
 def test_outlook_item_is_known_after_the_conversion_changes_and_as_its_own_export(lake, tmp_path, monkeypatch):
     assert posted(lake, tmp_path / "msg", msg_files(ITEMS)) == len(ITEMS)
     exports = {f"{file.stem}.eml": read_msg(file).raw for file in (tmp_path / "msg").iterdir()}

@@ -38,12 +38,15 @@ def test_ranges_account_for_every_message_and_byte(tmp_path_factory, specs, mark
     assert path.with_name("out").read_bytes() == path.read_bytes()
 
 
+@pytest.mark.data_loss
 def test_gzip_reports_oversized_and_truncated_messages(lake, tmp_path, monkeypatch):
     monkeypatch.setattr(files, "KEPT_BYTES", 1000)
     (tmp_path / "in.gz").write_bytes(gzip.compress(LINE + MAIL + b"x\n" * 10**6 + (LINE + MAIL) * 2)[:-4])
     assert lake.import_mail(tmp_path / "in.gz", "A", "/F") == {"posted": 1, "known": 0, "unkept": 2}
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
 @pytest.mark.parametrize("legacy", [False, True])
 def test_reimport_with_other_flags_or_format_adds_nothing(lake, tmp_path, monkeypatch, legacy):
     for label in ("a", "b"):
@@ -60,6 +63,7 @@ def test_reimport_with_other_flags_or_format_adds_nothing(lake, tmp_path, monkey
     assert lake.import_mail(tmp_path / "c", "A", "/F")["posted"] == 1
 
 
+@pytest.mark.integration
 def test_tree_with_deleted_mail(lake, tmp_path):
     tree = tmp_path / "tree"
     for name, flag in enumerate([b"Status: RO", b"X-Status: D", b"X-Mozilla-Status: 0009", b"X-Mozilla-Status2: 00200000"]):
@@ -71,6 +75,7 @@ def test_tree_with_deleted_mail(lake, tmp_path):
     assert lake.import_mail(tree, "A", "/F", include_deleted=True) == {"posted": 4, "known": 1, "unkept": 0}
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_import_with_spark_gives_the_same_edits_as_the_local_import(spark, lake, tmp_path, monkeypatch):
     def labelled(label, text=b""):

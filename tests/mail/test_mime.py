@@ -195,6 +195,7 @@ def part_levels(message: email.message.Message, level: int = 1) -> list[int]:
     return [level, *(deeper for each in inner for deeper in part_levels(each, level + 1))]
 
 
+@pytest.mark.integration
 @example(b"Content-Type: multipart/mixed; boundary=b\n\n--b\n\nx\n--b--\nepilogue\n--b\n\nno part\n", False)
 @example(b'Content-Type: MULTIPART/Mixed; BOUNDARY = "b b"; x\n\n--b b  \n\n--b\n\n--b b-- \n', False)
 @example(b'Content-Type: multipart/mixed; x-boundary=z; name="boundary=z"; boundary=b\n\n--b\n\nx\n--b--\n', False)
@@ -260,6 +261,7 @@ SLOW = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("raw", list(SLOW.values()), ids=list(SLOW))
 def test_pathological_message_parses_within_seconds(raw):
     start = time.process_time()

@@ -356,6 +356,7 @@ def test_other_office_files_are_reported(tmp_path):
     assert "no Outlook message" in read_msg(path).problem
 
 
+@pytest.mark.integration
 def test_random_damage_gives_a_result_or_a_mail_error(path, request):
     write(path, COMPLETE)
     original, expected, generator = path.read_bytes(), read(path), random.Random(request.config.getoption("--seed"))

@@ -269,6 +269,7 @@ def test_meeting_fields_are_read_back(convert):
     assert vevent.attendee.cn_param == "Vale, Tom ^'T^'^n;:"  # RFC 6868, which vobject leaves encoded
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("name", "start"),
     [
@@ -605,6 +606,7 @@ def test_oversized_text_is_reported(convert):
     assert not values(convert(item("IPM.Contact", {Tag.BODY: "word " * 200_001}), "NOTE omitted").card, "note")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("rounds", [20, pytest.param(500, marks=pytest.mark.exhaustive)])
 def test_damaged_structures_never_crash(convert, rounds):
     start, generator = datetime(2009, 3, 23, 10), random.Random(1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.model.constants import STORE_GENERATED, WHOLE_OBJECT
@@ -13,6 +14,8 @@ from pfspark.replication.state import ReplicationState, times
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
+
+pytestmark = pytest.mark.integration
 
 
 def test_merge_bookkeeping_is_not_a_difference(spark: SparkSession) -> None:

@@ -11,6 +11,8 @@ from pfspark.query.drain import planned_replicas
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.conversion import rows_of
 
+pytestmark = pytest.mark.integration
+
 ORG, NOW = {"org": "o"}, datetime(2026, 1, 5, tzinfo=UTC)
 
 

@@ -5,11 +5,14 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.query.gaps import gaps
 from pfspark.spark.conversion import input_schema
 from pfspark.spark.relation import Relation
+
+pytestmark = pytest.mark.integration
 
 MONDAY = datetime(2026, 1, 5, tzinfo=UTC)
 KEY = {"org": "A", "store": "PFS3", "folder": "PFS1:1", "origin": "PFS1"}

@@ -10,6 +10,8 @@ import pytest
 from pfspark.query import json_records
 from pfspark.replication.state import ReplicationState
 
+pytestmark = pytest.mark.integration
+
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 

@@ -16,6 +16,8 @@ from pfspark.replication.state import ReplicationState
 from pfspark.storage.snapshot import Snapshot
 from tests.query.test_item_lookup import NOW, change, replica, span
 
+pytestmark = pytest.mark.integration
+
 KINDS = {"state": SnapshotReader.state, "replicas": SnapshotReader.replicas, "items": SnapshotReader.items}
 
 

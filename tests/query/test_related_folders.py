@@ -86,6 +86,7 @@ def refusal(validate: Callable[[], object]) -> str:
     return ""
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(2))
 def test_selection_agrees_with_whole_hierarchy(seed: int) -> None:
     rng = random.Random(seed)
@@ -102,6 +103,7 @@ def test_selection_agrees_with_whole_hierarchy(seed: int) -> None:
     assert refused > 30 and found > 200
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(2))
 def test_descendants_agree_with_ancestors(seed: int) -> None:
     """This holds after creations, moves, renames and deletions, even with cycles. So does the lookup by name."""
@@ -144,6 +146,7 @@ def test_selection_is_small_in_large_hierarchy() -> None:
     assert [each["hierarchy"].num_rows for each in selections] == [4, *(count for _, count in edits)]
 
 
+@pytest.mark.integration
 def test_uncached_lookups_agree_with_cached_ones(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     folders = {"P1:1": ("a", ""), "P1:2": ("b", "P1:1"), "P1:3": ("b", "P1:1")}
     keys = [{**STORE, "folder": folder} for folder in folders]
@@ -167,6 +170,7 @@ def test_uncached_lookups_agree_with_cached_ones(spark: SparkSession, monkeypatc
         assert FolderNames(state, "main").json_fields("P1", "P1:2") == {"folder": "/a/b", "id": "P1:2"}
 
 
+@pytest.mark.integration
 def test_lookup_streams_more_rows_than_one_collect(spark: SparkSession) -> None:
     rows = Relation.lazy(spark.range(limits.MAX_ROWS + 1).selectExpr("string(id) as folder"))
     assert Lookup(ReplicationState(spark)).values(rows, "folder") == set(map(str, range(limits.MAX_ROWS + 1)))

@@ -56,6 +56,7 @@ def test_engine_serves_sql() -> None:
     assert needs_spark(["sql", "SELECT 1"])
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -71,6 +72,7 @@ def test_invalid_query_is_a_usage_error(gap_lake: Lake, text: str, message: str)
     assert "_pyspark" not in str(raised.value)
 
 
+@pytest.mark.integration
 def test_ctes_braces_and_session_views(gap_lake: Lake, spark: SparkSession) -> None:
     spark.range(7).createTempView("stores")
     try:
@@ -85,6 +87,7 @@ def test_ctes_braces_and_session_views(gap_lake: Lake, spark: SparkSession) -> N
         spark.catalog.dropTempView("stores")
 
 
+@pytest.mark.integration
 def test_state_of_an_old_format(gap_lake: Lake) -> None:
     query = """
         SELECT store, path, standing, gap.cn_max, held.cn_min, (SELECT count(*) FROM pending_edits)
@@ -95,6 +98,7 @@ def test_state_of_an_old_format(gap_lake: Lake) -> None:
     assert gap_lake.sql("TABLE backfill_array", as_of=5).collect() == []
 
 
+@pytest.mark.integration
 def test_plain_sql_agrees(new_lake_path: Path, spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The manual's query, on a table with tombstones and an uncommitted row."""
     root = shutil.copytree(new_lake_path, tmp_path / "lake")
@@ -120,6 +124,7 @@ def test_plain_sql_agrees(new_lake_path: Path, spark: SparkSession, tmp_path: Pa
             monkeypatch.setenv(limits.CACHE_VARIABLE, "0")  # the past round is read by Spark
 
 
+@pytest.mark.integration
 def test_stream_keeps_the_order_across_pages(gap_lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
     monkeypatch.setattr(evaluator, "PAGE_ROWS", 10)
@@ -127,6 +132,7 @@ def test_stream_keeps_the_order_across_pages(gap_lake: Lake, monkeypatch: pytest
     assert len(pages) == 3 and pa.concat_tables(pages)["id"].to_pylist() == list(range(29, -1, -1))
 
 
+@pytest.mark.integration
 def test_text_output(gap_lake: Lake, run: Callable[..., str]) -> None:
     command = ("sql", "--lake", gap_lake.where)
     record = json.loads(run(*command, "SELECT start, NULL AS kind, map('a', X'00') AS m FROM organizations", "--json"))
@@ -137,6 +143,7 @@ def test_text_output(gap_lake: Lake, run: Callable[..., str]) -> None:
     run(*command, "SELECT 1 / id FROM range(1)", code=2, stderr="DIVIDE_BY_ZERO")
 
 
+@pytest.mark.integration
 def test_parquet_output(gap_lake: Lake, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     query = "SELECT 1.5, array(1) a, DATE'2026-01-05' d, NULL n, INTERVAL 1 DAY i"
     assert cli.run(["sql", query, "--format", "parquet", "--lake", gap_lake.where]) == 0

@@ -5,11 +5,14 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
+import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.model.constants import NAME, PARENT, ROOT
 from pfspark.query import json_records, status
 from pfspark.replication.state import ReplicationState
+
+pytestmark = pytest.mark.integration
 
 
 def test_lost_changes_are_not_overdue(spark: SparkSession) -> None:

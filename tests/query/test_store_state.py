@@ -15,6 +15,8 @@ from pfspark.query.paths import folder_paths
 from pfspark.replication.state import ReplicationState
 from tests.query.test_item_lookup import change, replica, span
 
+pytestmark = pytest.mark.integration
+
 ORG = "main"
 
 

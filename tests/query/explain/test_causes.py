@@ -6,6 +6,7 @@ import random
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
+import pytest
 from pyspark.sql import functions as F
 
 from pfspark.config.schedules import RoundGrid
@@ -15,6 +16,8 @@ from pfspark.query.explain import causes, evidence
 from pfspark.rules import items
 from pfspark.spark.conversion import arrow, local_frame, struct
 from tests.support.frames import frame_of
+
+pytestmark = pytest.mark.integration
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession

@@ -19,6 +19,8 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from tests.support.mutation import replace_rule
 
+pytestmark = pytest.mark.integration
+
 NOW = datetime(2026, 1, 5, tzinfo=UTC)
 HOUR = timedelta(hours=1)
 PARENTS = {"F": "", "F/G": "F", "F/G/H": "F/G", "E": ""}

@@ -12,6 +12,8 @@ from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 
+pytestmark = pytest.mark.integration
+
 NOW = datetime(2026, 1, 5, tzinfo=UTC)
 FOLDER = {"org": "main", "folder": "A:1", "at": NOW}
 

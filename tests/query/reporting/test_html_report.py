@@ -24,6 +24,8 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage import certificates, sidecar_files
 
+pytestmark = pytest.mark.integration
+
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 MALICIOUS = '</script><img src=x onerror="document.title=1">\u202e{{ 7 * 7 }}'
 

@@ -5,9 +5,13 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from pfspark.model.schemas import TABLES
 from pfspark.query.reporting import traffic
 from pfspark.spark.conversion import arrow, local_frame, rows_of, struct
+
+pytestmark = pytest.mark.integration
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
