@@ -15,6 +15,8 @@ from pfspark.cli import api_docs
 from pfspark.config import resources
 from pfspark.lake import Lake
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture(scope="module")
 def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:

@@ -16,6 +16,8 @@ from pfspark.spark.conversion import rows_of
 from pfspark.storage import delta_rs
 from tests.support.lakes import GOLDEN_LAKES
 
+pytestmark = pytest.mark.integration
+
 BINARY = bytes(range(256)) + b"\r\n"
 FIRST, SECOND = "2026-01-05T00:31:00Z", "2026-01-05T00:46:00Z"
 

@@ -39,6 +39,7 @@ def edit(edit_id: str, **fields: Any) -> dict[str, Any]:
     return row | {"properties": []} | fields
 
 
+@pytest.mark.integration
 def test_edit_log_reports_each_outcome(spark: SparkSession) -> None:
     """A refused duplicate does not affect the original edit.
 
@@ -111,6 +112,7 @@ def run_json(lake: str, capsys: pytest.CaptureFixture[str]) -> JsonRunner:
     return run
 
 
+@pytest.mark.integration
 def test_edit_log_and_filters(run_json: JsonRunner) -> None:
     records = run_json("log", "edits")
     assert [(record["store"], record["action"], record["name"], record["outcome"], record["number"]) for record in records] == [
@@ -125,6 +127,7 @@ def test_edit_log_and_filters(run_json: JsonRunner) -> None:
     assert run_json("log", "edits", "--store", "PFS2") == records[2:4]
 
 
+@pytest.mark.integration
 def test_limit_does_not_read_earlier_edits(run_json: JsonRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     records, visited = run_json("log", "edits"), []
     original = edits._record
@@ -135,6 +138,7 @@ def test_limit_does_not_read_earlier_edits(run_json: JsonRunner, monkeypatch: py
     assert run_json("log", "edits", "--limit", "0") == run_json("log", "edits", "--limit", "3", "--refused") == []
 
 
+@pytest.mark.integration
 def test_status_of_many_replicas_lists_only_unsettled_ones(
     lake: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,6 +154,7 @@ def test_status_of_many_replicas_lists_only_unsettled_ones(
     assert status("--store", "PFS1") == (all_replicas[:2], "")
 
 
+@pytest.mark.integration
 def test_a_long_table_is_printed_in_blocks(
     lake: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -160,6 +165,7 @@ def test_a_long_table_is_printed_in_blocks(
     assert (out.count("state at "), out.count(" store "), out.count("\n PFS")) == (1, 2, 4)
 
 
+@pytest.mark.integration
 def test_since_and_limit_filter_logs(run_json: JsonRunner) -> None:
     messages = run_json("log", "messages")
     assert run_json("log", "messages", "--limit", "2") == messages[-2:]
@@ -241,6 +247,7 @@ def test_server_log_filters_and_usage_errors(capsys: pytest.CaptureFixture[str],
         assert message in capsys.readouterr().err
 
 
+@pytest.mark.integration
 def test_invalid_option_combinations_are_rejected(lake: str, capsys: pytest.CaptureFixture[str]) -> None:
     for args, message in {
         ("log", "rounds", "--follow", "--as-of", "3"): "Cannot combine --follow with --as-of",
@@ -261,6 +268,7 @@ def test_invalid_option_combinations_are_rejected(lake: str, capsys: pytest.Capt
         assert message in capsys.readouterr().err
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["store", "folder", "organization"])
 def test_empty_name_is_rejected(lake: str, capsys: pytest.CaptureFixture[str], kind: str) -> None:
     """A script with an empty variable must get an error, not a report that nothing is missing."""
@@ -283,6 +291,7 @@ def test_empty_name_is_rejected(lake: str, capsys: pytest.CaptureFixture[str], k
         assert out == "" and f"Unknown {kind} ''" in err, command
 
 
+@pytest.mark.integration
 def test_status_check_reports_overdue_work(lake: str, capsys: pytest.CaptureFixture[str], spark: SparkSession) -> None:
     """Age is measured by system time, or by the organization's clock with `--as-of`."""
     code = cli.run(["status", "--check", "--max-age", "6h", "--lake", lake])
@@ -305,6 +314,7 @@ def test_status_check_reports_overdue_work(lake: str, capsys: pytest.CaptureFixt
     assert cli.run(["status", "--check", "--as-of", str(last), "--lake", lake]) == 0
 
 
+@pytest.mark.integration
 def test_follow_and_watch_print_changes(
     lake: str, spark: SparkSession, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -354,6 +364,7 @@ def test_builtin_scenarios_are_listed_and_resolved(capsys: pytest.CaptureFixture
     assert cli.run(["play", "no/such.toml"]) == 2
 
 
+@pytest.mark.integration
 def test_csv_and_parquet_match_json(lake: str, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     """Parquet stores times as timestamps."""
     output = stdout_of(capfdbinary, "state", "--json", "--lake", lake)
@@ -370,6 +381,7 @@ def test_csv_and_parquet_match_json(lake: str, capfdbinary: pytest.CaptureFixtur
     assert [dict(cell) for cell in table["reported"].to_pylist()] == [line["reported"] for line in records]
 
 
+@pytest.mark.integration
 def test_empty_file_output_has_columns(lake: str, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     """A scheduled consumer must be able to read an empty result."""
     empty_query = ("log", "edits", "--refused", "--lake", lake, "--format")

@@ -14,6 +14,8 @@ from pfspark.lake import Lake
 from tests.support.lakes import GOLDEN_LAKES
 from tests.support.output_validation import assert_declared
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

@@ -20,6 +20,8 @@ from pfspark.storage.ledger import FORMAT
 from tests.support.golden_lakes import golden_lake
 from tests.support.lakes import DAY, failed_checks
 
+pytestmark = pytest.mark.integration
+
 GAP = {"org": "main", "store": "A", "folder": "A:1", "origin": "B", "attempt": 0}
 ROWS: dict[str, list[dict[str, Any]]] = {
     "backfill_array": [GAP | {"cn_min": 1, "cn_max": 9}, GAP | {"cn_min": 20, "cn_max": 29}],
@@ -65,7 +67,6 @@ def test_pending_directory_changes_and_edits_are_not_reported(spark: SparkSessio
             assert disagreements(lake._context.tables.snapshot(), lake._context.runner.materializer) == []
 
 
-@pytest.mark.integration
 def test_wrong_state_table_with_valid_digest_is_rebuilt(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.open(golden_lake(FORMAT, tmp_path), spark) as lake:
         emptied = {"peer_contacts": Relation.empty(schema_of("peer_contacts"))}
