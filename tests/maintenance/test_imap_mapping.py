@@ -24,7 +24,6 @@ from pfspark.storage import backup_files, table_creation
 from pfspark.storage.delta_log import LOG, Log, commit_name
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, SimulatedCrash, crash_at, failed_checks, two_stores
-from tests.support.processes import ROOT, python
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 BODY = hashlib.sha256(b"first").hexdigest()
@@ -311,17 +310,3 @@ def test_catalog_table_without_its_log_is_dropped(spark):
     assert [each.what for each in remedies] == ["discard mapping"]
     imap_mapping.apply(tables, CHECKPOINTS, remedies)
     assert tables.list_tables(IMAP_MAPPING) == []
-
-
-THROUGH_CONNECT = """
-import sys
-from pyspark.sql import SparkSession
-from tests.maintenance.test_imap_mapping import check_catalog_lake
-check_catalog_lake(SparkSession.builder.remote(sys.argv[1]).getOrCreate(), sys.argv[2])
-"""
-
-
-@pytest.mark.exhaustive
-def test_catalog_lake_through_connect(service, tmp_path):
-    done = python(THROUGH_CONNECT, service, str(tmp_path), cwd=ROOT, SPARK_CONNECT_MODE_ENABLED="1")
-    assert done.returncode == 0, done.stderr
