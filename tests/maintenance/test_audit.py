@@ -18,6 +18,8 @@ from pfspark.model.schemas import TABLES
 from pfspark.spark.evaluator import Evaluator
 from tests.support.lakes import DAY, LakeCopier, failed_checks
 
+pytestmark = pytest.mark.integration
+
 
 def data_file(root: Path, table: str) -> Path:
     return next((root / table).glob("part-*.parquet"))
@@ -59,7 +61,7 @@ READERS = {"changes": ["log", "edits"], "receipts": ["log", "edits"], "edits": [
 """A command that reads each history table."""
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damaged_file_is_reported(damage: str, copy_one_round_lake: LakeCopier, run: Callable[..., str]) -> None:
     """The audit names the file and runs the other checks. Other commands fail with a short error."""
@@ -84,6 +86,7 @@ MIN_ROUND = -(2**63)
 FORGED = hashlib.sha256(b"forged").hexdigest()
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize(
     ("statements", "expected_checks"),
     [
@@ -97,7 +100,6 @@ FORGED = hashlib.sha256(b"forged").hexdigest()
     ],
     ids=["a body and its change", "a name", "all edits", "a message and a size", "a state table"],
 )  # fmt: skip
-@pytest.mark.integration
 def test_tampering_is_detected(
     statements: list[str], expected_checks: set[str], copy_one_round_lake: LakeCopier, spark: SparkSession
 ) -> None:
@@ -107,7 +109,7 @@ def test_tampering_is_detected(
     assert failed_checks(lake) == expected_checks
 
 
-@pytest.mark.parametrize("compacted", [False, pytest.param(True, marks=pytest.mark.integration)], ids=["appended", "compacted"])
+@pytest.mark.parametrize("compacted", [False, True], ids=["appended", "compacted"])
 def test_rows_with_invalid_round_number_are_detected(
     compacted: bool, copy_one_round_lake: LakeCopier, spark: SparkSession
 ) -> None:
@@ -138,7 +140,6 @@ def test_rows_of_round_in_progress_are_not_a_mismatch(copy_one_round_lake: LakeC
             assert mismatches(before, Evaluator(spark)) == found
 
 
-@pytest.mark.integration
 def test_compaction_records_digests_of_rewritten_tables(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """A compacted row that is altered later is reported under the maintenance round. Later rounds are checked separately."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:

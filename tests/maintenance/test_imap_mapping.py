@@ -25,6 +25,8 @@ from pfspark.storage.delta_log import LOG, Log, commit_name
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, SimulatedCrash, crash_at, failed_checks, two_stores
 
+pytestmark = pytest.mark.integration
+
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 BODY = hashlib.sha256(b"first").hexdigest()
 
@@ -116,6 +118,7 @@ def test_queries_return_all_or_current_rows(plain):
     check_queries(plain)
 
 
+@pytest.mark.data_loss
 def test_concurrent_first_syncs_create_one_table(plain, spark):
     rows = [row("mailbox", str(number)) for number in range(4)]
     with ThreadPoolExecutor(4) as threads:
@@ -124,6 +127,7 @@ def test_concurrent_first_syncs_create_one_table(plain, spark):
     assert (stored(plain.where, spark), log.latest) == (ids(rows), 4)
 
 
+@pytest.mark.data_loss
 def test_other_table_of_that_name_is_left_alone(plain, spark, tmp_path):
     shutil.copytree(Path(plain.where) / "stores", Path(plain.where) / IMAP_MAPPING)
     plain.backup(tmp_path / "backup", verify=False)
@@ -132,6 +136,7 @@ def test_other_table_of_that_name_is_left_alone(plain, spark, tmp_path):
         append(plain, *KEPT)
 
 
+@pytest.mark.data_loss
 def test_torn_commit_is_set_aside_even_while_rounds_run(mapped, table, spark):
     (table / commit_name(3)).write_bytes(b"")
     with mapped._context.tables.writing():
@@ -139,6 +144,7 @@ def test_torn_commit_is_set_aside_even_while_rounds_run(mapped, table, spark):
     assert [path.name for path in table.parent.glob("_damaged/*/*")] == [Path(commit_name(3)).name]
 
 
+@pytest.mark.data_loss
 def test_maintenance_keeps_current_rows_and_those_of_a_concurrent_sync(mapped, table, spark, monkeypatch):
     concurrent, delete = [row("message", "a", 2, 5), row("message", "a", 4, 5)], Tables.delete_matching
 
@@ -178,7 +184,6 @@ def check_repair_of_rows(lake):
     assert lake.table(IMAP_MAPPING).count() == before
 
 
-@pytest.mark.exhaustive
 def test_audit_counts_the_table_and_repairs_its_rows(plain):
     *checks, certificate = plain.audit()
     assert IMAP_MAPPING not in certificate["tables"] and "imap" not in {each["id"] for each in checks}
@@ -203,9 +208,8 @@ def durable(monkeypatch):
     monkeypatch.setenv("PFSPARK_FSYNC", "on")
 
 
-@pytest.mark.parametrize(
-    "kind", [pytest.param(kind, marks=() if kind in ("data file", "log") else pytest.mark.exhaustive) for kind in DAMAGE]
-)
+@pytest.mark.data_loss
+@pytest.mark.parametrize("kind", DAMAGE)
 def test_repair_returns_to_an_intact_version_and_backups_follow(durable, mapped, table, kind, spark, tmp_path):
     damage, remaining = DAMAGE[kind]
     mapped.backup(target := tmp_path / "backup", verify=False)
@@ -223,7 +227,6 @@ def test_repair_returns_to_an_intact_version_and_backups_follow(durable, mapped,
     assert stored(target, spark) == ids([*remaining, *KEPT])
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("kind", ["corrupt data", "first commit"])
 def test_audit_command_repairs_damage_that_rounds_ignore(durable, mapped, table, kind, run):
     DAMAGE[kind][0](table)
@@ -236,7 +239,8 @@ def test_audit_command_repairs_damage_that_rounds_ignore(durable, mapped, table,
     assert {*records[-1]["checks"].values()} == {0}
 
 
-def test_backup_gains_the_table_and_can_be_restored(plain, spark, tmp_path, monkeypatch):
+@pytest.mark.data_loss
+def test_backup_gains_the_table_and_can_be_restored(plain, spark, tmp_path, monkeypatch, no_result_cache):
     plain.backup(target := tmp_path / "backup", verify=False)
     used = shutil.copytree(target, tmp_path / "used")
     append(plain, *HIDDEN)
@@ -254,7 +258,7 @@ def test_backup_gains_the_table_and_can_be_restored(plain, spark, tmp_path, monk
         plain.backup(used, verify=False)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 def test_restore_of_a_store_leaves_the_table(mapped, table, spark):
     number = mapped._context.tables.snapshot().row.round
     mapped.round(f"{DAY}00:15:00Z")
@@ -299,7 +303,6 @@ def test_catalog_lake(spark, tmp_path):
     check_catalog_lake(spark, tmp_path)
 
 
-@pytest.mark.exhaustive
 def test_catalog_table_without_its_log_is_dropped(spark):
     tables = Tables(spark, f"spark_catalog.mapping_{uuid4().hex}")
     tables.create_schema()
