@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -23,7 +24,19 @@ from pfspark.storage import delta_rs, table_io
 from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import golden_lake
-from tests.support.lakes import DAY, LakeCopier, SimulatedCrash, crash_at, failed_checks, history_rows, vacuum_history
+from tests.support.lakes import (
+    DAY,
+    LakeCopier,
+    SimulatedCrash,
+    assert_same_state,
+    crash_at,
+    failed_checks,
+    history_rows,
+    stored_state,
+    vacuum_history,
+)
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 
 def compact(lake: Lake, *names: str) -> None:
@@ -33,11 +46,15 @@ def compact(lake: Lake, *names: str) -> None:
     )
 
 
+def has_uncommitted_rewrite(lake: Lake) -> bool:
+    tables = lake._context.tables
+    return tables.was_rewritten("state", tables.snapshot().row.versions["state"])
+
+
 def pending_edit_ids(root: Path, spark: SparkSession) -> set[str]:
     return set(Runner(Tables.open(spark, root)).head().state.tables["edits"]["edit_id"].to_pylist())
 
 
-@pytest.mark.integration
 def test_pending_edits_outlive_table_history(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """The lake is idle until the files of the last round and of the edits have been vacuumed."""
     root = copy_new_lake("lake")
@@ -51,7 +68,6 @@ def test_pending_edits_outlive_table_history(copy_new_lake: LakeCopier, spark: S
     assert set(head().state.tables["edits"]["edit_id"].to_pylist()) == waiting | {"late"}  # a runner that stayed open
 
 
-@pytest.mark.integration
 def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Path, spark: SparkSession) -> None:
     """The files of an idle lake's last round may be gone, with their rows in other files."""
     with Lake.open(idle_lake_path, spark) as lake:
@@ -70,7 +86,6 @@ def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Pat
         assert lake.items().where("name = 'more'").count() == 2 and lake.status()["converged"]
 
 
-@pytest.mark.integration
 def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSession) -> None:
     """Otherwise committed round numbers would be reused, with their rows still in place. Restoring the ledger fixes it."""
     with Lake.open(idle_lake_path, spark) as lake:
@@ -87,7 +102,6 @@ def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSessio
         assert lake.run(until_quiet=True) and lake.items().where("name = 'more'").count() == 2
 
 
-@pytest.mark.integration
 def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """Earlier changes by users are still read, and the compacted versions are recorded."""
     with Lake.open(copy_new_lake("lake"), spark) as lake:
@@ -115,45 +129,39 @@ def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopi
         assert lake.round(next(minutes)).turns == {}
 
 
-@pytest.mark.integration
-def test_interrupted_maintenance_is_rolled_back(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
-    """A table was rewritten but the ledger does not record it. The next round rolls the rewrite back."""
-    with Lake.open(copy_one_round_lake("lake"), spark) as lake:
-        before = history_rows(lake)
-        lake._context.tables.hook = crash_at(("before agenda", 1))
-        with pytest.raises(SimulatedCrash):
-            lake.maintain(f"{DAY}00:05:00Z")
-        lake._context.tables.hook = lambda point: None
-        committed = lake._context.tables.snapshot().row.versions["state"]
-        assert lake._context.tables.was_rewritten("state", committed)
-        assert failed_checks(lake) == set()  # an audit reads the version that the ledger records
-        lake.round(f"{DAY}00:05:00Z")
-        assert not lake._context.tables.was_rewritten("state", lake._context.tables.snapshot().row.versions["state"])
-        assert {name: set(rows) <= set(history_rows(lake)[name]) for name, rows in before.items()} == dict.fromkeys(before, True)
-        assert failed_checks(lake) == set()
+def test_interrupted_maintenance_is_rolled_back_or_retried(
+    copy_one_round_lake: LakeCopier, spark: SparkSession, no_result_cache: None
+) -> None:
+    """A table was rewritten but the ledger does not record it. The next writer rolls the rewrite back.
 
-
-@pytest.mark.integration
-def test_rollback_works_after_history_retention_has_passed(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
-    """After a month without writes, an uncommitted rewrite leaves the committed version older than the history retention."""
+    The lake had no writes for a month, so the committed version is also older than the history retention.
+    """
     root = copy_one_round_lake("lake")
     then = (datetime.now(UTC) - timedelta(days=40)).timestamp()
     for file in (file for file in root.rglob("*") if file.is_file()):
         os.utime(file, (then, then))  # Delta takes the age of a commit from the file time
-    with Lake.open(root, spark) as lake:
+    with Lake.open(root, spark, hook=crash_at(("before agenda", 1))) as lake:
         before = history_rows(lake)
-        lake._context.tables.hook = crash_at(("before agenda", 1))
         with pytest.raises(SimulatedCrash):
             lake.maintain(f"{DAY}00:05:00Z")
-    with Lake.open(root, spark) as lake:
-        assert lake._context.tables.was_rewritten("state", lake._context.tables.snapshot().row.versions["state"])
-        assert history_rows(lake) == before
+        lake._context.tables.hook = lambda point: None
+        copy = shutil.copytree(root, root.with_name("copy"))
+        assert has_uncommitted_rewrite(lake)
+        assert failed_checks(lake) == set()  # an audit reads the version that the ledger records
         assert lake.round(f"{DAY}00:05:00Z").round
-        assert not lake._context.tables.was_rewritten("state", lake._context.tables.snapshot().row.versions["state"])
+        assert not has_uncommitted_rewrite(lake)
+        after = history_rows(lake)
+        assert {name for name, rows in before.items() if not {*rows} <= {*after[name]}} == set()
         assert failed_checks(lake) == set()
+    with Lake.open(copy, spark) as retried:
+        assert has_uncommitted_rewrite(retried) and history_rows(retried) == before
+        retried.maintain(f"{DAY}00:05:00Z")
+        assert not has_uncommitted_rewrite(retried)
+        assert retried.round(f"{DAY}00:05:00Z").round
+        assert_same_state(stored_state(lake), stored_state(retried))
+        assert failed_checks(retried) == set()
 
 
-@pytest.mark.integration
 def test_reader_sees_one_round_during_compaction(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """Compaction raises rows to the highest round that they replace. An earlier snapshot must still see all of them."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
@@ -165,7 +173,6 @@ def test_reader_sees_one_round_during_compaction(copy_one_round_lake: LakeCopier
         assert sorted(map(str, tables.snapshot().read("state").collect())) == expected  # before the ledger records the rewrite
 
 
-@pytest.mark.integration
 def test_rewrite_and_delete_work_in_bulk(
     copy_one_round_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -218,7 +225,6 @@ def test_folder_retention_overrides_policy(spark: SparkSession) -> None:
     assert {*kept} == {f"{org} {folder} {age}" for (org, folder), days in expected.items() for age in range(days + 1)}
 
 
-@pytest.mark.exhaustive
 def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     root = golden_lake(4, tmp_path)
     (root / "_base").mkdir()
@@ -240,25 +246,28 @@ def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path:
         assert failed_checks(lake) == set()
 
 
-@pytest.mark.integration
-def test_bodies_of_deleted_items_are_kept_for_folder_retention(spark: SparkSession, tmp_path: Path) -> None:
+def test_deleted_bodies_are_kept_for_folder_retention_and_recovered_by_a_restore(spark: SparkSession, tmp_path: Path) -> None:
+    """An export of a round before the deletion finds the removed bodies too."""
+    folders = {"/Long": {"deleted_item_retention": "60d"}, "/Short": {"deleted_item_retention": "1h"}, "/Default": {}}
     with Lake.create(tmp_path / "lake", spark) as lake:
         lake.organization("main", profile="modern", start=f"{DAY}00:00:00Z")
         lake.store("PFS1", "A")
-        for folder, props in (
-            ("/Long", {"deleted_item_retention": "60d"}),
-            ("/Short", {"deleted_item_retention": "1h"}),
-            ("/As", {}),
-        ):
+        for folder, props in folders.items():
             lake.folder_create("PFS1", folder, ["PFS1"], at=f"{DAY}00:00:00Z", **props)
             lake.post("PFS1", folder, folder.encode(), name="gone", at=f"{DAY}00:00:00Z")
-        lake.run(until_quiet=True)
-        for folder in ("/Long", "/Short", "/As"):
+        to = lake.round(f"{DAY}00:00:00Z").round
+        for folder in folders:
             lake.delete("PFS1", folder, "gone", at=f"{DAY}01:00:00Z")
-        lake.run(f"{DAY}02:00:00Z")
-        lake._context.tables.spark.sql(
-            f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS"
-        )  # as if written long ago
-        for now, remaining in ((f"{DAY}04:00:00Z", {"/Long", "/As"}), ("2026-02-01T00:00:00Z", {"/Long"})):
-            lake.maintain(now)
+        lake.round(f"{DAY}01:00:00Z")
+        spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
+        for now, remaining in ((f"{DAY}04:00:00Z", {"/Long", "/Default"}), ("2026-02-01T00:00:00Z", {"/Long"})):
+            assert lake.maintain(now)["content"] == 1
             assert {bytes(row["body"]).decode() for row in lake.table("content").collect()} == remaining
+
+        assert lake.export_mail("PFS1", "/Default", tmp_path / "then", "eml", as_of=to) == 1
+        lake.restore("PFS1", to, now="2026-02-01T01:00:00Z")
+        assert lake.export_mail("PFS1", "/Default", tmp_path / "now", "eml") == 1
+        assert failed_checks(lake) == set()
+        lake._context.tables.delete("content", "length(body) = 8")
+        with pytest.raises(LakeError, match="The body of PFS1:1 is missing"):
+            lake.export_mail("PFS1", "/Default", tmp_path / "gone")
