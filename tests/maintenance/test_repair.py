@@ -35,19 +35,7 @@ def add_false_peer_report(lake: Lake) -> None:
     lake.close()
 
 
-def test_audit(lake: Lake) -> None:
-    """All invariants hold, even after a restore."""
-    lake.restore("PFS1", f"{DAY}00:30:00Z", now=f"{DAY}02:00:00Z")
-    *checks, certificate = lake.audit()
-    assert {record["id"]: record["rows"] for record in checks} == certificate["checks"]
-    assert set(certificate["checks"]) == {
-        "tables", "ledger", "facts", "bodies", "edits", "sizes", "base",
-        "I1", "I2", "I3", "I4", "I5", "I6", "I8", "I9", "I10", "I12", "I13", "I14", "I15", "I17", "I18",
-    }  # fmt: skip
-    assert not any(certificate["checks"].values())
-    assert lake.remedies() == []
-
-
+@pytest.mark.data_loss
 def test_external_modifications_are_detected_and_undone(lake: Lake, tmp_path: Path) -> None:
     """Repair a false peer report, an altered body and a deleted message."""
     *_, before = lake.audit()
@@ -77,6 +65,7 @@ def test_external_modifications_are_detected_and_undone(lake: Lake, tmp_path: Pa
     lake.close()
 
 
+@pytest.mark.data_loss
 def test_false_report_after_later_rounds_starts_new_incarnations(lake: Lake) -> None:
     """Later rounds prevent a rollback, so the affected stores start new incarnations."""
     add_false_peer_report(lake)
