@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -19,6 +19,8 @@ from tests.support.templates import built_once
 START = datetime(2026, 1, 5, tzinfo=UTC)
 THREE = {"redmond": ["PFS1"], "paris": ["PFS2"], "tokyo": ["PFS3"]}
 TWO = {"redmond": ["PFS1"], "paris": ["PFS2"]}
+FEW_ROUNDS = {"backfill_timeouts_remote": ["5m", "15m", "1h"], "status_after": "1d"}
+"""A policy for long stories: a gap is requested in the next step, and no rounds are spent on hourly status messages."""
 
 
 def declaration(
@@ -74,12 +76,13 @@ class Sites:
         self.lakes[host].apply(self.declared, host=host, rejoin=rejoin, at=self.now)
         return self.lakes[host]
 
-    def copy(self, root: Path) -> Sites:
-        """Copy all lakes to another directory, and point the copies at each other."""
+    def copy(self, root: Path, **policy: Any) -> Sites:
+        """Copy all lakes to another directory, and point the copies at each other. `policy` changes their options."""
         hosts = {host: {"lake": str(shutil.copytree(self.path(host), root / host))} for host in self.declared["hosts"]}
-        other = Sites(self.spark, {**self.declared, "hosts": hosts}, self.now)
+        changes = {"hosts": hosts} | ({"policy": {**self.declared["policy"], **policy}} if policy else {})
+        other = Sites(self.spark, {**self.declared, **changes}, self.now)
         for host in hosts:
-            other[host].apply({"hosts": hosts})
+            other[host].apply(changes)
         return other
 
     def step(self, *hosts: str, wait: timedelta = timedelta(minutes=5)) -> int:
@@ -87,10 +90,12 @@ class Sites:
         self.now += wait
         return sum(self[host].round(self.time_at(host)).round is not None for host in hosts or self.declared["hosts"])
 
-    def settle(self, *hosts: str, limit: int = 40) -> None:
-        """Run rounds, skipping to the next due work, until the hosts have equal replicas or nothing is left to do."""
+    def settle(self, *hosts: str, limit: int = 40, until: Callable[[], object] = lambda: False) -> None:
+        """Run rounds, skipping to the next due work, until the hosts have equal replicas, nothing is left to do, or `until()`."""
         names = hosts or tuple(self.declared["hosts"])
         for _ in range(limit):
+            if until():
+                return
             if not self.step(*names):
                 due = [at + (self.now - self.time_at(host)) for host in names for at in self[host]._context.runner.due().values()]
                 if not due or self._are_settled(names):
@@ -131,6 +136,10 @@ class Sites:
         if lake := self.lakes.pop(host, None):
             lake.close()
 
+    def incarnation(self, host: str) -> int:
+        """Return the highest incarnation of a host's replicas."""
+        return max(self[host]._context.state().tables["replicas"]["life"].to_pylist())
+
     def post(self, store: str, folder: str, *names: str) -> None:
         """Post items whose body is their name."""
         host = self.declared["stores"][store]["host"]
@@ -159,12 +168,17 @@ def settled_hosts(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory,
     return Sites(spark, declaration(root, stores, folders), datetime.fromisoformat((root / "now").read_text()))
 
 
-def assert_one_meaning_per_number(sites: Sites, hosts: Sequence[str] = ()) -> None:
+def ambiguous_numbers(sites: Sites, hosts: Sequence[str] = ()) -> dict[tuple[str, str, int], set[tuple[str, str]]]:
+    """Return the change numbers that have several meanings at the hosts, with the edit ID and body hash of each meaning."""
     meanings = defaultdict(set)
     for host in hosts or sites.declared["hosts"]:
         for row in sites[host]._context.tables.snapshot().arrow("changes").to_pylist():
             meanings[row["folder"], row["origin"], row["cn"]].add((row["edit_id"], row["hash"]))
-    assert {number: each for number, each in meanings.items() if len(each) > 1} == {}
+    return {number: each for number, each in meanings.items() if len(each) > 1}
+
+
+def assert_one_meaning_per_number(sites: Sites, hosts: Sequence[str] = ()) -> None:
+    assert ambiguous_numbers(sites, hosts) == {}
 
 
 def named(*names: str) -> list[tuple[str, bytes]]:
