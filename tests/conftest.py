@@ -98,6 +98,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--seed", type=int, default=1, help="seed of the first generated organization (default: 1)")
     group.addoption("--shrink", action="store_true", help="minimize the first failing case of a randomized test (slow)")
     group.addoption("--kills", type=int, default=1, help="number of times to kill a writer at random (default: 1)")
+    group.addoption("--host-sequences", type=int, default=2, help="optional random sequences of host failures (default: 2)")
     group.addoption("--writers", type=int, default=2, help="concurrent writer processes per lake (default: 2)")
     group.addoption("--integration", action="store_true", help="also run the integration set")
     group.addoption("--exhaustive", action="store_true", help="also run the integration set and the campaigns")
