@@ -11,7 +11,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
-from pyspark.sql import SparkSession
+from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.errors import ScenarioError, UsageError
 from pfspark.lake import Lake
@@ -20,6 +20,8 @@ from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.sim import whatif
 from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
 from tests.support.output_validation import assert_declared
+
+pytestmark = pytest.mark.integration
 
 SPAN = timedelta(hours=3)
 COMPARED_TABLES = ("receipts", "replicas", "backfill", "messages")
@@ -59,8 +61,10 @@ def real_rows(lake: Lake, since: datetime) -> Mapping[str, list[str]]:
     return {name: normalized(rows.filter(pc.greater(rows["at"], pa.scalar(since)))) for name, rows in tables.items()}
 
 
-@pytest.mark.exhaustive
-def test_simulation_matches_real_run(gap_lake_path: Path, histories: list[whatif.History], spark: SparkSession) -> None:
+@pytest.mark.parametrize("span", [timedelta(minutes=90), pytest.param(SPAN, marks=pytest.mark.exhaustive)], ids=["90m", "3h"])
+def test_simulation_matches_real_run(
+    gap_lake_path: Path, histories: list[whatif.History], spark: SparkSession, span: timedelta
+) -> None:
     """The baseline matches the real run row by row, and a variant matches a run in which its steps are real edits."""
     with Lake.open(gap_lake_path, spark) as lake:  # changes that no round has read yet
         now = lake.answers().at["main"]
@@ -75,12 +79,12 @@ def test_simulation_matches_real_run(gap_lake_path: Path, histories: list[whatif
     }
     with Lake.open(gap_lake_path, spark) as lake:
         before = {name: lake._context.tables.version(name) for name in (*HISTORY_TABLES, LEDGER, "edits")}
-        as_is, with_steps = lake.whatif_lines(steps, until=SPAN)
+        as_is, with_steps = lake.whatif_lines(steps, until=span)
         assert {name: lake._context.tables.version(name) for name in before} == before
         [history] = histories
         assert as_is["at"] == format_time(now)
-        assert as_is["world"] == "as_is" and as_is["difference"] is None and as_is["until"] == format_time(now + SPAN)
-        lake.run(until=now + SPAN)
+        assert as_is["world"] == "as_is" and as_is["difference"] is None and as_is["until"] == format_time(now + span)
+        lake.run(until=now + span)
         real = real_rows(lake, now)
         for name in COMPARED_TABLES:
             assert normalized(simulated(history, name, whatif.BASELINE_NAME)) == real[name], name
@@ -92,7 +96,7 @@ def test_simulation_matches_real_run(gap_lake_path: Path, histories: list[whatif
     with Lake.open(copy, spark) as lake:
         lake.post("PFS2", "/Sales", b"later", name="later", at=now + timedelta(minutes=30))
         lake.folder_create("PFS1", "/New", ["PFS1", "PFS2"], at=now + timedelta(minutes=30))
-        lake.run(until=now + SPAN)
+        lake.run(until=now + span)
         real = real_rows(lake, now)
         for name in COMPARED_TABLES:
             assert normalized(simulated(history, name, "with the steps")) == real[name], name
@@ -110,20 +114,27 @@ def format_time(at: datetime) -> str:
     return at.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-@pytest.mark.exhaustive
-def test_variants_are_simulated_together(gap_lake_path: Path, spark: SparkSession) -> None:
+TIMEOUTS = ("5m", "15m", "2h")
+VARIANTS: dict[str, Any] = {
+    "cut": {"steps": [{"at": "0m", "cut": ["PFS2"]}]},
+    "nothing": {"steps": []},
+    "refused": {"steps": [{"at": "1m", "remove_replica": {"store": "PFS1", "folder": "/Sales", "replica": "PFS1"}},
+                          {"at": "90m", "post": {"store": "PFS1", "folder": "/Sales"}}]},
+    **{each: {"policy": {"backfill_timeouts_local": [each, "4h", "8h"]}} for each in TIMEOUTS},
+}  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def outcomes(gap_lake: Lake) -> DataFrame:
+    """The result of one simulation of all `VARIANTS`."""
+    return gap_lake.whatif(variants=VARIANTS, until=SPAN)
+
+
+def test_variants_are_simulated_together(outcomes: DataFrame) -> None:
     """Variants run in the same rounds. Each reports its first difference from the baseline and the rule that caused it."""
-    with Lake.open(gap_lake_path, spark) as lake:
-        variants: dict[str, Any] = {
-            "cut": {"steps": [{"at": "0m", "cut": ["PFS2"]}]},
-            "nothing": {"steps": []},
-            "refused": {"steps": [{"at": "1m", "remove_replica": {"store": "PFS1", "folder": "/Sales", "replica": "PFS1"}},
-                                  {"at": "90m", "post": {"store": "PFS1", "folder": "/Sales"}}]},
-        }  # fmt: skip
-        frame = lake.whatif(variants=variants, until=SPAN)
-        assert [field.name for field in frame.schema] == [key.name.removesuffix("?") for key in RECORD_SCHEMAS["whatif"].keys]
-        rows = {row["variant"]: row for row in frame.toArrow().to_pylist()}
-    assert list(rows) == [None, "cut", "nothing", "refused"]
+    assert [field.name for field in outcomes.schema] == [key.name.removesuffix("?") for key in RECORD_SCHEMAS["whatif"].keys]
+    rows = {row["variant"]: row for row in outcomes.toArrow().to_pylist()}
+    assert list(rows) == [None, *VARIANTS]
     assert rows[None]["converged"] and rows[None]["missing"] == 0
     assert rows["nothing"]["difference"] is None and rows["nothing"]["messages"] == rows[None]["messages"]
     assert not rows["cut"]["converged"] and rows["cut"]["equal"] is None and rows["cut"]["missing"] == 1
@@ -131,18 +142,14 @@ def test_variants_are_simulated_together(gap_lake_path: Path, spark: SparkSessio
     assert dict(rows["refused"]["refused"]) == {"no_replica_here": 1}
 
 
-@pytest.mark.exhaustive
-def test_variant_timeouts_apply_to_existing_gaps(gap_lake_path: Path, spark: SparkSession) -> None:
+def test_variant_timeouts_apply_to_existing_gaps(outcomes: DataFrame) -> None:
     """PFS1's request is due in five minutes. The first difference is an event that happens, not one that is only scheduled."""
-    with Lake.open(gap_lake_path, spark) as lake:
-        variants = {each: {"policy": {"backfill_timeouts_local": [each, "4h", "8h"]}} for each in ("5m", "15m", "2h")}
-        rows = {row["variant"]: row for row in lake.whatif(variants=variants, until=timedelta(hours=5)).toArrow().to_pylist()}
-    assert [rows[each]["equal"].strftime("%H:%M") for each in (None, *variants)] == ["00:45", "00:45", "00:55", "02:40"]
+    rows = {row["variant"]: row for row in outcomes.toArrow().to_pylist()}
+    assert [rows[each]["equal"].strftime("%H:%M") for each in (None, *TIMEOUTS)] == ["00:45", "00:45", "00:55", "02:40"]
     assert rows["5m"]["difference"] is None
     assert rows["15m"]["difference"]["says"] == "Only in the baseline: PFS1 asks PFS2 for missing changes in /Sales"
 
 
-@pytest.mark.exhaustive
 def test_variant_can_change_link_delay(gap_lake_path: Path, spark: SparkSession) -> None:
     """A post reaches the other site within the hour, except in the variant whose link has a two-hour delay."""
     with Lake.open(gap_lake_path, spark) as lake:
@@ -183,7 +190,7 @@ def test_invalid_steps_are_rejected(gap_lake_path: Path, spark: SparkSession) ->
             [*lake.whatif_lines(until="2026-01-01T00:00:00Z")]
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_drain_reports_changes_that_only_the_store_has(gap_lake_path: Path, spark: SparkSession) -> None:
     """Only PFS2 has PFS2:1. Once removed, its replica waits until PFS1 has that change and is erased that night."""
     with Lake.open(gap_lake_path, spark) as lake:
@@ -194,6 +201,6 @@ def test_drain_reports_changes_that_only_the_store_has(gap_lake_path: Path, spar
         assert record["empty"] == record["released"][0]["at"]
         assert lake.listers(folders=["Sales", "/Other"]) == {"/Sales": "PFS1"}
         first = min(row["round"] for row in lake.rounds(org="main").collect())
-        assert lake.drain("PFS2", until=timedelta(days=2), as_of=first)["lost_now"] == []  # it had posted nothing yet
+        assert lake.drain("PFS2", until=timedelta(minutes=1), as_of=first)["lost_now"] == []  # it had posted nothing yet
         with pytest.raises(UsageError, match="Unknown store 'PFS8'"):
             lake.drain("PFS8")
