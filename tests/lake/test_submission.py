@@ -11,9 +11,9 @@ from pyspark.sql import functions as F
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.lake.submission import SubmitResult, columns
-from tests.support.hosts import TWO, Sites, declaration
 from tests.support.lakes import DAY, GOLDEN_LAKES
-from tests.support.selection import only
+
+pytestmark = pytest.mark.integration
 
 NOON = f"{DAY}12:00:00Z"
 ALL = "body string, name string, action string, item string, folder string, at string, edit_id string"
@@ -41,7 +41,8 @@ def visible(lake, store="PFS2"):
     return {(row["path"], row["name"]): lake.read(store, row["folder"], row["item"]) for row in items}
 
 
-@pytest.mark.parametrize("cache_rows", ["", pytest.param("2", marks=pytest.mark.exhaustive)])
+@pytest.mark.data_loss
+@pytest.mark.parametrize("cache_rows", ["", "2"])
 def test_posts_modifications_and_deletions_replicate(lake, rows, spark, monkeypatch, cache_rows):
     lake.folder_create("PFS1", "/New", ["PFS1", "PFS2"], at=NOON)
     posts = spark.range(0, 6, 1, 3).select(
@@ -62,7 +63,7 @@ def test_posts_modifications_and_deletions_replicate(lake, rows, spark, monkeypa
         assert lake.submit(revisions, "PFS1", "/Sales", at=NOON) == SubmitResult(4, 0)
     assert len(stored(lake, "content", "hash")) == 1 + 5 + 3
     lake.round(f"{DAY}12:05:00Z")
-    lake.run(until_quiet=True)
+    lake.round(f"{DAY}12:10:00Z")
 
     expected = {("/New" if n > 3 else "/Sales", f"n{n}"): f"Größe {n % 5}".encode() for n in range(6)}
     assert visible(lake) == expected | {("/Sales", "first"): b"later"}
@@ -70,6 +71,7 @@ def test_posts_modifications_and_deletions_replicate(lake, rows, spark, monkeypa
     assert [(row["item"], row["properties"][0]["value"]) for row in items] == [(f"PFS1:{n + 2}", str(n)) for n in range(4)]
 
 
+@pytest.mark.data_loss
 def test_nondeterministic_input_is_evaluated_once(lake, spark):
     evaluations = spark.sparkContext.accumulator(0)
 
@@ -165,6 +167,7 @@ def test_revisions_are_checked_against_visible_items_and_pending_edits(lake, row
         revise({"item": "PFS1:1"})
 
 
+@pytest.mark.data_loss
 def test_repeated_edit_ids_are_known_unless_the_edit_was_refused(lake, rows):
     lake.post("PFS1", "/Sales", b"single", edit_id="a", at=NOON)
     batch = rows(*({"body": str(n), "edit_id": name} for n, name in enumerate(["a", "b", "b", None])))
@@ -179,6 +182,7 @@ def test_repeated_edit_ids_are_known_unless_the_edit_was_refused(lake, rows):
     assert {"a~2", "b~2"} < {row["edit_id"] for row in stored(lake, "edits", "edit_id")}
 
 
+@pytest.mark.data_loss
 def test_repeated_batch_submits_nothing(lake, rows, spark, caplog):
     lake.folder_create("PFS1", "/New", ["PFS1"], at=NOON)
     batch = rows({"body": "a", "folder": "/New"}, {"action": "delete", "item": "PFS1:1"})
@@ -194,6 +198,8 @@ def test_repeated_batch_submits_nothing(lake, rows, spark, caplog):
     assert lake.submit(drawn.selectExpr("body", "uuid() as edit_id"), "PFS1", "/Sales", batch_id="load-").known == 3
 
 
+@pytest.mark.data_loss
+@pytest.mark.usefixtures("no_result_cache")
 @pytest.mark.parametrize("point", ["before content", "after content", "before edits", "after edits"])
 def test_interrupted_batch_is_submitted_whole_or_not_at_all(idle_lake_path, spark, rows, point):
     def interrupt(reached):
@@ -216,8 +222,8 @@ def test_default_time_follows_the_creation_of_the_folder(idle_lake_path, spark, 
     assert [row["at"] > created for row in stored(lake, "edits", "edit_id", "at") if row["edit_id"] == "x"] == [True]
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("cache_rows", only("", among=["", "2"]))
+@pytest.mark.data_loss
+@pytest.mark.parametrize("cache_rows", ["", "2"])
 def test_lake_of_an_older_release_gains_the_batch_columns(tmp_path, spark, rows, monkeypatch, cache_rows):
     shutil.unpack_archive(GOLDEN_LAKES[4], tmp_path / "lake")
     batch = rows(*({"body": str(n), "name": f"n{n}"} for n in range(3)))
@@ -229,22 +235,21 @@ def test_lake_of_an_older_release_gains_the_batch_columns(tmp_path, spark, rows,
         assert lake.items("PFS1").where("name like 'n_'").count() == 3
 
 
-@pytest.mark.exhaustive
-def test_rebuilt_host_knows_its_batches_and_edit_ids(spark, tmp_path, rows, caplog):
+@pytest.mark.data_loss
+def test_rebuilt_host_knows_its_batches_and_edit_ids(two_hosts, rows, caplog):
+    sites = two_hosts
     batch, keyed = rows({"body": "a", "name": "a"}, {"body": "unnamed"}), rows({"body": "k", "name": "k", "edit_id": "k"})
-    with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]})) as sites:
-        sites.settle()
-        with pytest.raises(RefusedError, match="belongs to host paris"):
-            sites["redmond"].submit(batch, "PFS2", "/Sales")
-        for host, store in (("redmond", "PFS1"), ("paris", "PFS2")):
-            assert sites[host].submit(batch, store, "/Sales", batch_id="b", at=sites.now) == SubmitResult(2, 0)
-        assert sites["redmond"].submit(keyed, "PFS1", "/Sales", at=sites.now) == SubmitResult(1, 0)
-        sites.settle()
-        sites.destroy("redmond")
-        rebuilt = sites.init("redmond", rejoin=True)
-        sites.settle()
-        assert rebuilt.submit(batch, "PFS1", "/Sales", batch_id="b") == SubmitResult(0, 2)
-        assert rebuilt.submit(keyed, "PFS1", "/Sales") == SubmitResult(0, 1)
-        assert "Batch 'b'" not in caplog.text
-        bodies = rebuilt.items("PFS1", "/Sales", bodies=True).collect()
-        assert sorted(row["body"] for row in bodies) == [b"a", b"a", b"k", b"unnamed", b"unnamed"]
+    with pytest.raises(RefusedError, match="belongs to host paris"):
+        sites["redmond"].submit(batch, "PFS2", "/Sales")
+    for host, store in (("redmond", "PFS1"), ("paris", "PFS2")):
+        assert sites[host].submit(batch, store, "/Sales", batch_id="b", at=sites.now) == SubmitResult(2, 0)
+    assert sites["redmond"].submit(keyed, "PFS1", "/Sales", at=sites.now) == SubmitResult(1, 0)
+    sites.settle()
+    sites.destroy("redmond")
+    rebuilt = sites.init("redmond", rejoin=True)
+    sites.settle()
+    assert rebuilt.submit(batch, "PFS1", "/Sales", batch_id="b") == SubmitResult(0, 2)
+    assert rebuilt.submit(keyed, "PFS1", "/Sales") == SubmitResult(0, 1)
+    assert "Batch 'b'" not in caplog.text
+    bodies = rebuilt.items("PFS1", "/Sales", bodies=True).collect()
+    assert sorted(row["body"] for row in bodies) == [b"a", b"a", b"k", b"old", b"unnamed", b"unnamed"]
