@@ -19,6 +19,7 @@ from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake, context
 from pfspark.lake.edits import validate_edit
+from pfspark.lake.importing import mail as imports
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.model.constants import MAX_FOLDER_DEPTH, PARENT
 from pfspark.query.folder_names import FolderNames
@@ -31,7 +32,6 @@ from pfspark.storage import delta_rs
 from tests.query.test_related_folders import whole_view, without_spark
 from tests.support import mail_generator
 from tests.support.lakes import DAY, LakeCopier
-from tests.support.selection import only
 
 MBOX = b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n"
 
@@ -173,21 +173,28 @@ def post_externally(lake: Lake, store: str, folder: str, edit_id: str) -> None:
     lake._context.tables.append("edits", rows_of("edits", [row]))
 
 
+@pytest.fixture(params=["driver", "executors"])
+def each_importer(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run a test with the import on the driver, and with the import on the executors."""
+    if request.param == "executors":
+        monkeypatch.setattr(imports, "_import_locally", imports._import_with_spark)
+
+
 def reject_persist(frame: object) -> object:
     raise PySparkException("[NOT_SUPPORTED_WITH_SERVERLESS] PERSIST TABLE is not supported on serverless compute.")
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("is_local", only(True, among=[True, False]), ids=["driver", "executors"])
+@pytest.mark.usefixtures("each_importer")
 def test_refused_import_can_be_repeated_at_a_replica(
-    copy_new_lake: LakeCopier, spark: SparkSession, run: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
+    copy_new_lake: LakeCopier, spark: SparkSession, run: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only messages that were not refused count as known. An import at a store without a replica writes nothing."""
-    monkeypatch.setattr(delta_rs, "IS_INSTALLED", is_local)
     (tmp_path / "b.mbox").write_bytes(MBOX)
     with Lake.open(path := copy_new_lake("lake"), spark) as lake:
         lake.folder_create("PFS1", "/F", at=f"{DAY}00:00:00Z")
-        lake.run(f"{DAY}00:10:00Z")
+        lake.run(f"{DAY}00:05:00Z")
         before = lake.table("edits").count(), lake.table("content").count()
         with pytest.raises(RefusedError, match=r"PFS2 has no replica of /F\. Use the nearest replica, at PFS1"):
             lake.modify("PFS2", "/F", "anything", b"else")
@@ -200,7 +207,7 @@ def test_refused_import_can_be_repeated_at_a_replica(
         body = b"Subject: one\n\nhello\n"
         edit_id = f"mail:{stable_name}:{hashlib.sha256(body).hexdigest()}:1"
         post_externally(lake, "PFS2", lake._context.resolve_folder("main", "PFS1", "/F"), edit_id)
-        refused = [record for record in lake.said(lake.round(f"{DAY}00:15:00Z")) if record["kind"] == "refused"]
+        refused = [record for record in lake.said(lake.round(f"{DAY}00:10:00Z")) if record["kind"] == "refused"]
         assert [(record["edit"], record["reason"], record["type"], record["folder"], record["item"]) for record in refused] == [
             (edit_id, "no_replica_here", "post", "/F", "one")
         ]
@@ -212,24 +219,22 @@ def test_refused_import_can_be_repeated_at_a_replica(
             "no_replica_here",
         )
         assert (logged["folder"], logged["name"], logged["number"]) == ("/F", "one", None)
-        at = f"{DAY}00:15:00Z"
+        at = f"{DAY}00:10:00Z"
         assert lake.import_mail(tmp_path / "b.mbox", "PFS1", "/F", at=at) == {"posted": 1, "known": 0, "unkept": 0}
         with monkeypatch.context() as serverless:  # serverless compute cannot persist DataFrames
             serverless.setattr(type(lake.table("edits")), "persist", reject_persist)
             assert lake.import_mail(tmp_path / "b.mbox", "PFS1", "/F", at=at) == {"posted": 0, "known": 1, "unkept": 0}
-        lake.run(f"{DAY}00:20:00Z")
+        lake.run(f"{DAY}00:15:00Z")
         assert lake.export_mail("PFS1", "/F", tmp_path / "out.mbox") == 1
         assert (tmp_path / "out.mbox").read_bytes() == MBOX
         assert lake.import_mail(tmp_path / "b.mbox", "PFS1", "/F") == {"posted": 0, "known": 1, "unkept": 0}
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("is_local", only(True, among=[True, False]), ids=["driver", "executors"])
-def test_duplicate_message_writes_its_body_again(
-    copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
-) -> None:
+@pytest.mark.usefixtures("each_importer")
+def test_duplicate_message_writes_its_body_again(copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path) -> None:
     """Maintenance may have removed the body of an earlier, deleted copy. Identical bodies in one import are stored once."""
-    monkeypatch.setattr(delta_rs, "IS_INSTALLED", is_local)
     box, sha256 = tmp_path / "b.mbox", hashlib.sha256(b"Subject: one\n\nhello\n").hexdigest()
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         for times, posted in ((1, 1), (2, 1), (4, 2)):
@@ -240,7 +245,8 @@ def test_duplicate_message_writes_its_body_again(
             lake._context.tables.delete("content", f"hash = '{sha256}'")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_driver_and_executor_imports_write_same_rows(
     copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -263,6 +269,7 @@ def test_driver_and_executor_imports_write_same_rows(
     assert len({edit["edit_id"] for edit in results[0][0]}) == 127
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path) -> None:
     (tmp_path / "b.mbox").write_bytes(MBOX)
@@ -288,21 +295,20 @@ def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark
         assert lake.items("PFS2", "/Sales").where("name = 'one'").count() == 1
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_folders_with_same_path_are_distinguished_by_id(
     copy_new_lake: LakeCopier, spark: SparkSession, run: Any, tmp_path: Path
 ) -> None:
     """A store refuses a duplicate path, but two stores can create the same path concurrently. Both are shown with IDs."""
     path = copy_new_lake("lake")
     with Lake.open(path, spark) as lake:
-        lake.round(f"{DAY}00:00:00Z")
-        lake.run(f"{DAY}00:10:00Z")
+        lake.run(f"{DAY}00:05:00Z")
         at = f"{DAY}00:10:00Z"
         with pytest.raises(RefusedError, match="Folder 'Sales' already exists in this location at PFS1"):
             lake.folder_create("PFS1", "/Sales", at=at)
         for store in ("PFS1", "PFS2"):
             lake.folder_create(store, "/New", ["PFS1", "PFS2"], at=at)
-        lake.run(f"{DAY}00:40:00Z")
+        lake.run(f"{DAY}00:15:00Z")
         ids = sorted(record["id"] for record in lake.lines("folders") if record["path"] == "/New" and record["store"] == "PFS1")
         assert len(ids) == 2
         for operation in (lambda: lake.folder_delete("PFS1", "/New"), lambda: lake.post("PFS1", "/New", b"x"),
@@ -311,18 +317,18 @@ def test_folders_with_same_path_are_distinguished_by_id(
                 RefusedError, match=rf"Path '/New' matches 2 folders at PFS1\. Specify one by ID: {' or '.join(ids)}"
             ):
                 operation()
-        lake.post("PFS1", ids[1], b"x", name="x", at=f"{DAY}00:40:00Z")
-        lake.run(f"{DAY}00:50:00Z")
+        lake.post("PFS1", ids[1], b"x", name="x", at=f"{DAY}00:20:00Z")
+        lake.run(f"{DAY}00:25:00Z")
         # each folder is in sync, although the two differ
         assert [(record["equal"], record["waiting"]) for record in lake.status_lines()] == [(True, 0)]
-        lake.post("PFS2", ids[0], b"12:30", name="12:30", at=f"{DAY}00:55:00Z")
+        lake.post("PFS2", ids[0], b"12:30", name="12:30", at=f"{DAY}00:30:00Z")
         [waiting] = lake.status_lines()
-        assert (waiting["waiting"], waiting["due"]) == (1, f"{DAY}00:55:00Z")
-        lake.run(f"{DAY}01:10:00Z")
+        assert (waiting["waiting"], waiting["due"]) == (1, f"{DAY}00:30:00Z")
+        lake.run(f"{DAY}00:35:00Z")
         # the name looks like a change number
         assert [record["item"] for record in lake.why_lines("12:30", folder=ids[0], store="PFS1")] == ["PFS2:1"]
-        lake.delete("PFS2", ids[0], "12:30", at=f"{DAY}01:10:00Z")
-        lake.run(f"{DAY}01:30:00Z")
+        lake.delete("PFS2", ids[0], "12:30", at=f"{DAY}00:40:00Z")
+        lake.run(f"{DAY}00:40:00Z")
         folders = [(record["folder"], record.get("id")) for record in lake.lines("state") if record["store"] == "PFS2"]
         assert sorted(folders, key=str) == sorted([("1-1", None), ("/Sales", None), ("/New", ids[0]), ("/New", ids[1])], key=str)
         items = (record for record in lake.lines("items") if record["store"] == "PFS2" and not record["deleted"])
@@ -331,12 +337,13 @@ def test_folders_with_same_path_are_distinguished_by_id(
     assert f"/New ({ids[0]})" in output and f"/New ({ids[1]})" in output
     ambiguous = f"Path '/New' matches 2 folders at PFS2: {' and '.join(ids)}. Rename all but one first"
     run("show", "--lake", str(path), "--store", "PFS2", code=1, stderr=ambiguous)  # a file cannot describe both folders
-    run("folder", "rename", ids[1], "Other", "--lake", str(path), "--store", "PFS2", "--now", f"{DAY}01:30:00Z")
-    run("run", "--lake", str(path), "--until", f"{DAY}02:00:00Z", stderr="rounds completed")
+    run("folder", "rename", ids[1], "Other", "--lake", str(path), "--store", "PFS2", "--now", f"{DAY}00:45:00Z")
+    run("run", "--lake", str(path), "--until", f"{DAY}00:50:00Z", stderr="rounds completed")
     declaration = run("show", "--lake", str(path), "--store", "PFS2")
     assert '"/New"' in declaration and '"/Other"' in declaration
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_pending_edits_follow_a_folder_after_it_gets_an_id(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     """After a round creates a folder, later pending edits still refer to it by the ID of the creating edit."""
@@ -355,7 +362,8 @@ def test_pending_edits_follow_a_folder_after_it_gets_an_id(copy_new_lake: LakeCo
         assert not lake.table("receipts").where("outcome = 'refused'").count()
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_replica_move_validates_source_and_completes(copy_new_lake: LakeCopier, spark: SparkSession, run: Any) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.store("PFS3", "Redmond")
@@ -378,6 +386,7 @@ def test_replica_move_validates_source_and_completes(copy_new_lake: LakeCopier, 
 # --- time ---
 
 
+@pytest.mark.integration
 def test_far_future_time_requires_ahead(new_lake_path: Path, spark: SparkSession, capsys: pytest.CaptureFixture[str]) -> None:
     future = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%dT%H:%M}"
     args = ("post", "--store", "PFS1", "--folder", "/Sales", "--text", "x", "--lake", str(new_lake_path))
@@ -391,6 +400,7 @@ def test_far_future_time_requires_ahead(new_lake_path: Path, spark: SparkSession
         assert lake.table("edits").count() == 2
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_dependent_edits_stay_ordered_when_clock_is_set_back(
     copy_new_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
@@ -419,10 +429,13 @@ def test_dependent_edits_stay_ordered_when_clock_is_set_back(
         assert set(outputs["receipts"]["reason"].to_pylist()) == {None}
 
 
-@pytest.mark.exhaustive
-def test_far_future_edit_stays_pending_without_blocking(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
+@pytest.mark.integration
+def test_far_future_edit_stays_pending_without_blocking(spark: SparkSession, tmp_path: Path) -> None:
     """The edit does not advance the organization's clock. An external edit with an out-of-range time is refused."""
-    with Lake.open(copy_new_lake("lake"), spark, ahead=True) as lake:
+    with Lake.create(tmp_path / "lake", spark, ahead=True) as lake:
+        lake.organization(profile="modern", start=f"{DAY}00:00:00Z")
+        lake.store("PFS1", "Redmond")  # without a peer, the lake is idle right after each edit
+        lake.folder_create("PFS1", "/Sales", ["PFS1"], at=f"{DAY}00:00:00Z")
         lake.post("PFS1", "/Sales", b"later", at="8999-12-30")
         late = datetime(9999, 12, 31, 23, 59, tzinfo=UTC)
         row = {"org": "main", "edit_id": "last", "store": "PFS1", "at": late, "place": 1, "action": "post", "folder": "@nothing"}
@@ -438,7 +451,7 @@ def test_far_future_edit_stays_pending_without_blocking(copy_new_lake: LakeCopie
         assert lake.status()["edits"] == 0
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: LakeCopier, spark: SparkSession, run: Any) -> None:
     path, now = copy_new_lake("lake"), datetime.now(UTC)
     with Lake.open(path, spark, ahead=True) as lake:
@@ -457,7 +470,7 @@ def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: La
     assert "clock is 1d" in run("status", "--lake", str(path))
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_run_until_now_runs_only_due_work(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.run("now")
@@ -468,6 +481,7 @@ def test_run_until_now_runs_only_due_work(copy_new_lake: LakeCopier, spark: Spar
         assert lake.run("now") == 0
 
 
+@pytest.mark.integration
 def test_status_shows_organization_without_rounds(new_lake_path: Path, spark: SparkSession, run: Any) -> None:
     with Lake.open(new_lake_path, spark) as lake:
         status = lake.status()
@@ -501,6 +515,7 @@ def test_consecutive_edits_load_hierarchy_once(
         assert read.count("folder_properties") == 1
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_last_edit_wins_when_clock_is_set_back(
     idle_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
