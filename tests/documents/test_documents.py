@@ -24,7 +24,7 @@ TREE = {
 }  # fmt: skip
 AT = f"{DAY}00:01:00Z"
 
-pytestmark = pytest.mark.filterwarnings("ignore::pfspark.errors.NameWarning")
+pytestmark = [pytest.mark.integration, pytest.mark.filterwarnings("ignore::pfspark.errors.NameWarning")]
 
 
 def imported(lake, directory, store="PFS1", folder="/Sales", at=AT, **options):
@@ -50,7 +50,7 @@ def sites(spark, tmp_path):
         yield created
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_tree_passes_through_two_hosts_unchanged(sites, tmp_path):
     files = {name: body for name, body in TREE.items() if not name.startswith("\udce9")}
     source = write_files(tmp_path / "source", files)
@@ -62,7 +62,7 @@ def test_tree_passes_through_two_hosts_unchanged(sites, tmp_path):
     assert imported(sites["paris"], tmp_path / "out", "PFS2", at=sites.now, delete=True) == {"known": 12}
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_delete_removes_only_the_items_of_files_that_are_gone(sales, tmp_path, run):
     files = {"changed": b"1", "gone/deep/a": b"a", "link": b"l", "large": b"s", "linked/a": b"a", "same": b"s"}
     source = write_files(tmp_path / "source", files)

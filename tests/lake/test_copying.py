@@ -33,16 +33,19 @@ def resolve(keep: str, *versions: dict[str, Any]) -> list[tuple[Any, ...]]:
     return [(row["action"], row["item"], row["hash"]) for row in rows]
 
 
+@pytest.mark.data_loss
 def test_resolution_keeps_the_chosen_version() -> None:
     assert resolve("PFS1:3", WINNER, LOSER) == [("modify", "PFS1:2", "loser")]
     assert resolve("PFS2:4", WINNER, LOSER) == [("modify", "PFS1:2", "winner")]
     assert resolve("PFS3:1", WINNER, DELETION) == [("delete", "PFS1:2", None)]
 
 
+@pytest.mark.data_loss
 def test_keep_all_posts_losers_and_skips_deletions() -> None:
     assert resolve("all", WINNER, LOSER, DELETION) == [("modify", "PFS1:2", "winner"), ("post", None, "loser")]
 
 
+@pytest.mark.data_loss
 def test_resolution_id_is_deterministic() -> None:
     """The ID ignores the order of the versions, but depends on the choice, the versions and the store."""
 
@@ -62,6 +65,7 @@ def test_resolution_requires_a_conflict_and_a_known_version() -> None:
         resolve("PFS9:1", WINNER, LOSER)
 
 
+@pytest.mark.data_loss
 def test_recovery_creates_a_folder_and_posts_its_items() -> None:
     folder, first, second = copying.recovery_edits(
         [WINNER, LOSER], org="main", store="PFS2", name="Sales recovered", parent="", at=NOW
@@ -138,6 +142,7 @@ def test_resolve_conflict_then_recover_deleted_folder(spark: SparkSession, tmp_p
         assert next((tmp_path / "out").iterdir()).read_bytes() == b"mine"
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 @pytest.mark.parametrize("method, copies", [(0, {b"near", b"there"}), (1, {b"there"})])
 def test_recovery_includes_items_from_every_store(spark: SparkSession, tmp_path: Path, method: int, copies: set[bytes]) -> None:

@@ -47,6 +47,7 @@ def lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Lake:
     return lake
 
 
+@pytest.mark.integration
 def test_state_records_and_dataframe_show_applied_changes(lake: Lake) -> None:
     records = {(record["store"], record["folder"]): record for record in lake.lines("state")}
     assert set(records) == {("PFS1", "1-1"), ("PFS1", "/Sales"), ("PFS1", "/Sales/West"), ("PFS2", "1-1"), ("PFS2", "/Sales")}
@@ -58,12 +59,14 @@ def test_state_records_and_dataframe_show_applied_changes(lake: Lake) -> None:
     assert converted == records
 
 
+@pytest.mark.integration
 def test_items_are_queried_by_path(lake: Lake) -> None:
     seen = {(row["store"], row["name"], row["deleted"]) for row in lake.items(folder="/Sales").collect()}
     assert seen == {(store, *item) for store in ("PFS1", "PFS2") for item in (("note", True), ("one", False), ("two", False))}
     assert {row["path"] for row in lake.items("PFS2").collect()} == {"/Sales"}
 
 
+@pytest.mark.integration
 def test_status_reports_convergence(lake: Lake) -> None:
     status = lake.status()
     assert (status["converged"], status["missing"], status["edits"], status["in_flight"]) == (True, 0, 0, 0)
@@ -71,6 +74,7 @@ def test_status_reports_convergence(lake: Lake) -> None:
     assert lake.gaps().count() == 0
 
 
+@pytest.mark.data_loss
 @pytest.mark.rule("R23")
 def test_mail_round_trips_through_import_and_export(lake: Lake, tmp_path: Path) -> None:
     assert lake.export_mail("PFS2", "/Sales", tmp_path / "out.mbox") == 3
@@ -79,6 +83,7 @@ def test_mail_round_trips_through_import_and_export(lake: Lake, tmp_path: Path) 
     assert len(list((tmp_path / "eml").iterdir())) == 3
 
 
+@pytest.mark.integration
 def test_mail_headers_become_item_properties(lake: Lake) -> None:
     properties = {
         row["name"]: {each["name"]: each["value"] for each in row["properties"]} for row in lake.items("PFS2").collect()
@@ -89,6 +94,8 @@ def test_mail_headers_become_item_properties(lake: Lake) -> None:
     }  # fmt: skip
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_a_second_import_adds_nothing(lake: Lake) -> None:
     before = lake.table("edits").count(), lake.table("content").count()
     mbox = Path(lake.where).parent / "in.mbox"
@@ -96,6 +103,7 @@ def test_a_second_import_adds_nothing(lake: Lake) -> None:
     assert (lake.table("edits").count(), lake.table("content").count()) == before
 
 
+@pytest.mark.integration
 def test_queries_as_of_earlier_round(lake: Lake) -> None:
     rounds = [record["round"] for record in lake.lines("rounds") if record["what"] == "played"]
     early = [record for record in lake.lines("state", as_of=rounds[0]) if record["folder"] == "/Sales"]
@@ -130,6 +138,7 @@ def test_as_of_time_uses_each_organizations_clock(spark: SparkSession, tmp_path:
         assert {record["org"] for record in lake.lines("state", f"{DAY}01:30:00Z", folder="/F")} == {"first"}
 
 
+@pytest.mark.integration
 def test_message_and_folder_records(lake: Lake) -> None:
     sent = list(lake.lines("messages"))
     assert lake.messages().count() == len(sent)
@@ -138,6 +147,7 @@ def test_message_and_folder_records(lake: Lake) -> None:
     assert seen["PFS2", "/Sales/West"] == {"PFS1": "active"}
 
 
+@pytest.mark.integration
 def test_idle_round_commits_nothing(lake: Lake) -> None:
     """This also holds for a time before the last round, because no work is due on the organization's clock."""
     before = lake.rounds().count()
@@ -145,6 +155,7 @@ def test_idle_round_commits_nothing(lake: Lake) -> None:
     assert lake.rounds().count() == before
 
 
+@pytest.mark.integration
 def test_errors_suggest_closest_name_and_write_nothing(lake: Lake) -> None:
     mistakes = {
         "Unknown store 'PFS' in organization 'main'. Did you mean 'PFS": lambda: lake.post("PFS", "/Sales", b""),
@@ -179,6 +190,7 @@ def test_errors_suggest_closest_name_and_write_nothing(lake: Lake) -> None:
     assert (lake.table("edits").count(), lake.table("content").count()) == before
 
 
+@pytest.mark.integration
 def test_latest_directory_update_wins(lake: Lake) -> None:
     lake.store("PFS2", preferred=True)
     lake.suspend()
@@ -190,6 +202,7 @@ def test_latest_directory_update_wins(lake: Lake) -> None:
     assert lake._context.organization_entry(None)["start"].isoformat() == f"{DAY}00:00:00+00:00"
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 @pytest.mark.rule("R142")
 def test_replica_move_removes_source_after_target_catches_up(lake: Lake) -> None:
@@ -212,6 +225,7 @@ def test_replica_move_removes_source_after_target_catches_up(lake: Lake) -> None
     lake.close()
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_round_that_violates_invariant_is_not_committed(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Duplicate change numbers stop the round before its ledger row. A correct round then ingests the same edits."""

@@ -119,6 +119,7 @@ def test_apply_creates_organization(lake: Lake, file: Path) -> None:
     assert lake.stores_by_name() == [("main", "PFS1"), ("main", "PFS2"), ("main", "PFS3")]
 
 
+@pytest.mark.integration
 def test_exported_declaration_round_trips(lake: Lake, file: Path, tmp_path: Path) -> None:
     lake.apply(file)
     declaration = lake.declared()
@@ -139,6 +140,8 @@ def test_exported_declaration_round_trips(lake: Lake, file: Path, tmp_path: Path
     assert {**lake.declared(org="other"), "name": "main"} == declaration
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_undeclared_objects_are_kept(lake: Lake, file: Path) -> None:
     lake.apply(file)
     stays = lake.plan({"stores": {"PFS1": {}}})
@@ -152,6 +155,7 @@ def test_undeclared_objects_are_kept(lake: Lake, file: Path) -> None:
     assert {change.says for change in stays.changes if change.what == "stays"} == {"not in the file; use --prune to remove it"}
 
 
+@pytest.mark.integration
 def test_apply_updates_individual_settings(lake: Lake, file: Path) -> None:
     lake.apply(file)
     declaration = {
@@ -182,6 +186,7 @@ def test_apply_updates_individual_settings(lake: Lake, file: Path) -> None:
     assert lake.declared()["folders"]["/Sales"]["schedule"] == "every 2 hours"
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("spark")
 def test_prune_removes_undeclared_objects(lake: Lake, file: Path) -> None:
     lake.apply(file)
@@ -219,6 +224,8 @@ def test_prune_removes_undeclared_objects(lake: Lake, file: Path) -> None:
     )  # declaring a store reactivates it
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 @pytest.mark.usefixtures("spark")
 def test_replacing_a_replica_takes_two_edits(lake: Lake, file: Path) -> None:
     """The list is never empty, and the old replica stays until others have its changes (R142)."""
@@ -254,6 +261,7 @@ def test_invalid_declaration_is_rejected(lake: Lake, declaration: dict[str, Any]
     assert lake.organizations == []
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("spark")
 def test_refused_edit_rejects_whole_declaration(lake: Lake, file: Path) -> None:
     lake.apply(file)
@@ -292,6 +300,7 @@ def test_profile_and_options_change_together(lake: Lake) -> None:
     assert lake.declared()["profile"] == "exchange_2007" and lake.declared()["policy"] == {}
 
 
+@pytest.mark.integration
 def test_invalid_stored_policy_is_replaced(lake: Lake, file: Path) -> None:
     lake.apply(file)
     entry = {**lake._context.directory("organizations")[("main",)], "options": '{"bogus": 1}'}
@@ -498,6 +507,7 @@ def test_organization_matches_file_after_rounds(running_lake: Lake, tmp_path: Pa
         list(running_lake.folder_lines("/Sale"))
 
 
+@pytest.mark.integration
 def test_object_merge_stamps_are_not_shown_as_properties(spark: SparkSession, tmp_path: Path) -> None:
     """An organization that merges whole objects, as Exchange does, is exported and planned as it was declared."""
     with Lake.create(tmp_path / "lake", spark) as lake:
@@ -509,6 +519,8 @@ def test_object_merge_stamps_are_not_shown_as_properties(spark: SparkSession, tm
         assert lake.plan(tomlkit.parse(tomlkit.dumps(lake.declared())), prune=True).is_empty
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_prune_keeps_store_with_replicas(running_lake: Lake) -> None:
     """The store may have the only copy, so it is removed from the replica lists first."""
     declaration = {"stores": {"PFS1": {"site": "Redmond"}, "PFS2": {"site": "Redmond"}}, "folders": {"/Sales": {}, "/Kept": {}}}
@@ -520,6 +532,7 @@ def test_prune_keeps_store_with_replicas(running_lake: Lake) -> None:
     assert records["folder", "/Sales"].after == {"replicas": ["PFS1", "PFS2"]}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "store, warning", [("PFS3", "it has 2 replicas and 0 edits waiting; run `pfspark drain PFS3` to see"), ("PFS9", "")]
 )
@@ -530,6 +543,7 @@ def test_retiring_store_in_file_reports_its_replicas(running_lake: Lake, store: 
     assert (change.says or "").startswith(warning) and bool(change.says) == bool(warning)
 
 
+@pytest.mark.integration
 def test_retired_store_gets_no_new_replicas(running_lake: Lake) -> None:
     """Its existing replicas may still be declared, because an exported declaration lists them."""
     declaration = {"stores": {"PFS3": {"site": "Paris", "retired": True}}}
@@ -544,6 +558,7 @@ def test_retired_store_gets_no_new_replicas(running_lake: Lake) -> None:
     assert not running_lake.plan(declaration | {"folders": {"/Sales": {"replicas": ["PFS1", "PFS3"]}}}).rows["edits"]
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_remote_changes_are_neither_pruned_nor_recreated(running_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """The editing store PFS1 lacks the changes, both while they are pending at PFS3 and while they are in flight."""
@@ -575,6 +590,8 @@ def test_remote_changes_are_neither_pruned_nor_recreated(running_lake: Lake, tmp
         assert [change.what for change in back.changes if change.name == "/Sales"] == ["add"]
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_concurrent_apply_is_refused(running_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """Otherwise each folder would exist twice and its path would be ambiguous. A plan without folder edits still succeeds."""
     with Lake.open(shutil.copytree(running_lake.where, tmp_path / "lake"), spark) as lake:
@@ -606,6 +623,8 @@ def incoming_lake(running_lake: Lake, tmp_path: Path, spark: SparkSession) -> It
         yield lake
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_prune_keeps_store_with_incoming_folder(incoming_lake: Lake) -> None:
     """The exception is a plan at PFS1, which removes the list entry. PFS2 does not see that entry yet."""
     assert incoming_lake.needed("PFS9") == (
@@ -641,6 +660,7 @@ def test_drain_reports_what_blocks_a_shutdown(
     assert (ninth["replicas"], ninth["coming"], ninth["empty"]) == (0, ["/Ninth"], None)
 
 
+@pytest.mark.integration
 def test_editing_store_must_have_hierarchy(running_lake: Lake) -> None:
     with pytest.raises(RefusedError, match=r"PFS9 has no hierarchy until the next round\. Use PFS1"):
         running_lake.plan({"folders": {"/Sales": {}}}, store="PFS9")
@@ -648,6 +668,8 @@ def test_editing_store_must_have_hierarchy(running_lake: Lake) -> None:
     assert (first_named.store, [row["store"] for row in first_named.rows["edits"]]) == ("PFS2", ["PFS2"])
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_new_store_does_not_recreate_existing_folders(running_lake: Lake) -> None:
     """The hierarchy exists, but the file declares only the new store."""
     declaration = {"stores": {"NEW": {"site": "Redmond"}}, "folders": {"/Sales": {"replicas": ["NEW"]}}}
@@ -690,6 +712,7 @@ def pfspark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     return run
 
 
+@pytest.mark.integration
 def test_init_apply_and_show(pfspark: Run) -> None:
     code, out, stderr = pfspark("init", "--from", "org.toml")
     assert (code, out.count("\n+"), "main: 12 to add; folder edits at PFS1. done" in stderr) == (0, 12, True)
@@ -717,6 +740,7 @@ def test_init_apply_and_show(pfspark: Run) -> None:
     assert (code, "Cannot combine --from with --profile" in stderr) == (2, True)
 
 
+@pytest.mark.data_loss
 def test_apply_reads_file_only_once(lake: Lake, tmp_path: Path) -> None:
     """The file may be a pipe, so the content that was planned must be the content that is applied."""
     lake.apply(tomlkit.parse(FILE))
@@ -730,6 +754,7 @@ def test_apply_reads_file_only_once(lake: Lake, tmp_path: Path) -> None:
         lake.plan({}, prune=True)
 
 
+@pytest.mark.integration
 def test_invalid_store_and_link_values_are_not_written(lake: Lake) -> None:
     lake.apply(tomlkit.parse(FILE))
     before = lake.declared()
@@ -744,6 +769,8 @@ def test_invalid_store_and_link_values_are_not_written(lake: Lake) -> None:
     assert lake.declared() != before
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """The second of two concurrent updates of an entry is refused, because it is based on the earlier row."""
     lake.apply(tomlkit.parse(FILE))
@@ -773,6 +800,7 @@ def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch:
     assert all(settings["preferred"] for settings in lake.declared()["stores"].values())
 
 
+@pytest.mark.integration
 def test_show_escapes_invisible_characters(lake: Lake, capsys: pytest.CaptureFixture[str]) -> None:
     """Zero-width, bidirectional and line-breaking characters must survive, or the output would describe another organization."""
     lake.apply(tomlkit.parse(FILE) | {"folders": {"/So\u00adft": {"description": "two\u2028lines \u200f\x85"}}})
@@ -800,6 +828,7 @@ def test_invalid_file_creates_no_lake(pfspark: Run, tmp_path: Path, text: str, c
     assert (exit_code, message in stderr, (tmp_path / "lake").exists()) == (code, True, False), stderr
 
 
+@pytest.mark.integration
 def test_folder_named_like_hierarchy_id_needs_slash(lake: Lake) -> None:
     """Without the slash, `1-1` is the hierarchy in every query, and the hierarchy accepts no posts."""
     lake.apply({"name": "main", "stores": {"PFS1": {"site": "Redmond"}}, "folders": {"/1-1": {}, "/Sales": {}}})
@@ -809,6 +838,7 @@ def test_folder_named_like_hierarchy_id_needs_slash(lake: Lake) -> None:
     lake.post("PFS1", "Sales", b"text")
 
 
+@pytest.mark.integration
 def test_values_that_a_file_cannot_express_are_rejected(pfspark: Run, lake: Lake) -> None:
     """This guarantees that the output of `show` can be applied."""
     for args, message in (
@@ -838,6 +868,7 @@ def test_undecodable_organization_name_creates_no_lake(pfspark: Run, tmp_path: P
     assert (code, "Use valid UTF-8 text" in stderr, (tmp_path / "lake").exists()) == (2, True, False), stderr
 
 
+@pytest.mark.integration
 def test_empty_names_are_rejected(pfspark: Run, tmp_path: Path) -> None:
     """An empty organization, profile or replica name, as from an unset shell variable, does not select the default."""
     for args in (["init"], ["init", "--from", "org.toml"]):
@@ -860,6 +891,7 @@ def test_empty_names_are_rejected(pfspark: Run, tmp_path: Path) -> None:
     assert (code, "other: 11 to add" in stderr) == (0, True)
 
 
+@pytest.mark.integration
 def test_option_link_and_suspend_commands(pfspark: Run, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     pfspark("init", "--from", "org.toml")
     code, out, _ = pfspark("org", "set", "interval=5m", "relay_status=true")

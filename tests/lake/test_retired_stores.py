@@ -82,12 +82,14 @@ def test_metrics_exclude_retired_store(lake: Lake) -> None:
     assert old == 2  # one for each active store, about the other
 
 
+@pytest.mark.data_loss
 def test_subfolder_of_deleted_folder_is_recovered(lake: Lake) -> None:
     lake.folder_recover("PFS2", "/New/Old", at=f"{DAY}06:55:00Z")
     lake.run(f"{DAY}07:00:00Z")
     assert [(row["path"], row["name"]) for row in lake.items("PFS2").collect()] == [("/Old recovered", "kept")]
 
 
+@pytest.mark.data_loss
 def test_replica_move_does_not_wait_for_retired_store(lake: Lake) -> None:
     """The move completes although PFS1's stale hierarchy still lists PFS2, which has erased its replica."""
     lake.post("PFS2", "/Sales", b"sold", name="sold", at=f"{DAY}07:30:00Z")
@@ -117,6 +119,7 @@ def test_query_before_organization_existed_raises(lake: Lake) -> None:
             query()
 
 
+@pytest.mark.data_loss
 def test_retiring_store_with_replicas_warns(lake: Lake, capsys: pytest.CaptureFixture[str]) -> None:
     assert lake.needed("PFS1", org="main") is None
     assert cli.run(("store", "set", "PFS3", "--retired", "--org", "main", "--lake", lake.where)) == 0

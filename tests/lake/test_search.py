@@ -20,6 +20,8 @@ from pfspark.spark.conversion import rows_of
 from tests.support.hosts import TWO, Sites, declaration
 from tests.support.lakes import DAY
 
+pytestmark = pytest.mark.integration
+
 OFFER = """\
 From: Jean Dupont <Jean@example.com>
 To: team@example.com

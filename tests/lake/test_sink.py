@@ -10,6 +10,8 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from tests.support.processes import ROOT, python
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def lake(idle_lake_path, spark):
@@ -22,6 +24,7 @@ def streamed(lake):
     return sorted((row["batch_id"], row["name"]) for row in edits if row["batch_id"])
 
 
+@pytest.mark.data_loss
 def test_restart_after_a_failure_before_the_checkpoint_adds_nothing(lake, spark, tmp_path):
     """The bodies differ in each evaluation, so only the query ID shows that the micro-batch is a replay."""
     (source := tmp_path / "source").mkdir()
@@ -49,6 +52,7 @@ def test_restart_after_a_failure_before_the_checkpoint_adds_nothing(lake, spark,
     assert streamed(lake) == expected
 
 
+@pytest.mark.data_loss
 def test_pickled_sink_compares_the_rows_of_a_repeated_micro_batch(lake, spark, caplog):
     sink = pickle.loads(pickle.dumps(lake.sink("PFS1", "/Sales", app_id="orders")))
     batch = spark.sql("SELECT 'a' AS name, '' AS body, map('k', 'v') AS properties")
@@ -104,7 +108,7 @@ run(sink, "second")
 """
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_killed_stream_adds_nothing_on_restart_through_connect(service, tmp_path):
     done = python(THROUGH_CONNECT, str(tmp_path), cwd=ROOT, SPARK_REMOTE=service)
     assert done.returncode == 0, done.stderr

@@ -164,6 +164,7 @@ def test_overlong_from_line_is_not_a_separator(file):
     assert [(entry.envelope, entry.raw) for entry in split_mbox(file)] == [(b"\n", line + b"\n")]
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize("longer", [0, 1])
 def test_overlong_from_line_round_trips(tmp_path, longer):
     """The line is body text and stays unquoted."""
@@ -223,12 +224,14 @@ def test_directory_sources_are_ordered(tmp_path):
     assert [os.fsencode(source.path) for source in find([tmp_path / "folder"])] == sorted(paths)
 
 
+@pytest.mark.data_loss
 def test_repeated_path_is_deduplicated(tmp_path, monkeypatch):
     (tmp_path / "a.eml").write_bytes(HEADERS)
     monkeypatch.chdir(tmp_path)
     assert find(["a.eml", tmp_path / "a.eml", "./a.eml"]) == [Source(str(tmp_path / "a.eml"), Kind.EML, len(HEADERS))]
 
 
+@pytest.mark.data_loss
 def test_file_listed_with_its_directory_is_deduplicated(tmp_path):
     """This is the case of `mails mails/*.eml`, in either order."""
     mail_generator.write_folder(folder := tmp_path / "mails", [HEADERS] * 3)
@@ -346,6 +349,8 @@ def mbox_rows(read_frame, mbox_path) -> list:
     return read_frame(find([mbox_path])).orderBy("position").collect()
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_each_mbox_message_is_a_row_with_its_bytes(mbox_rows, mbox_path, samples):
     raws = [mail_generator.in_mbox(sample.raw) for sample in samples]
     assert [(row.raw, row.size) for row in mbox_rows] == [(raw, len(raw)) for raw in raws]
@@ -354,12 +359,15 @@ def test_each_mbox_message_is_a_row_with_its_bytes(mbox_rows, mbox_path, samples
     assert {row.source for row in mbox_rows} == {str(mbox_path)}
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_mbox_round_trips(mbox_rows, mbox_path, tmp_path):
     written = write_mbox((("any", row.envelope, row.raw) for row in mbox_rows), tmp_path / "out.mbox")
     assert written == 3000
     assert (tmp_path / "out.mbox").read_bytes() == mbox_path.read_bytes()
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 @pytest.mark.parametrize("layout", ["folder", "Maildir"])
 def test_single_message_files_round_trip(read_frame, tmp_path, samples, layout):
@@ -407,6 +415,8 @@ def test_range_and_batch_sizes_do_not_affect_rows(read_frame, batches, spark, tm
     assert reported == sorted(reported) and reported[-1] == (total, total) and {of for _, of in reported} == {total}
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_reimport_keeps_edit_ids_and_duplicates_get_distinct_ids(batches, tmp_path):
     once, twice, new = HEADERS, b"Subject: twice\n\nx\n", b"Subject: new\n\nx\n"
     mail_generator.write_mbox(tmp_path / "box", [once, twice, twice], seed=1)
@@ -432,6 +442,7 @@ def test_reimport_keeps_edit_ids_and_duplicates_get_distinct_ids(batches, tmp_pa
     assert set(ids(tmp_path / "Maildir")) == set(first)
 
 
+@pytest.mark.integration
 def test_unreadable_files_yield_unreadable_rows(read_frame, tmp_path):
     folder = tmp_path / "in"
     mail_generator.write_folder(folder, [HEADERS])
@@ -451,6 +462,7 @@ def test_unreadable_files_yield_unreadable_rows(read_frame, tmp_path):
     }
 
 
+@pytest.mark.integration
 def test_no_sources_yield_no_rows(spark, tmp_path):
     (tmp_path / "empty").touch()
     assert read(spark, []).columns == read(spark, find([tmp_path / "empty"])).columns
@@ -474,6 +486,8 @@ def test_local_and_executor_reads_match(executor_rows, mbox_path, monkeypatch, m
     assert local_rows.to_pylist() == executor_rows.to_pylist()
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_killed_worker_raises_mail_error(mbox_path, monkeypatch):
     monkeypatch.setattr(processes, "MAX_INLINE_GROUPS", 0)
     started: list[subprocess.Popen[bytes]] = []
@@ -495,6 +509,8 @@ def test_killed_worker_raises_mail_error(mbox_path, monkeypatch):
 # --- writing ---
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 @given(names=st.lists(st.text(st.characters(exclude_categories=()), max_size=300), max_size=8))
 def test_eml_names_cannot_escape_directory_or_collide(tmp_path_factory, names):
     parent = tmp_path_factory.mktemp("above")
@@ -550,6 +566,7 @@ def test_invalid_path_is_rejected(name, message):
         find([name])
 
 
+@pytest.mark.data_loss
 def test_existing_target_is_never_overwritten(tmp_path):
     (tmp_path / "there").write_bytes(b"precious")
     (tmp_path / "link").symlink_to(tmp_path / "not yet")
@@ -592,6 +609,7 @@ def test_embedded_from_line_cannot_split_message(tmp_path, envelope, raw):
     assert (first.raw.replace(b">From", b"From"), second.raw) == (raw, HEADERS)
 
 
+@pytest.mark.data_loss
 def test_failed_export_leaves_no_partial_mbox(tmp_path):
     def items():
         yield "a", None, HEADERS
@@ -616,6 +634,8 @@ def test_write_error_is_reported_and_leaves_no_partial_file(tmp_path):
     assert [path.name for path in tmp_path.rglob("*")] == ["mails", "a.eml"]
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_killed_export_does_not_create_target(tmp_path):
     """The target name never refers to a partial mbox, and a retry can use the same name."""
     endless = f"""
@@ -632,6 +652,7 @@ write_mbox(itertools.repeat(("a", None, bytes(100_000))), {str(tmp_path / "out")
     assert partial.name.startswith(".") and write_mbox([("a", None, HEADERS)], tmp_path / "out") == 1
 
 
+@pytest.mark.data_loss
 def test_concurrently_created_target_is_kept(tmp_path, monkeypatch):
     """This also holds on file systems without hard links."""
 
@@ -684,6 +705,8 @@ def test_input_error_is_not_reported_as_write_error(tmp_path):
     assert [path.name for path in tmp_path.rglob("*")] == ["mails", "a.eml"]
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_truncated_mbox_is_reported_as_unreadable(spark, file):
     """Otherwise messages would be dropped silently. If the file grows, only its original messages are read."""
     file.write_bytes(b"From a\n" + HEADERS + b"\nFrom b\n" + HEADERS)
@@ -721,6 +744,7 @@ def test_missing_final_newline_does_not_merge_messages(file):
 # --- demo mail ---
 
 
+@pytest.mark.integration
 def test_demo_mail_parses(spark):
     found = read(spark, find([DEMO])).orderBy("position").collect()
     assert len(found) == 24

@@ -36,6 +36,7 @@ def export(paths, target, form, empty=()):
     return write_tree(folders, reversed(contents), target, form)
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize("form", FORMS)
 def test_folder_names_round_trip(tmp_path, form):
     rng = random.Random(1)

@@ -17,6 +17,8 @@ from pfspark.spark.conversion import rows_of
 from pfspark.storage.failures import SPARK_ERRORS
 from tests.support.lakes import DAY, vacuum_history
 
+pytestmark = pytest.mark.integration
+
 
 class History(NamedTuple):
     lake: Lake
@@ -47,6 +49,7 @@ def test_result_is_pinned_and_since_continues_from_it(lake: Lake) -> None:
     assert contents(before) == [("first", b"first"), ("mine", b"mine, better")]
 
 
+@pytest.mark.data_loss
 def test_damaged_rows_are_skipped_and_a_body_without_an_intact_row_fails(lake: Lake, run: Callable[..., str]) -> None:
     tables = lake._context.tables
     first, yours, mine = (hashlib.sha256(body).hexdigest() for body in (b"first", b"yours", b"mine, better"))

@@ -60,6 +60,7 @@ def as_record(kind: str, row: dict[str, Any]) -> dict[str, Any]:
     return {"kind": kind, **{name: plain(value) for name, value in row.items()}}
 
 
+@pytest.mark.integration
 def test_dataframes_match_json_records(lake: Lake) -> None:
     for name, kind in KINDS.items():
         records = [*lake.lines(name)]
@@ -106,6 +107,7 @@ def test_uncached_records_are_the_same(
         assert [*uncached.lines(kind, 9)] == expected != []
 
 
+@pytest.mark.integration
 def test_why_explains_missing_changes(lake: Lake) -> None:
     """Query by replica, by change number at all stores, and without a filter. Unknown items are rejected."""
     [gap] = lake.lines("gaps")
@@ -140,6 +142,7 @@ def test_why_explains_missing_changes(lake: Lake) -> None:
         lake.why("PFS2:1")
 
 
+@pytest.mark.integration
 def test_gap_due_time_matches_why(lake: Lake) -> None:
     """Each gap has its own time, not the earliest of its replica."""
     gaps = [*lake.lines("gaps")]
@@ -227,6 +230,7 @@ def _without_empty_maps(record: dict[str, Any]) -> dict[str, Any]:
     return {name: value if value != {} else [] for name, value in record.items()}
 
 
+@pytest.mark.integration
 def test_trace_lists_hops(lake: Lake) -> None:
     """PFS1 was disconnected when PFS2:1 arrived, and detects the gap with PFS2:2."""
     found = [*lake.trace_lines("PFS2:1", folder="/Sales")]
@@ -326,6 +330,7 @@ def test_request_goes_to_best_candidate(backfilling_lake: Lake) -> None:
     assert contested >= {(silent, 1, "BEST", "not_preferred"), (silent, 2, "NEXT", "unavailable")}, contested
 
 
+@pytest.mark.integration
 def test_trace_command_output(run: Callable[..., str], gap_lake_path: Path) -> None:
     args = ("--folder", "/Sales", "--lake", str(gap_lake_path))
     output = run("trace", "PFS2:2", *args)
@@ -337,6 +342,7 @@ def test_trace_command_output(run: Callable[..., str], gap_lake_path: Path) -> N
     run("trace", "PFS2:1", "--store", "PFS3", *args, code=2, stderr="Unknown store 'PFS3'")
 
 
+@pytest.mark.integration
 def test_ranges_work_with_cnset_functions(lake: Lake) -> None:
     """The reported ranges minus the applied ones equal the backfill array."""
     found = lake.ranges()
@@ -399,6 +405,7 @@ def test_filtered_queries_match_unfiltered_ones(reference_lake: Lake) -> None:
             assert [*reference_lake.refer(store, folder)] == expected_referrals, (folder, store)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["state", "messages"])
 def test_unknown_filter_value_is_rejected(lake: Lake, name: str) -> None:
     for wrong in ({"store": "PFS9"}, {"folder": "/Sale"}, {"org": "man"}):
@@ -411,6 +418,7 @@ def test_candidates_are_listed_for_first_and_last_requests() -> None:
     assert lake_queries.first_and_last({4, 2, 6}) == {2, 4, 6} and lake_queries.first_and_last(()) == set()
 
 
+@pytest.mark.integration
 def test_unknown_folder_id_is_rejected(lake: Lake) -> None:
     """An empty result would wrongly suggest that nothing is missing."""
     queries = (
@@ -440,6 +448,7 @@ def test_logs_are_read_in_pages(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> 
     assert [text for log in lake.event_logs() for _, text in log.lines()] == texts
 
 
+@pytest.mark.integration
 def test_post_accepts_bytes_or_text(spark: SparkSession, gap_lake_path: Path) -> None:
     with Lake.open(gap_lake_path, spark) as lake:
         lake.post("PFS1", "/Sales", "Grüße", name="text")
