@@ -2,33 +2,57 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from datetime import timedelta
 from hashlib import sha256
+from types import SimpleNamespace
 
 import pyarrow.compute as pc
 import pytest
 
 from pfspark.spark import limits
 from pfspark.storage import delta_rs
-from tests.support.hosts import TWO, Sites, declaration
+from tests.support.hosts import TWO
 from tests.support.job_history import completed_stages
 from tests.support.lakes import SimulatedCrash, crash_at
+from tests.support.step_results import computing_every_step
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.integration
 
 CYCLE = timedelta(minutes=15)
 MAILS = 6_000
 
 
 @pytest.fixture(scope="module")
-def sites(spark, tmp_path_factory):
-    """Two hosts with more mails than the driver caches."""
-    with (
-        pytest.MonkeyPatch.context() as patch,
-        Sites.create(spark, declaration(tmp_path_factory.mktemp("hosts"), TWO, {"/Sales": ["PFS1", "PFS2"]})) as sites,
-    ):
+def story(two_hosts_template, tmp_path_factory):
+    """Replicate one ordinary mail between large hosts. Then replicate four irregular ones in a pull that crashes once."""
+    with large_hosts(two_hosts_template, tmp_path_factory.mktemp("hosts")) as sites:
+        post(sites, "deferred", delay=1.5 * CYCLE)
+        story = SimpleNamespace(sites=sites, rows_read=rows_read_for_one_mail(sites, "ordinary"))
+
+        story.deferred_before = copies(sites, "deferred")
+        [(known_id,)] = sites.spark.sql("SELECT md5('17')").collect()
+        for host in TWO:
+            post(sites, "repeated", known_id, host)
+        post(sites, "retried")
+        post(sites, "damaged")
+        damage(sites, "damaged")
+        sites.step("redmond", wait=CYCLE)
+        with computing_every_step():
+            sites["paris"]._context.tables.hook = crash_at(("after content", 1))
+            with pytest.raises(SimulatedCrash):
+                sites["paris"].round(sites.now)
+            sites.stop("paris")
+            story.retried_after_crash = copies(sites, "retried")
+            sites["paris"].round(sites.now)
+        yield story
+
+
+@contextmanager
+def large_hosts(template, root):
+    """Yield two hosts with more mails than the driver caches."""
+    with pytest.MonkeyPatch.context() as patch, template.copy(root) as sites:
         patch.setenv(limits.CACHE_VARIABLE, str(MAILS // 3))
-        sites.settle()
         grow(sites, 0, MAILS)
         yield sites
 
@@ -37,6 +61,13 @@ def grow(sites, first, end):
     rows = sites.spark.range(first, end).selectExpr("binary(concat('mail ', id)) as body", "md5(string(id)) as edit_id")
     sites["redmond"].submit(rows, "PFS1", "/Sales", at=sites.now)
     assert sites.step(wait=CYCLE) == 2
+
+
+def damage(sites, text):
+    from deltalake import DeltaTable
+
+    content = DeltaTable(sites.path("redmond") / "content")
+    content.update({"size": "size + 1"}, predicate=f"hash = '{sha256(text.encode()).hexdigest()}'")
 
 
 def post(sites, text, edit_id=None, host="redmond", delay=timedelta(0)):
@@ -60,55 +91,42 @@ def rows_read_for_one_mail(sites, text):
     return sum(each.records_read for each in stages if "check_invariants" not in each.description)
 
 
-def test_rows_read_for_one_mail_do_not_grow_with_the_lakes(sites):
-    small = rows_read_for_one_mail(sites, "first")
-    grow(sites, MAILS, 5 * MAILS)
-    large = rows_read_for_one_mail(sites, "second")
-    for name in ("receipts", "changes"):
-        assert delta_rs.optimize_and_vacuum(sites.path("redmond") / name)
-    rows_read_for_one_mail(sites, "third")  # the first round still reads the versions before the compaction
-    compacted = rows_read_for_one_mail(sites, "fourth")
-    print(f"Rows read: {small}, with five times the mails {large}, after compaction {compacted}")
+def test_one_mail_is_replicated_without_a_scan(story):
     # Most of these rows are read to find that the folder's changes exceed the cache. One scan would add at least `MAILS`.
+    assert 0 < story.rows_read < MAILS
+
+
+@pytest.mark.exhaustive(variant_of="tests/hosts/test_read_volume.py::test_one_mail_is_replicated_without_a_scan")
+def test_rows_read_for_one_mail_do_not_grow_with_the_lakes(two_hosts_template, tmp_path):
+    with large_hosts(two_hosts_template, tmp_path) as sites:
+        small = rows_read_for_one_mail(sites, "first")
+        grow(sites, MAILS, 5 * MAILS)
+        large = rows_read_for_one_mail(sites, "second")
+        for name in ("receipts", "changes"):
+            assert delta_rs.optimize_and_vacuum(sites.path("redmond") / name)
+        rows_read_for_one_mail(sites, "third")  # the first round still reads the versions before the compaction
+        compacted = rows_read_for_one_mail(sites, "fourth")
+    print(f"Rows read: {small}, with five times the mails {large}, after compaction {compacted}")
     assert 0 < small < MAILS and max(large, compacted) < 1.1 * small
 
 
-def test_old_edit_ids_are_still_duplicates_at_both_hosts(sites):
-    [(known,)] = sites.spark.sql("SELECT md5('17')").collect()
-    for host in TWO:
-        post(sites, "repeated", known, host)
-    sites.step(wait=CYCLE)
-    assert copies(sites, "repeated")[0] == 0
+@pytest.mark.data_loss
+def test_old_edit_ids_are_still_duplicates_at_both_hosts(story):
+    assert copies(story.sites, "repeated")[0] == 0
 
 
-def test_body_that_was_stored_long_before_its_change_is_found(sites):
-    post(sites, "deferred", delay=1.5 * CYCLE)
-    post(sites, "meanwhile")
-    sites.step("redmond", wait=CYCLE)
-    sites.step(wait=CYCLE)
-    assert copies(sites, "deferred") == (1, 1)
+@pytest.mark.data_loss
+def test_body_that_was_stored_long_before_its_change_is_found(story):
+    assert (story.deferred_before[0], copies(story.sites, "deferred")) == (0, (1, 1))
 
 
-def test_interrupted_pull_does_not_copy_a_body_again(sites):
-    post(sites, "retried")
-    sites.step("redmond", wait=CYCLE)
-    sites["paris"]._context.tables.hook = crash_at(("after content", 1))
-    with pytest.raises(SimulatedCrash):
-        sites.step("paris")
-    sites.stop("paris")
-    assert copies(sites, "retried") == (0, 1)
-    sites.step("paris")
-    assert copies(sites, "retried") == (1, 1)
+@pytest.mark.data_loss
+def test_interrupted_pull_does_not_copy_a_body_again(story):
+    assert (story.retried_after_crash, copies(story.sites, "retried")) == ((0, 1), (1, 1))
 
 
-def test_damaged_recent_body_is_refused(sites):
-    from deltalake import DeltaTable
-
-    post(sites, "damaged")
-    DeltaTable(sites.path("redmond") / "content").update(
-        {"size": "size + 1"}, predicate=f"hash = '{sha256(b'damaged').hexdigest()}'"
-    )
-    sites.step(wait=CYCLE)
+@pytest.mark.data_loss
+def test_damaged_recent_body_is_refused(story):
     is_refused_message = (pc.field("outcome") == "refused") & pc.field("message_id").is_valid()
-    refused = sites["paris"]._context.tables.snapshot().arrow("receipts", is_refused_message)
-    assert (refused["reason"].to_pylist(), copies(sites, "damaged")[1]) == (["damaged_body"], 0)
+    refused = story.sites["paris"]._context.tables.snapshot().arrow("receipts", is_refused_message)
+    assert (refused["reason"].to_pylist(), copies(story.sites, "damaged")[1]) == (["damaged_body"], 0)
