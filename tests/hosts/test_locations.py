@@ -15,15 +15,16 @@ from pfspark.spark.session import open_session
 from tests.support import s3
 from tests.support.hosts import TWO, Sites, declaration, named
 from tests.support.lakes import failed_checks, read_only
+from tests.support.peers import unchanged
 from tests.support.processes import kill, start_python
 from tests.support.s3 import s3_jars, s3_server
-from tests.support.selection import only
 
 __all__ = ["s3_jars", "s3_server"]
 
 PEER = {"redmond": "paris", "paris": "redmond"}
 EXIT_TIMEOUT_S = 600
 """Turns a hang into a failure."""
+UNCACHED_PULL = "tests/hosts/test_pull.py::test_pull_runs_on_executors_without_the_cache_and_leaves_the_peer_unchanged"
 
 
 def two_hosts(spark, root, paris=None):
@@ -56,20 +57,8 @@ def host_warnings(caplog):
     return [text for name, level, text in caplog.record_tuples if level >= logging.WARNING and "hosts" in name.split(".")]
 
 
-@contextmanager
-def unchanged(directory):
-    """Assert that the block creates, changes and deletes nothing in a directory, not even temporarily."""
-
-    def listing():
-        return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in (directory, *directory.rglob("*"))}
-
-    before = listing()
-    yield
-    assert listing() == before
-
-
 @pytest.mark.integration
-@pytest.mark.parametrize("reader", only("cache", among=["cache", "spark"]))
+@pytest.mark.parametrize("reader", ["cache", pytest.param("spark", marks=pytest.mark.exhaustive(variant_of=UNCACHED_PULL))])
 def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reader):
     @contextmanager
     def read_only_peer(host):

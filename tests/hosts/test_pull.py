@@ -25,23 +25,49 @@ from pfspark.storage.ledger import FORMAT
 from pfspark.storage.tables import Tables
 from tests.support.hosts import START, THREE, TWO, Sites, declaration, named
 from tests.support.lakes import assert_state_is_consistent, failed_checks, small_disk
+from tests.support.peers import replace_body, unchanged
 
-FOLDERS = {"/Sales": ["PFS1", "PFS2", "PFS3"], "/Legal": ["PFS1", "PFS2"]}
+pytestmark = pytest.mark.integration
+
+BACKFILL_TIMEOUT = timedelta(minutes=15)
 
 
 @pytest.fixture(scope="module")
-def template(spark, tmp_path_factory):
-    with Sites.create(spark, declaration(tmp_path_factory.mktemp("hosts"), THREE, FOLDERS)) as sites:
-        sites.post("PFS1", "/Sales", "a", "b")
+def refused(three_hosts_template, tmp_path_factory):
+    """Paris has pulled three items in /Sales and one in /Legal. Then two bodies broke at Redmond, and Tokyo has pulled."""
+    with three_hosts_template.copy(tmp_path_factory.mktemp("refused")) as sites:
+        sites["redmond"].folder_create("PFS1", "/Legal", ["PFS1", "PFS2"], at=sites.now)
         sites.post("PFS1", "/Legal", "secret")
+        sites.post("PFS1", "/Sales", "c", "damaged", "missing")
+        sites.step("redmond", "paris")
+        replace_body(sites["redmond"], b"damaged", b"dam4ged")
+        replace_body(sites["redmond"], b"missing", None)
+        sites.step("tokyo")
+        yield sites
+
+
+@pytest.fixture(scope="module")
+def backfilled(refused, tmp_path_factory):
+    """The same hosts once they have settled."""
+    with refused.copy(tmp_path_factory.mktemp("backfilled")) as sites:
+        sites.now += BACKFILL_TIMEOUT
         sites.settle()
+        yield sites
+
+
+@pytest.fixture(scope="module")
+def unpulled_template(two_hosts_template, tmp_path_factory):
+    with two_hosts_template.copy(tmp_path_factory.mktemp("unpulled")) as sites:
+        sites.post("PFS1", "/Sales", "c")
+        sites.step("redmond")
     return sites
 
 
 @pytest.fixture
-def sites(template, tmp_path):
-    with template.copy(tmp_path) as copy:
-        yield copy
+def unpulled(unpulled_template, tmp_path):
+    """Redmond has sent the item "c", and Paris has not pulled it."""
+    with unpulled_template.copy(tmp_path) as sites:
+        yield sites
 
 
 def column(lake, table, name):
@@ -53,36 +79,45 @@ def refusals(lake):
     return sorted((row["store"], row["reason"]) for row in receipts.to_pylist())
 
 
-def replace_body(lake, name, body):
-    """Replace the stored body of an item from `Sites.post`, keeping its hash. None removes it."""
-    from deltalake import DeltaTable
-
-    digest = hashlib.sha256(name.encode()).hexdigest()
-    DeltaTable(lake._context.tables.local_dir / "content").delete(f"hash = '{digest}'")
-    if body is not None:
-        lake._context.tables.append(
-            "content", rows_of("content", [{"hash": digest, "body": body, "size": len(body), "at": START}])
-        )
+def new_file(sites, host, table):
+    return max((sites.path(host) / table).glob("*.parquet"), key=lambda file: file.stat().st_mtime_ns)
 
 
-def test_each_lake_holds_exactly_its_own_folders(template):
-    assert column(template["paris"], "content", "body") == [b"a", b"b", b"secret"]
-    assert column(template["tokyo"], "content", "body") == [b"a", b"b"]
-    assert column(template["tokyo"], "changes", "name") == ["a", "b"]
-    assert {*column(template["tokyo"], "replicas", "store")} == {"PFS3"}
-    with template.unreachable("redmond", "paris"):
-        assert template.bodies("PFS3", "/Sales") == named("a", "b")
-    assert_state_is_consistent(template["tokyo"])
+@pytest.mark.data_loss
+def test_each_lake_holds_exactly_its_own_folders(backfilled):
+    sales = ["c", "damaged", "missing", "old"]
+    assert column(backfilled["paris"], "content", "body") == [name.encode() for name in (*sales, "secret")]
+    assert column(backfilled["tokyo"], "content", "body") == [name.encode() for name in sales]
+    assert column(backfilled["tokyo"], "changes", "name") == sales
+    assert {*column(backfilled["tokyo"], "replicas", "store")} == {"PFS3"}
+    with backfilled.unreachable("redmond", "paris"):
+        assert backfilled.bodies("PFS3", "/Sales") == named(*sales)
 
 
-def test_idle_hosts_commit_nothing(template):
-    before = {host: template[host].version() for host in THREE}
-    assert [template[host].round(template.now).round for host in THREE] == [None] * 3
-    assert {host: template[host].version() for host in THREE} == before
+def test_idle_hosts_commit_nothing(backfilled):
+    before = {host: backfilled[host].version() for host in THREE}
+    assert [backfilled[host].round(backfilled.now).round for host in THREE] == [None] * 3
+    assert {host: backfilled[host].version() for host in THREE} == before
 
 
-@pytest.mark.integration
-def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(sites, caplog):
+@pytest.mark.data_loss
+def test_damaged_and_missing_bodies_are_refused(refused):
+    assert refusals(refused["tokyo"]) == [("PFS3", "damaged_body"), ("PFS3", "missing_body")]
+    assert refused.bodies("PFS3", "/Sales") == named("c", "old")
+    assert [(each["applied"], each["missing"]) for each in refused["tokyo"].lines("state", folder="/Sales")] == [
+        ("PFS1:1-2", "PFS1:3-4")
+    ]
+
+
+@pytest.mark.data_loss
+def test_refused_bodies_are_backfilled_from_an_intact_copy(backfilled):
+    assert backfilled.bodies("PFS3", "/Sales") == named("c", "damaged", "missing", "old")
+    assert_state_is_consistent(backfilled["tokyo"])
+
+
+@pytest.mark.data_loss
+def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(two_hosts, caplog):
+    sites = two_hosts
     sites.post("PFS1", "/Sales", "c")
     with sites.unreachable("paris"):
         assert sites["redmond"].run(until_quiet=True) == 1
@@ -97,7 +132,7 @@ def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(sites, c
     assert sites["paris"].round(sites.now + timedelta(minutes=5), dry_run=True).counts["changes"] == 1
     assert sites["paris"]._context.tables.versions(["content", "rounds"]) == versions
     sites.step("paris")
-    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "c")
+    assert sites.bodies("PFS2", "/Sales") == named("old", "c")
     # A new process finds nothing due in its own ledger, and must still pull.
     sites.post("PFS1", "/Sales", "d")
     sites.step("redmond")
@@ -106,8 +141,8 @@ def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(sites, c
         assert reopened.round(sites.now + timedelta(seconds=1)).counts["changes"] == 1
 
 
-@pytest.mark.integration
-def test_peer_that_does_not_respond_times_out(sites, caplog, monkeypatch):
+def test_peer_that_does_not_respond_times_out(two_hosts, caplog, monkeypatch):
+    sites = two_hosts
     blocking = min((sites.path("paris") / "rounds").glob("*.parquet"))
     blocking.unlink()
     os.mkfifo(blocking)  # opening it blocks, as on a dead network mount
@@ -123,85 +158,73 @@ def test_peer_that_does_not_respond_times_out(sites, caplog, monkeypatch):
     assert any("Host paris is unreachable" in each and "did not respond within 3s" in each for each in caplog.messages)
 
 
-@pytest.mark.integration
-def test_damaged_body_is_refused_and_backfilled_from_an_intact_copy(sites):
-    sites.post("PFS1", "/Sales", "c", "damaged", "missing")
-    sites.step("redmond", "paris")
-    replace_body(sites["redmond"], "damaged", b"dam4ged")
-    replace_body(sites["redmond"], "missing", None)
-    sites.step("tokyo")
-    assert refusals(sites["tokyo"]) == [("PFS3", "damaged_body"), ("PFS3", "missing_body")]
-    assert sites.bodies("PFS3", "/Sales") == named("a", "b", "c")
-    assert [(each["applied"], each["missing"]) for each in sites["tokyo"].lines("state", folder="/Sales")] == [
-        ("PFS1:1-3", "PFS1:4-5")
-    ]
-    sites.settle()
-    assert sites.bodies("PFS3", "/Sales") == named("a", "b", "c", "damaged", "missing")
-    assert column(sites["tokyo"], "content", "body") == [b"a", b"b", b"c", b"damaged", b"missing"]
-    assert_state_is_consistent(sites["tokyo"])
+@pytest.fixture(scope="module")
+def irregular(two_hosts_template, tmp_path_factory):
+    """Paris has run one round with four irregular inputs.
 
-
-@pytest.mark.integration
-def test_superseded_version_needs_no_body_but_every_number_needs_its_row(sites):
+    Redmond lacks the body of a superseded version and the row of a change, and has sent a message from a store that Paris does
+    not know. An external writer has submitted an edit of Redmond's store at Paris.
+    """
     from deltalake import DeltaTable
 
-    sites.post("PFS1", "/Sales", "draft", "rowless")
-    sites["redmond"].modify("PFS1", "/Sales", "draft", b"final", at=sites.now + timedelta(seconds=1))
-    sites.step("redmond")
-    replace_body(sites["redmond"], "draft", None)
-    DeltaTable(sites.path("redmond") / "changes").delete("name = 'rowless'")
-    sites["redmond"].store("PFS1", preferred=True)
-    sites.step("redmond", "tokyo")  # the next round pins the version without the row
-    assert refusals(sites["tokyo"]) == [("PFS3", "missing_change")]
-    assert sites.bodies("PFS3", "/Sales") == [*named("a", "b"), ("draft", b"final")]
+    with two_hosts_template.copy(tmp_path_factory.mktemp("irregular")) as sites:
+        sites.post("PFS1", "/Sales", "draft", "rowless")
+        sites["redmond"].modify("PFS1", "/Sales", "draft", b"final", at=sites.now + timedelta(seconds=1))
+        sites.step("redmond")
+        replace_body(sites["redmond"], b"draft", None)
+        DeltaTable(sites.path("redmond") / "changes").delete("name = 'rowless'")
+        sites["redmond"].store("PFS9", "redmond", host="redmond")
+        sites.step("redmond")  # this round pins the version without the row
+        foreign = {"org": "main", "edit_id": "x", "store": "PFS1", "at": sites.now, "action": "post", "folder": "PFS1:1"}
+        sites["paris"]._context.tables.append("edits", rows_of("edits", [foreign]))
+        sites.step("paris")
+        yield sites
 
 
-def test_message_from_a_store_that_the_peer_does_not_host_is_refused(sites):
-    sites["redmond"].store("PFS9", "redmond", host="redmond")
-    sites.step("redmond", "tokyo")
-    assert refusals(sites["tokyo"]) == [("PFS3", "wrong_host")]
-    foreign = {"org": "main", "edit_id": "x", "store": "PFS1", "at": sites.now, "action": "post", "folder": "PFS1:1"}
-    sites["tokyo"]._context.tables.append("edits", rows_of("edits", [foreign]))
-    sites.step("tokyo")
-    assert refusals(sites["tokyo"]) == [("PFS1", "wrong_host"), ("PFS3", "wrong_host")]
+@pytest.mark.data_loss
+def test_superseded_version_needs_no_body_but_every_number_needs_its_row(irregular):
+    assert [each for each in refusals(irregular["paris"]) if each[1] != "wrong_host"] == [("PFS2", "missing_change")]
+    assert irregular.bodies("PFS2", "/Sales") == [("draft", b"final"), *named("old")]
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("table", [pytest.param("messages", marks=pytest.mark.exhaustive), "content"])
-def test_unreadable_table_of_a_peer_does_not_fail_the_round(sites, table, caplog):
-    before = {*(sites.path("redmond") / table).glob("*.parquet")}
-    sites.post("PFS1", "/Sales", "c")
-    sites.step("redmond")
-    intact = {file: file.read_bytes() for file in {*(sites.path("redmond") / table).glob("*.parquet")} - before}
-    for file in intact:
-        file.write_bytes(b"not Parquet")
+def test_edit_and_message_of_a_store_at_the_wrong_host_are_refused(irregular):
+    assert [store for store, reason in refusals(irregular["paris"]) if reason == "wrong_host"] == ["PFS1", "PFS2"]
+
+
+@pytest.mark.data_loss
+@pytest.mark.parametrize("table", ["messages", "content"])
+def test_unreadable_table_of_a_peer_does_not_fail_the_round(unpulled, table, caplog):
+    sites, file = unpulled, new_file(unpulled, "redmond", table)
+    intact = file.read_bytes()
+    file.write_bytes(b"not Parquet")
     sites.post("PFS2", "/Sales", "local")
     sites.step("paris")
-    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "local")
+    assert sites.bodies("PFS2", "/Sales") == named("local", "old")
     assert any("redmond" in message and table in message for message in caplog.messages), caplog.messages
     assert refusals(sites["paris"]) == ([("PFS2", "damaged_body")] if table == "content" else [])
-    for file, content in intact.items():
-        file.write_bytes(content)
-    sites.settle()
-    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "c", "local")
+    file.write_bytes(intact)
+    if table == "content":  # the message was consumed, so Paris requests the item
+        sites.step("paris", "redmond", wait=BACKFILL_TIMEOUT)
+    sites.step("paris")
+    assert sites.bodies("PFS2", "/Sales") == named("c", "local", "old")
 
 
-@pytest.mark.exhaustive
-def test_pull_runs_on_executors_without_the_cache(spark, tmp_path, monkeypatch):
+@pytest.mark.data_loss
+def test_pull_runs_on_executors_without_the_cache_and_leaves_the_peer_unchanged(spark, tmp_path, monkeypatch):
     with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"], "/Own": ["PFS1"]})) as sites:
         sites.post("PFS1", "/Sales", "a", "damaged")
         sites.post("PFS1", "/Own", "private")
         sites.post("PFS1", "/Sales", "b")
         sites.step("redmond")
-        replace_body(sites["redmond"], "damaged", b"x")
-        with monkeypatch.context() as patch:
+        replace_body(sites["redmond"], b"damaged", b"x")
+        with monkeypatch.context() as patch, unchanged(sites.path("redmond")):
             patch.setenv("PFSPARK_CACHE_ROWS", "0")
             sites.step("paris")
         assert column(sites["paris"], "content", "body") == [b"a", b"b"]
         assert refusals(sites["paris"]) == [("PFS2", "damaged_body")]
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_bulk_copy_takes_exactly_the_wanted_intact_bodies(spark, tmp_path, monkeypatch):
     def row(text, body=None, minute=1):
         at = None if minute is None else START + timedelta(minutes=minute)
@@ -226,7 +249,7 @@ def test_bulk_copy_takes_exactly_the_wanted_intact_bodies(spark, tmp_path, monke
         assert sorted(target.arrow("content")["body"].to_pylist()) == [each["body"] for each in good]
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_single_lake_becomes_a_host_and_fills_a_second_site(spark, tmp_path):
     declared = declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]})
     with Sites(spark, declared) as sites:
@@ -248,14 +271,9 @@ def test_single_lake_becomes_a_host_and_fills_a_second_site(spark, tmp_path):
         assert failed_checks(sites["paris"]) == set()
 
 
-def new_file(sites, host, table):
-    return max((sites.path(host) / table).glob("*.parquet"), key=lambda file: file.stat().st_mtime_ns)
-
-
-@pytest.mark.integration
-def test_peer_that_stalls_during_a_copy_keeps_its_cursor(sites, caplog, monkeypatch):
-    sites.post("PFS1", "/Sales", "c")
-    sites.step("redmond")
+@pytest.mark.data_loss
+def test_peer_that_stalls_during_a_copy_keeps_its_cursor(unpulled, caplog, monkeypatch):
+    sites = unpulled
     blocking = new_file(sites, "redmond", "content")
     intact = blocking.read_bytes()
     blocking.unlink()
@@ -274,12 +292,12 @@ def test_peer_that_stalls_during_a_copy_keeps_its_cursor(sites, caplog, monkeypa
     first, second = (each for each in caplog.messages if "Host redmond is unreachable" in each)
     assert "made no progress for 8s" in first and "is still blocked" in second
     sites.step("paris")
-    assert (sites.bodies("PFS2", "/Sales"), refusals(sites["paris"])) == (named("a", "b", "c", "local"), [])
+    assert (sites.bodies("PFS2", "/Sales"), refusals(sites["paris"])) == (named("old", "c", "local"), [])
 
 
-@pytest.mark.integration
-def test_full_disk_during_a_pull_fails_the_round(template, tmp_path, caplog):
-    with small_disk(tmp_path / "disk", 32 << 20) as disk, template.copy(disk) as sites:
+@pytest.mark.data_loss
+def test_full_disk_during_a_pull_fails_the_round(two_hosts_template, tmp_path, caplog, no_result_cache):
+    with small_disk(tmp_path / "disk", 32 << 20) as disk, two_hosts_template.copy(disk) as sites:
         sites["redmond"].post("PFS1", "/Sales", random.Random(0).randbytes(2 << 20), name="large", at=sites.now)
         sites.step("redmond")
         (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - (1 << 20)))
@@ -288,11 +306,11 @@ def test_full_disk_during_a_pull_fails_the_round(template, tmp_path, caplog):
         assert raised.value.exit_code == 1 and not caplog.messages
         (disk / "filler").unlink()
         sites.step("paris")
-        assert [name for name, body in sites.bodies("PFS2", "/Sales") if body] == ["a", "b", "large"]
+        assert [name for name, body in sites.bodies("PFS2", "/Sales") if body] == ["large", "old"]
 
 
-@pytest.mark.integration
-def test_failure_of_a_spark_job_is_attributed_to_the_lake_that_caused_it(sites, tmp_path):
+def test_failure_of_a_spark_job_is_attributed_to_the_lake_that_caused_it(two_hosts, tmp_path):
+    sites = two_hosts
     runner = sites["paris"]._context.runner
     local, peer = runner.tables, runner.exchange.peers(runner.head())[0]
 
@@ -313,9 +331,10 @@ def test_failure_of_a_spark_job_is_attributed_to_the_lake_that_caused_it(sites, 
         read_peer(local, peer, local_bodies.toArrow)
 
 
-@pytest.mark.integration
-def test_host_that_cannot_read_a_peers_format_says_so_and_catches_up(sites, caplog, monkeypatch):
+@pytest.mark.data_loss
+def test_host_that_cannot_read_a_peers_format_says_so_and_catches_up(two_hosts, caplog, monkeypatch):
     """Paris runs a version that predates the format of Redmond's lake."""
+    sites = two_hosts
 
     def step_at_older_version():
         with monkeypatch.context() as patch:
@@ -333,7 +352,7 @@ def test_host_that_cannot_read_a_peers_format_says_so_and_catches_up(sites, capl
     [warning] = caplog.messages
     assert warning.startswith("Host redmond is unreachable") and "Upgrade pfspark at this host" in warning
     sites.step("redmond")
-    assert sites.bodies("PFS1", "/Sales") == named("a", "b", "c", "d")
-    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "d")
+    assert sites.bodies("PFS1", "/Sales") == named("old", "c", "d")
+    assert sites.bodies("PFS2", "/Sales") == named("old", "d")
     sites.step("paris")
-    assert sites.bodies("PFS2", "/Sales") == named("a", "b", "c", "d")
+    assert sites.bodies("PFS2", "/Sales") == named("old", "c", "d")
