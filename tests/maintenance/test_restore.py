@@ -2,15 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
+from pfspark.model.schemas import TABLES
 from tests.support import step_results
-from tests.support.lakes import CommitPoint, SimulatedCrash, assert_same_state, assert_state_is_consistent, crash_at, stored_state
+from tests.support.lakes import (
+    CommitPoint,
+    LakeCopier,
+    SimulatedCrash,
+    assert_same_state,
+    assert_state_is_consistent,
+    crash_at,
+    failed_checks,
+    run_at,
+    stored_state,
+)
 from tests.support.side_by_side import Organization, SharedLake, Story, at, side_by_side
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
@@ -299,3 +312,96 @@ def test_store_restored_to_before_its_creation_is_backfilled(org: Organization) 
     assert [record["id"] for record in org.lines("folders") if record["path"] == "/More"] == ["PFS2~2:1"] * 2
     assert_audit_passes(org.lake)
     assert_state_is_consistent(org.lake)
+
+
+# Maintenance
+
+Results = dict[str, list[dict[str, Any]]]
+
+
+def query_results(lake: Lake, kinds: str, as_of: int | str | None = None) -> Results:
+    return {kind: [*lake.lines(kind, as_of)] for kind in kinds.split()}
+
+
+def replication_results(lake: Lake, as_of: int | str | None = None) -> Results:
+    """Return the results that are the same in lakes with the same history, whatever their round numbers."""
+    results = query_results(lake, "state gaps items folders messages replicas", as_of)
+    return {kind: [record | {"round": None} for record in records] for kind, records in results.items()}
+
+
+def test_maintenance_changes_no_query_result(copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession) -> None:
+    """Current and past results stay the same, and the cached state, the state tables and the history agree throughout."""
+    with Lake.open(copy_busy_lake("lake"), spark) as lake:
+        past = maintain_between_and_during_rounds(lake, reference_lake, spark)
+        add_store_and_restore(lake, to=min(past))
+        remove_rows_and_bodies(lake, spark)
+        lake.post("PFS2", "/Sales", b"later", name="later", at=at("01:15"))
+        lake.run(at("01:30"))
+        assert applied(lake) == at_both("PFS1:1-3,PFS2:1-7")
+        assert {number: replication_results(Lake.open(lake.where, spark), number) for number in past} == past
+        assert failed_checks(lake) == set()
+
+
+def maintain_between_and_during_rounds(lake: Lake, reference: Lake, spark: SparkSession) -> dict[int, Results]:
+    """Run OPTIMIZE, VACUUM and time travel between and during rounds, and `maintain` between two. Return each round's results."""
+    other, past = Lake.open(lake.where, spark), {}
+
+    def optimize(*names: str) -> None:
+        for name in names:
+            other._context.tables.optimize_and_vacuum(name)
+
+    def check_past() -> None:
+        assert past and {number: replication_results(other, number) for number in past} == past
+
+    script: dict[str, tuple[Callable[[], object], Callable[[], object]]] = {
+        "00:20": (lambda: optimize(*TABLES), lambda: optimize("edits", "changes")),
+        "00:25": (lambda: lake.maintain(at("00:20")), lambda: optimize("rounds", "state")),
+        "00:30": (check_past, check_past),
+    }
+    for clock, (between, within) in script.items():
+        between()
+        lake._context.tables.hook = run_at(("before rounds", 1), within)
+        lake.round(at(clock))
+        lake._context.tables.hook = lambda point: None
+        past[last_round(lake)] = results = replication_results(lake)
+        assert results == replication_results(reference, at(clock)), clock
+    lake.run(at("00:45"))
+    assert_same_state(stored_state(reference), stored_state(lake))
+    assert_state_is_consistent(lake)
+    return past
+
+
+def add_store_and_restore(lake: Lake, to: int) -> None:
+    """Add a store and restore another while edits are pending. Leave obsolete bodies and uncommitted rows."""
+    tables = lake._context.tables
+    tables.append("state", tables.read_raw("state").toArrow().drop_columns(["round"]), 2)  # round 2 was only opened
+    for name in ("doomed", "draft"):
+        lake.post("PFS2", "/Sales", name.encode(), name=name, at=at("00:50"))
+    lake.post("PFS2", "/Sales", b"pending", name="pending", at=at("00:55"))
+    assert_state_is_consistent(lake)
+    lake.store("PFS3", "Paris")
+    lake.round(at("00:50"))
+    lake.delete("PFS2", "/Sales", "doomed", at=at("00:55"))
+    lake.modify("PFS2", "/Sales", "draft", b"final", at=at("00:55"))
+    lake.restore("PFS1", to, now=at("00:51"))
+    assert_state_is_consistent(lake)
+    lake.run(at("01:10"))
+    assert_state_is_consistent(lake)
+
+
+def remove_rows_and_bodies(lake: Lake, spark: SparkSession) -> None:
+    """Maintain the lake within and after the two weeks for which the bodies of deleted items are kept."""
+    *_, previous, _ = (record["round"] for record in lake.lines("rounds"))
+    before = {as_of: query_results(lake, "state gaps items folders", as_of) for as_of in (None, previous, 6)}
+    spark.sql(f"UPDATE delta.`{lake.where}/content` SET at = at - INTERVAL 2 DAYS")  # as if written long ago
+    removed = lake.maintain(at("05:00"))
+    assert removed["state"] > 0 and "content" not in removed
+    assert lake._context.tables.read_raw("state").where("round = 2").count() == 0
+    assert lake.maintain() == {"content": 2}
+    bodies = {bytes(row["body"]) for row in lake.table("content").collect()}
+    assert bodies == {b"first", b"missed", b"heard", b"own", b"pending", b"final"}
+    assert [record["what"] for record in lake.lines("rounds")][-1] == "maintained"
+    assert {as_of: query_results(lake, "state gaps items folders", as_of) for as_of in before} == before
+    assert_state_is_consistent(lake)
+    kinds = "state items replicas folders stores messages rounds"
+    assert query_results(Lake.open(lake.where, spark), kinds) == query_results(lake, kinds)
