@@ -15,8 +15,10 @@ from pfspark.lake.maintenance import apply_repairs, plan_repairs, tables_for_aud
 from pfspark.storage import file_repair
 from pfspark.storage.delta_log import Log, commit_name
 from pfspark.storage.tables import Tables
-from tests.support.hosts import TWO, Sites, declaration, named
+from tests.support.hosts import named
 from tests.support.lakes import DAY, history_rows
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 NOW = f"{DAY}00:20:00Z"
 
@@ -84,7 +86,6 @@ def test_lost_commit_is_not_read_as_an_empty_one(copy_one_round_lake, spark):
             use()
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("behind", ["changes", "rounds"])
 def test_copy_taken_during_rounds_is_repaired(behind, copy_busy_lake, spark, tmp_path):
     """A plain copy has one table from before two rounds, and the others from after them."""
@@ -107,7 +108,6 @@ def test_copy_taken_during_rounds_is_repaired(behind, copy_busy_lake, spark, tmp
         assert history_rows(copy) == history_rows(lake)
 
 
-@pytest.mark.integration
 def test_command_recovers_ingested_edits_and_asks_before_it_drops_pending_ones(copy_one_round_lake, spark, run):
     root = copy_one_round_lake("lake")
     for damage in ("empty data file", "empty commit"):
@@ -127,7 +127,6 @@ def test_command_recovers_ingested_edits_and_asks_before_it_drops_pending_ones(c
         assert lake._context.tables.read_raw("edits").count() == 3
 
 
-@pytest.mark.integration
 def test_command_repairs_the_ledger_in_a_session_that_has_read_the_lost_round(copy_one_round_lake, spark, run):
     root = copy_one_round_lake("lake")
     assert Tables(spark, root).read_raw("changes").count() == 2
@@ -148,18 +147,8 @@ def test_lake_without_an_intact_round_gets_the_manual_step(copy_one_round_lake, 
     assert remedy.says.startswith(f"changes/{commit_name(0)} is missing") and "aside and keep it" in remedy.says
 
 
-@pytest.fixture(scope="module")
-def template(spark, tmp_path_factory):
-    with Sites.create(spark, declaration(tmp_path_factory.mktemp("hosts"), TWO, {"/Sales": ["PFS1", "PFS2"]})) as sites:
-        sites.post("PFS1", "/Sales", "old")
-        sites.step()
-        sites.step()
-        yield sites
-
-
-@pytest.mark.integration
-def test_host_with_empty_last_commits_reuses_no_number(template, spark, tmp_path):
-    with template.copy(tmp_path) as sites:
+def test_host_with_empty_last_commits_reuses_no_number(two_hosts_template, spark, tmp_path):
+    with two_hosts_template.copy(tmp_path) as sites:
         sites.post("PFS1", "/Sales", "first")
         sites.step()
         sites.post("PFS1", "/Sales", "second")
@@ -175,9 +164,8 @@ def test_host_with_empty_last_commits_reuses_no_number(template, spark, tmp_path
         assert {each["id"] for each in sites["redmond"].audit(peers=True) if each.get("rows")} == set()
 
 
-@pytest.mark.integration
-def test_repair_does_not_discard_the_last_copy_of_a_pulled_change(template, spark, tmp_path):
-    with template.copy(tmp_path) as sites:
+def test_repair_does_not_discard_the_last_copy_of_a_pulled_change(two_hosts_template, spark, tmp_path):
+    with two_hosts_template.copy(tmp_path) as sites:
         sites.post("PFS1", "/Sales", "last copy")
         sites.step()
         sites.stop("paris")
@@ -189,12 +177,11 @@ def test_repair_does_not_discard_the_last_copy_of_a_pulled_change(template, spar
         assert sites.bodies("PFS2", "/Sales") == named("old", "last copy")
 
 
-@pytest.mark.exhaustive
-def test_audit_names_the_items_that_differ_between_hosts(template, tmp_path, run, capsys):
+def test_audit_names_the_items_that_differ_between_hosts(two_hosts_template, tmp_path, run, capsys):
     """The hosts hold the same numbers, so they count as in sync."""
     from deltalake import DeltaTable
 
-    with template.copy(tmp_path) as sites:
+    with two_hosts_template.copy(tmp_path) as sites:
         sites.post("PFS1", "/Sales", "same", "rowless", "bodyless")
         sites.step()
         DeltaTable(sites.path("paris") / "changes").update(new_values={"name": "other"}, predicate="name = 'old'")
