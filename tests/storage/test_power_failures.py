@@ -19,6 +19,9 @@ from pfspark.storage.sidecar_files import DAMAGED
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, committed_rows, failed_checks
 from tests.support.power import LOSSES, Disk, ext4, mixed_loss
+from tests.support.selection import only
+
+pytestmark = pytest.mark.integration
 
 NOW = f"{DAY}00:20:00Z"
 MBOX = b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n"
@@ -60,16 +63,22 @@ def record_images(root, command, *, at_every_sync):
     return images, disk.image()
 
 
+@pytest.mark.usefixtures("no_result_cache")
+@pytest.mark.data_loss
 @pytest.mark.parametrize(
-    "command",
-    [post, *(pytest.param(each, marks=pytest.mark.integration) for each in (import_mail, run_round, restore, maintain))],
+    ("command", "at_every_sync"),
+    [
+        (post, True),
+        *((each, False) for each in (import_mail, run_round, restore, maintain)),
+        *(pytest.param(each, True, marks=pytest.mark.exhaustive) for each in (import_mail, run_round, restore, maintain)),
+    ],
 )
-def test_power_failure_at_every_commit(command, copy_busy_lake, spark, tmp_path, pytestconfig, monkeypatch):
+def test_power_failure_at_every_commit(command, at_every_sync, copy_busy_lake, spark, tmp_path, monkeypatch):
     monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", 3)  # a round compacts the tables first
-    root, is_exhaustive = copy_busy_lake("lake"), pytestconfig.getoption("--exhaustive")
+    root = copy_busy_lake("lake")
     with Lake.open(root, spark) as lake:
         before = committed_rows(lake._context.tables)
-        images, last = record_images(root, lambda: command(lake, tmp_path), at_every_sync=is_exhaustive or command is post)
+        images, last = record_images(root, lambda: command(lake, tmp_path), at_every_sync=at_every_sync)
         after = committed_rows(lake._context.tables)
     assert before != after and len(images) >= 2
     losses, recovered = {**LOSSES, "mixed": mixed_loss(random.Random(1))}, []
@@ -87,20 +96,24 @@ def test_power_failure_at_every_commit(command, copy_busy_lake, spark, tmp_path,
             else:
                 shutil.rmtree(path)
     # The command can be repeated, also on the tables that Spark wrote.
-    for path in recovered if is_exhaustive else recovered[len(recovered) // 4 :][:1] * (command in (run_round, maintain)):
-        with Lake.open(path, spark) as lake:
-            command(lake, tmp_path)
-            assert failed_checks(lake) == set(), path
     assert recovered
+    for quarter in (1, 3) if at_every_sync else (1,):
+        path = shutil.copytree(recovered[quarter * len(recovered) // 4], tmp_path / f"repeated {quarter}")
+        with Lake.open(path, spark) as lake:
+            interrupted = committed_rows(lake._context.tables)
+            command(lake, tmp_path)
+            assert committed_rows(lake._context.tables) != interrupted, path
+            assert failed_checks(lake) == set(), path
 
 
-def test_power_failure_during_init(spark, tmp_path, pytestconfig):
-    """Repeating `init` checks each existing table with Spark, so the late failures need `--exhaustive`."""
+@pytest.mark.parametrize("progress", only(0, among=[0, 0.5, 1]))
+def test_power_failure_during_init(progress, spark, tmp_path):
+    """Repeating `init` checks each existing table with Spark, so a late failure takes longer."""
     (root := tmp_path / "lake").mkdir()
     images, last = record_images(root, lambda: Lake.create(root, spark), at_every_sync=False)
-    for nth, image in enumerate(images if pytestconfig.getoption("--exhaustive") else images[:1]):
-        for name in ("emptied", "cut short", "cut at a line"):
-            assert Tables.create(spark, image(tmp_path / f"{nth} {name}", LOSSES[name])).damaged_files() == []
+    image = images[int(progress * (len(images) - 1))]
+    for name in ("emptied", "cut short", "cut at a line"):
+        assert Tables.create(spark, image(tmp_path / name, LOSSES[name])).damaged_files() == []
     assert Tables.open(spark, last(tmp_path / "last", LOSSES["dropped"])).damaged_files() == []
 
 
@@ -108,7 +121,8 @@ def body(text):
     return rows_of("content", [{"hash": text, "body": text.encode(), "size": len(text)}])
 
 
-@pytest.mark.parametrize("writer", ["delta-rs", pytest.param("Spark", marks=pytest.mark.integration)])
+@pytest.mark.data_loss
+@pytest.mark.parametrize("writer", ["delta-rs", "Spark"])
 def test_incomplete_checkpoint_and_checksums_are_set_aside(writer, spark, tmp_path):
     tables = Tables.create(spark, tmp_path / "lake")
     tables.set_properties("content", {"delta.checkpointInterval": "1"})
@@ -125,6 +139,7 @@ def test_incomplete_checkpoint_and_checksums_are_set_aside(writer, spark, tmp_pa
                 assert {row["hash"] for row in opened.read_raw("content").collect()} == found
 
 
+@pytest.mark.data_loss
 def test_commit_of_a_killed_process_is_synced_before_a_round_pins_it(spark, tmp_path):
     tables = Tables.create(spark, tmp_path / "lake")
     disk = Disk(tmp_path / "lake")
@@ -134,6 +149,7 @@ def test_commit_of_a_killed_process_is_synced_before_a_round_pins_it(spark, tmp_
     assert Tables.open(spark, disk.image()(tmp_path / "after", LOSSES["emptied"])).count("content") == 1
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize("setting", ["on", "off"])
 def test_acknowledged_post_survives_on_ext4(setting, new_lake_path, spark, tmp_path, monkeypatch):
     """Without syncs the post is lost, which shows that the failure is real. The lake opens in both cases."""
@@ -150,7 +166,8 @@ def test_acknowledged_post_survives_on_ext4(setting, new_lake_path, spark, tmp_p
         assert (b"acknowledged" in tables.arrow("content")["body"].to_pylist()) == (setting == "on")
 
 
-@pytest.mark.integration
+@pytest.mark.usefixtures("no_result_cache")
+@pytest.mark.data_loss
 def test_round_is_atomic_on_ext4(busy_lake_path, spark, tmp_path):
     with ext4(tmp_path / "disk.img") as disk:
         root, images = shutil.copytree(busy_lake_path, disk.path / "lake"), []
@@ -187,7 +204,7 @@ def backdate(*paths, days):
         os.utime(path, (then, then))
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_only_maintenance_cleans_the_logs_and_keeps_pinned_versions(gap_lake_path, spark):
     """The lake is from an earlier release, whose tables let Delta clean the log."""
     with Lake.open(gap_lake_path, spark) as lake:
