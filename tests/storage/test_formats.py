@@ -26,7 +26,8 @@ from pfspark.storage.ledger import FORMAT
 from pfspark.storage.legacy_digests import digests_by_round
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import MAIL, golden_lake
-from tests.support.lakes import DAY, GOLDEN_LAKES, SimulatedCrash, crash_at, failed_checks
+from tests.support.lakes import DAY, GOLDEN_LAKES, CommitPoint, SimulatedCrash, crash_at, failed_checks
+from tests.support.step_results import computing_every_step
 
 KILL_POINTS = (
     ("after rounds", 1), ("before creating in_flight", 1), ("before hierarchy", 1), ("after replica_lists", 1),
@@ -45,6 +46,7 @@ def test_every_format_has_a_golden_lake() -> None:
     assert sorted(GOLDEN_LAKES) == list(range(1, FORMAT + 1))
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 @pytest.mark.parametrize("format", GOLDEN_LAKES)
 def test_lake_of_each_format_completes_its_backfill(spark: SparkSession, tmp_path: Path, format: int) -> None:
@@ -66,6 +68,7 @@ def test_lake_of_each_format_completes_its_backfill(spark: SparkSession, tmp_pat
     assert (tmp_path / "eml" / "one.eml").read_bytes() == MAIL.partition(b"\n")[2][:-1]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("use_delta_rs", [True, False])
 def test_column_of_later_format_is_added_on_next_append(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, use_delta_rs: bool
@@ -88,24 +91,34 @@ def test_column_of_later_format_is_added_on_next_append(
         assert tables.read_raw("receipts", before).columns[-1] == "counts"
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("format", range(1, 4))
-def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: int) -> None:
+@pytest.mark.parametrize(
+    ("format", "points"),
+    [
+        (1, KILL_POINTS[:2]),
+        (2, KILL_POINTS[3:4]),
+        (3, KILL_POINTS[2::2]),
+        *(pytest.param(each, KILL_POINTS, marks=pytest.mark.exhaustive) for each in (1, 2, 3)),
+    ],
+    ids=lambda value: f"{len(value)} kills" if isinstance(value, tuple) else f"format {value}",
+)
+def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: int, points: tuple[CommitPoint, ...]) -> None:
     path = golden_lake(format, tmp_path)
     with Lake.open(path, spark) as lake:
         gaps, past, last = [*lake.lines("gaps")], [*lake.lines("state", 4)], lake._context.tables.last_round()
         *_, certificate = lake.audit()
         assert {*certificate["checks"].values()} == {0}
         assert lake._context.tables.last_round() == last and not any((path / name).exists() for name in STATE_TABLES)
-    for point in KILL_POINTS:
+    for point in points:
         with Lake.open(path, spark, hook=crash_at(point)) as lake:
-            with pytest.raises(SimulatedCrash):
+            with computing_every_step(), pytest.raises(SimulatedCrash):
                 migrate(lake)
             assert lake._context.tables.snapshot().row.format == format
             assert [*lake.lines("gaps")] == gaps
     with Lake.open(shutil.copytree(path, tmp_path / "copy"), spark, hook=crash_at(("after rounds", 2))) as lake:
         assert failed_checks(lake) == set()
-        with pytest.raises(SimulatedCrash):
+        with computing_every_step(), pytest.raises(SimulatedCrash):
             migrate(lake)
         assert lake._context.tables.snapshot().row.format == FORMAT
         assert ([*lake.lines("gaps")], [*lake.lines("state", 4)]) == (gaps, past)
@@ -113,6 +126,7 @@ def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: i
         assert [*lake.audit(last)][-1] == certificate | {"lake": lake.where}
 
 
+@pytest.mark.integration
 def test_migration_replaces_half_created_tables_and_inherits_retention(spark: SparkSession, tmp_path: Path) -> None:
     path, retention = golden_lake(3, tmp_path), dict.fromkeys(table_creation.RETENTION, "interval 2400 hours")
     DeltaTable(path / "rounds").alter.set_table_properties(retention)
@@ -125,6 +139,8 @@ def test_migration_replaces_half_created_tables_and_inherits_retention(spark: Sp
     assert all(retention.items() <= DeltaTable(path / name).metadata().configuration.items() for name in STATE_TABLES)
 
 
+@pytest.mark.integration
+@pytest.mark.data_loss
 @pytest.mark.parametrize("columns", ["hierarchy", "links", None], ids=["same columns", "other columns", "no table"])
 def test_migration_refuses_foreign_data(spark: SparkSession, tmp_path: Path, columns: str | None) -> None:
     foreign = golden_lake(3, tmp_path) / "hierarchy"
@@ -156,6 +172,7 @@ def test_adding_tables_to_a_schema(spark: SparkSession, tmp_path: Path) -> None:
         spark.sql("DROP SCHEMA upgraded CASCADE")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("format", [3, 4])
 def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Path, format: int) -> None:
     with Lake.open(golden_lake(format, tmp_path), spark) as lake:
@@ -169,7 +186,9 @@ def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Pat
         assert mismatches(snapshot, Evaluator(spark)) == forged
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.usefixtures("no_result_cache")
 def test_upgrade_from_format_4_survives_kills(spark: SparkSession, tmp_path: Path) -> None:
     path, now = golden_lake(4, tmp_path), f"{DAY}00:35:00Z"
     with Lake.open(path, spark) as lake:
