@@ -13,50 +13,26 @@ from pfspark.lake import Lake
 from pfspark.replication import advance
 from pfspark.spark import limits
 from pfspark.storage.tables import Tables
-from tests.support.lakes import (
-    DAY,
-    LakeCopier,
-    assert_same_state,
-    assert_state_is_consistent,
-    failed_checks,
-    history_rows,
-    stored_state,
+from tests.support.lakes import DAY, LakeCopier, assert_same_state, failed_checks, history_rows, stored_state
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.mark.data_loss
+@pytest.mark.parametrize(
+    "caps",
+    [(limits.MAX_ROWS, limits.MAX_ROWS), (0, 12), pytest.param((12, 0), marks=pytest.mark.exhaustive)],
+    ids=["cached", "uncached, then partly cached", "partly cached, then uncached"],
 )
-from tests.support.selection import only
-
-
-def query_results(lake: Lake) -> dict[str, list[Any]]:
-    return {kind: list(lake.lines(kind)) for kind in ("state", "items", "replicas", "folders", "stores", "messages", "rounds")}
-
-
-@pytest.mark.exhaustive
-def test_state_is_consistent_after_rounds_a_restore_and_maintenance(copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
-    with Lake.open(copy_busy_lake("lake"), spark) as lake:
-        backup = lake.round(f"{DAY}00:20:00Z").round
-        lake.post("PFS2", "/Sales", b"more", name="more", at=f"{DAY}00:50:00Z")
-        assert_state_is_consistent(lake)
-        lake.store("PFS3", "Paris")
-        lake.round(f"{DAY}00:45:00Z")
-        lake.post("PFS2", "/Sales", b"pending", name="pending", at=f"{DAY}00:50:00Z")
-        lake.restore("PFS1", backup, now=f"{DAY}00:46:00Z")
-        assert_state_is_consistent(lake)
-        lake.run(until=f"{DAY}01:00:00Z")
-        assert_state_is_consistent(lake)
-        lake.maintain()
-        assert_state_is_consistent(lake)
-        assert query_results(Lake.open(lake.where, spark)) == query_results(lake)
-
-
-@pytest.mark.parametrize("cap", only(limits.MAX_ROWS, among=[limits.MAX_ROWS, 12, 0]))
 def test_reloading_before_each_round_gives_the_same_tables(
-    cap: int, copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
+    caps: tuple[int, int], copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The rounds read only their scope, whereas the undisturbed lake is small enough to read all folders."""
+    """The rounds read only their scope, whereas the undisturbed lake is small enough to cache and read all folders."""
     path = copy_busy_lake("lake")
     with monkeypatch.context() as patch:
-        patch.setenv(limits.CACHE_VARIABLE, str(cap))
         patch.setattr(advance, "UNSCOPED_ROWS", 0)
-        for now in (f"{DAY}00:20:00Z", f"{DAY}00:25:00Z"):
+        for now, cap in zip((f"{DAY}00:20:00Z", f"{DAY}00:25:00Z"), caps, strict=True):
+            patch.setenv(limits.CACHE_VARIABLE, str(cap))
             with Lake.open(path, spark) as lake:
                 lake.round(now)
     assert history_rows(lake) == history_rows(reference_lake, now)

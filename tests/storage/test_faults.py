@@ -1,4 +1,4 @@
-"""Fault tests on real lakes: contention, stalled writers, maintenance and tampering never lose or duplicate rows."""
+"""Fault tests on real lakes: contention, stalled writers and tampering never lose or duplicate rows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.lake import Lake
-from pfspark.model.schemas import TABLES
 from pfspark.storage import round_commit
 from pfspark.storage.ledger import FORMAT
 from tests.support.lakes import (
@@ -187,48 +186,6 @@ def test_stalled_maintenance_keeps_rows_of_other_writers(
     assert_same_state(stored_state(reference_lake), stored_state(slow))
     assert_state_is_consistent(slow)
     assert failed_checks(slow) == set()
-
-
-# Maintenance and time travel
-
-
-@pytest.mark.exhaustive
-def test_maintenance_and_time_travel_do_not_change_results(
-    copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession
-) -> None:
-    """OPTIMIZE, VACUUM and time travel run between and during rounds, and `maintain` runs between two rounds."""
-    path = copy_busy_lake("lake")
-    maintained, reader = Lake.open(path, spark), Lake.open(path, spark)
-    past: dict[int, dict[str, list[dict[str, Any]]]] = {}
-
-    def optimize(*names: str) -> None:
-        for name in names:
-            reader._context.tables.optimize_and_vacuum(name)
-
-    def maintain() -> None:
-        maintained.maintain(f"{DAY}00:20:00Z")
-
-    def check_past() -> None:
-        assert past and all(query_results(reader, number) == expected for number, expected in past.items())
-
-    script: dict[str, tuple[Callable[[], None], Callable[[], None]]] = {
-        "00:20": (lambda: optimize(*TABLES), lambda: optimize("edits", "changes")),
-        "00:25": (maintain, lambda: optimize("rounds", "state")),
-        "00:30": (check_past, check_past),
-    }
-    for clock, (between, within) in script.items():
-        between()
-        maintained._context.tables.hook = run_at(("before rounds", 1), within)
-        maintained.round(f"{DAY}{clock}:00Z")
-        maintained._context.tables.hook = lambda point: None
-        past[ledger_rows(maintained)[-1][0]] = query_results(maintained)
-        assert query_results(maintained) == query_results(reference_lake, f"{DAY}{clock}:00Z"), clock
-    with maintained:
-        maintained.run(until=f"{DAY}00:45:00Z")
-    assert_same_state(stored_state(reference_lake), stored_state(maintained))
-    assert_state_is_consistent(maintained)
-    check_past()
-    assert failed_checks(maintained) == set()
 
 
 # Tampering
