@@ -23,6 +23,8 @@ from pfspark.storage import delta_rs
 from pfspark.storage.ledger import HISTORY_TABLES
 from tests.support.lakes import DAY, assert_state_is_consistent, small_disk, two_stores
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.exhaustive
 def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path) -> None:
@@ -87,7 +89,6 @@ def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path)
     lake.close()
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("reopened", [False, True])
 def test_directory_change_stays_pending_until_its_organization_runs(spark: SparkSession, tmp_path: Path, reopened: bool) -> None:
     """The change survives rounds and restores of other organizations, and reopening the lake."""
@@ -127,7 +128,7 @@ def test_directory_change_stays_pending_until_its_organization_runs(spark: Spark
     lake.close()
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_two_rounds_requested_at_one_time_get_distinct_times(copy_new_lake: Callable[[str], Path], spark: SparkSession) -> None:
     """The clock always advances, so the second round's messages get their own IDs and are delivered."""
     path, at = copy_new_lake("lake"), f"{DAY}00:05:00Z"
@@ -183,7 +184,6 @@ def test_idle_polling_takes_no_lock_and_loads_state_once(
     assert len(loads) == len(idle_calls) == 1
 
 
-@pytest.mark.integration
 def test_cached_state_picks_up_rounds_of_other_writers(idle_lake_path: Path, spark: SparkSession) -> None:
     with Lake.open(idle_lake_path, spark) as one, Lake.open(idle_lake_path, spark) as other:
         assert one.run(until_quiet=True) == 0
@@ -196,7 +196,7 @@ def test_cached_state_picks_up_rounds_of_other_writers(idle_lake_path: Path, spa
         assert one.run(until_quiet=True) > 0, f"messages of round {number} are in flight"
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 @pytest.mark.parametrize("first", ["query", "round"])
 def test_cached_state_is_dropped_when_the_lake_is_replaced(
     copy_new_lake: Callable[[str], Path], spark: SparkSession, first: str
@@ -228,6 +228,7 @@ def test_cached_state_is_dropped_when_the_lake_is_replaced(
         assert [record for record in lake.audit() if record["kind"] == "check" and record["rows"]] == []
 
 
+@pytest.mark.data_loss
 def test_missing_ledger_file_is_detected_despite_the_cache(idle_lake_path: Path, spark: SparkSession) -> None:
     with Lake.open(idle_lake_path, spark) as lake:
         assert list(lake.lines("state"))
@@ -255,6 +256,7 @@ def test_dry_run_reports_results_and_writes_nothing(copy_new_lake: Callable[[str
     lake.close()
 
 
+@pytest.mark.data_loss
 def test_failed_catch_up_is_retried(
     copy_new_lake: Callable[[str], Path], spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -273,6 +275,7 @@ def test_failed_catch_up_is_retried(
         assert lake.round(f"{DAY}00:15:00Z").made["changes"]["name"].to_pylist() == ["late"]
 
 
+@pytest.mark.data_loss
 def test_writer_refuses_a_lake_that_replaced_its_own(copy_new_lake: Callable[[str], Path], spark: SparkSession) -> None:
     """Writing to the backup would mix the rows of two histories and leave a gap in the round numbers."""
     path, backup = copy_new_lake("lake"), copy_new_lake("backup")
@@ -288,6 +291,7 @@ def test_writer_refuses_a_lake_that_replaced_its_own(copy_new_lake: Callable[[st
         assert lake.round(f"{DAY}00:00:00Z").counts["changes"] == 2
 
 
+@pytest.mark.data_loss
 def test_full_disk_is_reported_and_loses_nothing(new_lake_path: Path, spark: SparkSession, tmp_path: Path) -> None:
     """Uses a separate file system that is only slightly larger than the lake."""
     size = sum(file.stat().st_blocks * 512 for file in new_lake_path.rglob("*") if file.is_file())

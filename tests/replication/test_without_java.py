@@ -21,6 +21,8 @@ from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, LakeCopier
 from tests.support.processes import NO_JAVA, PFSPARK, ROOT, environment, python, run_batch
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def with_spark(run: Callable[..., str]) -> Callable[..., str]:
@@ -28,7 +30,6 @@ def with_spark(run: Callable[..., str]) -> Callable[..., str]:
     return lambda lake, *args, **expected: run(*args, "--lake", str(lake), **expected)
 
 
-@pytest.mark.integration
 def test_idle_round_needs_no_jvm(idle_lake_path: Path, spark: SparkSession) -> None:
     """An idle round writes nothing and needs no JVM. Posting needs none either, but the round that ingests the post does."""
     with Lake.open(idle_lake_path, spark) as lake:
@@ -155,6 +156,7 @@ def test_python_api_opens_a_lake_without_java(idle_lake_path: Path, spark: Spark
     assert Lake.open(path, spark).status()["edits"] == 1
 
 
+@pytest.mark.data_loss
 def test_mail_is_imported_without_java(with_spark: Callable[..., str], without_java: Path, tmp_path: Path) -> None:
     lake = Path(shutil.copytree(without_java, tmp_path / "lake"))
     args = ("import", str(ROOT / "conf" / "demo.mbox"), "--store", "PFS1", "--folder", "/Sales", "--json")
@@ -165,6 +167,7 @@ def test_mail_is_imported_without_java(with_spark: Callable[..., str], without_j
     assert "26 edits waiting" in with_spark(lake, "status")
 
 
+@pytest.mark.data_loss
 def test_edit_after_an_import_is_ordered_after_it(with_spark: Callable[..., str], without_java: Path, tmp_path: Path) -> None:
     """This holds at the same time and for any number of files. Otherwise a delete could precede the post of its item."""
     lake = Path(shutil.copytree(without_java, tmp_path / "lake"))

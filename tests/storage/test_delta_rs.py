@@ -71,6 +71,7 @@ def tables(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Tab
     return Tables.create(spark, tmp_path_factory.mktemp("native") / "lake")
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 @pytest.mark.parametrize("name", sorted(TABLES.keys() - {LEDGER}))
 def test_spark_and_delta_rs_read_each_others_writes(tables: Tables, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -96,6 +97,7 @@ def test_spark_and_delta_rs_read_each_others_writes(tables: Tables, name: str, m
         assert DeltaTable(Path(tables.where) / name).to_pyarrow_table(engine="datafusion").num_rows == 9
 
 
+@pytest.mark.integration
 def test_dataset_uses_native_arrow_file_system(tables: Tables) -> None:
     """Arrow's threads outlive a read, and one that releases a Python file during shutdown aborts the process."""
     opened = delta_rs.dataset(Path(tables.where) / LEDGER)
@@ -104,6 +106,8 @@ def test_dataset_uses_native_arrow_file_system(tables: Tables) -> None:
     assert isinstance(opened.filesystem.base_fs, pyarrow.fs.LocalFileSystem)
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_change_feed_includes_edits_of_both_writers(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
     before = tables.version("edits")
     one = {"org": "o", "edit_id": "one", "store": "A", "at": AT, "action": "post", "properties": [("a", "b")]}
@@ -114,6 +118,7 @@ def test_change_feed_includes_edits_of_both_writers(tables: Tables, monkeypatch:
     assert {row["edit_id"]: row["properties"] for row in fresh} == {"one": [("a", "b")], "two": [("a", "b")]}
 
 
+@pytest.mark.integration
 def test_append_records_round_in_commit_metadata(tables: Tables) -> None:
     tables.append("state", rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"]), 7)
     [last] = tables.spark.sql(f"DESCRIBE HISTORY {tables.name('state')} LIMIT 1").collect()
@@ -121,6 +126,7 @@ def test_append_records_round_in_commit_metadata(tables: Tables) -> None:
     assert tables.read_raw("state").where("round = 7").count() == 1
 
 
+@pytest.mark.integration
 def test_externally_added_column_is_null_in_new_rows(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     for name in ("stores", "state"):
@@ -132,6 +138,7 @@ def test_externally_added_column_is_null_in_new_rows(spark: SparkSession, tmp_pa
         assert tables.read_raw(name).toArrow()["note"].to_pylist() == [None] * 3
 
 
+@pytest.mark.integration
 def test_round_is_claimed_in_ledger_with_column_mapping(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     spark.sql(f"ALTER TABLE {tables.name(LEDGER)} SET TBLPROPERTIES ('delta.columnMapping.mode' = 'name')")
@@ -158,6 +165,7 @@ def test_unsupported_writer_features_fall_back_to_spark(spark: SparkSession, tmp
         assert [writer.open().row.round, tables.snapshot().row.round] == [2, 2]
 
 
+@pytest.mark.integration
 def test_delta_rs_write_failure_raises_lake_error(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*args: Any, **kwargs: Any) -> None:
         raise OSError("Generic LocalFileSystem error: No space left on device (os error 28)")
@@ -185,6 +193,7 @@ def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypat
             assert "LocalRelation" in plans[0] and "parquet" in plans[1].lower(), name
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rows, the history and the digest chain are preserved, and no round number is reused."""
@@ -237,6 +246,8 @@ def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkS
     assert Tables.open(spark, path).snapshot().broken_links() == 0
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_transaction_number_is_committed_once(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
     """Covers a number that delta-rs, Spark or a concurrent writer has already committed."""
     assert tables.local_dir is not None
@@ -266,6 +277,8 @@ def test_transaction_number_is_committed_once(tables: Tables, monkeypatch: pytes
     assert by_delta_rs(5)
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_writer_stops_after_its_lock_file_is_deleted(
     gap_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -296,6 +309,8 @@ def orphan_file(path: Path, name: str, age: timedelta) -> Path:
     return file
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_small_table_is_optimized_and_vacuumed_without_spark(spark: SparkSession, tmp_path: Path) -> None:
     """Rows, change feed, history and recent uncommitted files are kept. Old orphan files are deleted."""
 
@@ -324,6 +339,7 @@ def test_small_table_is_optimized_and_vacuumed_without_spark(spark: SparkSession
     assert tables.count("edits") == Tables.open(spark, tmp_path / "lake").read_raw("edits").count() == 4
 
 
+@pytest.mark.data_loss
 @pytest.mark.integration
 def test_table_with_deletion_vectors_falls_back_to_spark(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -342,6 +358,7 @@ def test_table_with_deletion_vectors_falls_back_to_spark(
     assert sorted(row["store"] for row in tables.read_raw("state").collect()) == ["A", "C"]
 
 
+@pytest.mark.integration
 def test_count_falls_back_to_spark_without_file_statistics(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     row = rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"])
@@ -375,6 +392,7 @@ def commit_file(path: Path, version: int) -> Path:
     return path / "_delta_log" / f"{version:020}.json"
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize(
     ("retention", "days", "stays"),
     [
@@ -416,6 +434,7 @@ def test_lake_works_at_path_that_delta_rs_misreads(spark: SparkSession, tmp_path
         assert [line for line in lake.audit() if line["kind"] == "check" and line["rows"]] == []
 
 
+@pytest.mark.integration
 def test_timestamps_beyond_nanosecond_range_are_read(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     late = datetime(8000, 1, 1, tzinfo=UTC)
@@ -425,6 +444,7 @@ def test_timestamps_beyond_nanosecond_range_are_read(spark: SparkSession, tmp_pa
     assert result is not None and result["at"].to_pylist() == [late]
 
 
+@pytest.mark.integration
 def test_table_with_column_mapping_is_read_by_spark(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     row = rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"])
@@ -434,6 +454,7 @@ def test_table_with_column_mapping_is_read_by_spark(spark: SparkSession, tmp_pat
     assert tables.arrow("state") is None and tables.read_raw("state").count() == 1
 
 
+@pytest.mark.data_loss
 def test_commit_succeeds_if_checkpoint_fails(tmp_path: Path) -> None:
     """Reporting a failure would make the caller write the same rows again."""
     path = tmp_path / "table"
@@ -456,6 +477,7 @@ def test_checkpoint_removes_stale_hadoop_checksum(tmp_path: Path) -> None:
     assert checksum.with_name("_last_checkpoint").exists() and not checksum.exists()
 
 
+@pytest.mark.integration
 def test_spark_writes_if_hard_links_are_unsupported(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_paths: str) -> None:
         raise OSError(errno.EPERM, "Operation not permitted")
@@ -488,6 +510,7 @@ print(sorted(rows["n"].to_pylist()), few["n"].to_pylist(), len(os.listdir("/proc
 """
 
 
+@pytest.mark.integration
 @pytest.mark.skipif(not os.path.isdir("/proc/self/task"), reason="needs /proc to count threads")
 def test_small_files_are_read_in_calling_thread(tmp_path: Path) -> None:
     """With glibc before 2.41, Arrow's thread pool can miss a wake-up and block the caller forever."""
@@ -497,6 +520,7 @@ def test_small_files_are_read_in_calling_thread(tmp_path: Path) -> None:
     assert process.stdout == "[0, 1, 2] [2] 0\n"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("by_spark", [False, True])
 def test_filter_can_use_columns_that_are_not_selected(tables: Tables, by_spark: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """A filter column that older files lack is null in those files."""
@@ -558,6 +582,7 @@ def test_cached_table_reads_only_new_commits(tmp_path: Path, monkeypatch: pytest
     assert read_numbers(path, 9) is None and read_numbers(path) == [0, 1, 2]
 
 
+@pytest.mark.data_loss
 def test_replaced_table_is_reloaded(tmp_path: Path) -> None:
     """Covers a recreated table and one that is rolled back by copying its directory."""
     path = numbers(tmp_path / "t", 3)
@@ -577,6 +602,7 @@ def test_replaced_table_is_reloaded(tmp_path: Path) -> None:
     assert read_numbers(path) == [0, 1, 2, 3]
 
 
+@pytest.mark.data_loss
 def test_log_replaced_during_read_invalidates_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     table_dir, other = numbers(tmp_path / "t", 2), tmp_path / "other"
     delta_rs.create(other, NUMBERS, {"n": "a number"}, "a number", {})
@@ -606,6 +632,7 @@ def test_table_cache_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert len(delta_rs_cache._cache) == 2 and paths[3] in delta_rs_cache._cache
 
 
+@pytest.mark.integration
 def test_concurrent_reads_see_consistent_versions(tmp_path: Path) -> None:
     path = numbers(tmp_path / "t", 1)
 

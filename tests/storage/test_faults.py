@@ -86,6 +86,7 @@ print("refused", refused, flush=True)
 """
 
 
+@pytest.mark.data_loss
 def test_only_one_of_many_writers_runs_at_a_time(
     copy_busy_lake: LakeCopier, spark: SparkSession, request: pytest.FixtureRequest, run: Callable[..., str]
 ) -> None:
@@ -146,6 +147,7 @@ def overtaking(other: Lake, at: str) -> Callable[[], None]:
     return overtake
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize(
     "point",
     [("before rounds", 1), ("before changes", 1), ("before in_flight", 1), ("before rounds", 2)],
@@ -171,6 +173,7 @@ def test_stalled_writer_commits_nothing(
     assert failed_checks(slow) == set()
 
 
+@pytest.mark.data_loss
 def test_stalled_maintenance_keeps_rows_of_other_writers(
     copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession
 ) -> None:
@@ -201,6 +204,7 @@ def converged_lake_path(busy_lake_path: Path, spark: SparkSession, tmp_path_fact
     return copy_and_run(busy_lake_path, path, spark, lambda lake: lake.run(until_quiet=True))
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize(
     ("table", "alter", "where", "expected_checks"),
     [
@@ -230,6 +234,7 @@ def test_audit_detects_tampering(
 # Read-only locations and other format versions
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize(("part", "rounds"), [("", 0), ("changes", 1)], ids=["the lake", "a table"])
 def test_read_only_lake_rejects_writes_and_allows_reads(
     part: str, rounds: int, copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession

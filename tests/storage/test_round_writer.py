@@ -27,6 +27,8 @@ from pfspark.storage.round_writer import append_round
 from pfspark.storage.tables import Tables
 from tests.support.lakes import failed_checks
 
+pytestmark = pytest.mark.integration
+
 MONDAY = datetime(2026, 1, 5, tzinfo=UTC)
 CHANGE: dict[str, Any] = {
     "org": "main", "folder": "1-1", "origin": "PFS1", "cn": 1, "object": "PFS1:1", "action": "post", "size": 0,

@@ -30,6 +30,8 @@ from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.snapshot import resolve_as_of_with_spark
 from pfspark.storage.tables import Tables
 
+pytestmark = pytest.mark.integration
+
 MONDAY = datetime(2026, 1, 5, tzinfo=UTC)
 
 
@@ -79,6 +81,7 @@ def lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Table
     return tables
 
 
+@pytest.mark.data_loss
 @pytest.mark.parametrize("max_in_list", [0, snapshot.MAX_IN_LIST])
 def test_uncommitted_rows_are_excluded_by_list_and_by_join(
     lake: Tables, monkeypatch: pytest.MonkeyPatch, max_in_list: int
@@ -90,6 +93,7 @@ def test_uncommitted_rows_are_excluded_by_list_and_by_join(
     assert sorted(row["store"] for row in valid.collect()) == ["PFS1", "PFS3"] and valid.columns == stored.columns
 
 
+@pytest.mark.data_loss
 def test_long_ledger_stays_off_the_driver(lake: Tables, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     expected = list(lake.snapshot().rounds())
     monkeypatch.setattr(snapshot, "LEDGER_PAGE", 3)
@@ -110,6 +114,7 @@ def test_long_ledger_stays_off_the_driver(lake: Tables, spark: SparkSession, mon
     assert last_round_times(latest) == {"main": MONDAY + timedelta(hours=1)}
 
 
+@pytest.mark.data_loss
 def test_expired_pinned_version_is_read_after_an_interrupted_round(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -133,6 +138,7 @@ def test_expired_pinned_version_is_read_after_an_interrupted_round(
         spark.conf.set(setting, value)
 
 
+@pytest.mark.data_loss
 def test_pinned_version_that_log_cleanup_deleted_is_read_from_the_next(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     tables.set_properties("replicas", {"delta.checkpointInterval": "1"})
@@ -192,12 +198,14 @@ def test_ledger_has_one_row_per_round_number(lake: Tables) -> None:
     assert rows == [(1, "created"), (2, "opened"), (3, "played"), (4, "opened"), (5, "played")]
 
 
+@pytest.mark.data_loss
 def test_rows_of_killed_writer_are_never_read(lake: Tables) -> None:
     written = {row["store"] for row in lake.read_raw("replicas").collect()}
     assert written == {"PFS1", "PFS2", "PFS3"}
     assert stores(lake) == {"PFS1", "PFS3"}
 
 
+@pytest.mark.data_loss
 def test_rows_are_invisible_before_their_ledger_row(lake: Tables, spark: SparkSession) -> None:
     again = Tables.open(spark, lake.where)
     lake.append("replicas", replica_row("PFS9"), 6)
@@ -253,7 +261,6 @@ def skewed_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -
     return tables
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("org", "as_of", "round"),
     [
@@ -297,6 +304,7 @@ def test_ledger_commits_record_their_round(lake: Tables, spark: SparkSession) ->
     assert metadata == ["5", "4", "3", "2", "1", None]
 
 
+@pytest.mark.data_loss
 def test_edits_between_returns_edits_of_version_range(lake: Tables) -> None:
     first = lake.version("edits")
     lake.append("edits", edit("b"))
@@ -306,7 +314,7 @@ def test_edits_between_returns_edits_of_version_range(lake: Tables) -> None:
     assert [row["edit_id"] for row in lake.edits_between(first + 1, first + 2).to_pylist()] == ["c"]
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_edits_between_rejects_range_with_restore(lake: Tables, spark: SparkSession) -> None:
     """The change feed reports restored rows as inserts, so the caller must read the table instead."""
     lake.append("edits", edit("b"))
@@ -323,7 +331,7 @@ def test_edits_between_rejects_range_with_restore(lake: Tables, spark: SparkSess
     assert [row["edit_id"] for row in lake.edits_between(last, lake.version("edits")).to_pylist()] == ["e"]
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_rolled_back_ledger_blocks_new_rounds(spark: SparkSession, tmp_path: Path) -> None:
     """The error is not about another writer. After the ledger is restored, rounds continue with the next number."""
     tables = Tables.create(spark, tmp_path / "lake")
@@ -340,6 +348,7 @@ def test_rolled_back_ledger_blocks_new_rounds(spark: SparkSession, tmp_path: Pat
         assert writer.open().row.round == last + 1
 
 
+@pytest.mark.data_loss
 def test_second_writer_is_rejected_immediately(lake: Tables, spark: SparkSession) -> None:
     with lake.writing() as first:
         with (
@@ -361,6 +370,7 @@ def test_lock_is_released_while_forked_process_holds_its_file(lake: Tables, spar
         os.close(forked)
 
 
+@pytest.mark.data_loss
 def test_table_without_log_is_reported_as_damaged(lake: Tables, spark: SparkSession, tmp_path: Path) -> None:
     path = shutil.copytree(lake.where, tmp_path / "lake")
     shutil.rmtree(path / "links" / "_delta_log")
@@ -368,7 +378,7 @@ def test_table_without_log_is_reported_as_damaged(lake: Tables, spark: SparkSess
         Tables.open(spark, path).versions(["links"])
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_overtaken_writer_in_catalog_cannot_commit(spark: SparkSession) -> None:
     """A catalog has no lock file, so the round number fences a writer that stalled while another opened the ledger."""
     spark.sql("DROP SCHEMA IF EXISTS spark_catalog.a_lake CASCADE")
@@ -397,6 +407,7 @@ def test_location_without_lake_is_rejected(spark: SparkSession, tmp_path: Path) 
         assert refusal.value.exit_code == code
 
 
+@pytest.mark.data_loss
 def test_create_rejects_occupied_location(lake: Tables, spark: SparkSession, tmp_path: Path) -> None:
     with pytest.raises(LakeError, match="A lake already exists"):
         Tables.create(spark, lake.where)
@@ -422,6 +433,7 @@ def test_interrupted_creation_is_reported_and_can_be_repeated(spark: SparkSessio
     assert Tables.create(spark, path).snapshot().row.round == 1
 
 
+@pytest.mark.data_loss
 def test_delete_condition_escapes_values(lake: Tables) -> None:
     """Stored values are untrusted, also in a DELETE."""
     odd = "x') OR ('1'='1"
