@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import re
-import subprocess
 import tokenize
 
 import pytest
@@ -12,6 +11,7 @@ import pytest
 from tests.test_rulebook import ROOT, book, cited
 
 DIRECTORIES = ("pfspark", "conf", "notebooks", "tests")
+SUFFIXES = (".html", ".jsonl", ".md", ".py", ".toml", ".yaml", ".yml")
 CITATION = re.compile(r"""(?:^|(?<=[\s(])|(?<="{3}))[ACDFQVX]\d{1,2}(?=[\s,;)]|[.:](?!\w)|-[A-Z]\d{1,2}\b|$)""")
 """A letter and a number in running text. Quoted values, paths, hex escapes, lint codes and KB article numbers do not match."""
 INVALID_RULE_EXAMPLES = {"tests/cli/test_rules_command.py": {"R0", "R153"}}
@@ -31,12 +31,10 @@ def undefined_citations(name: str, text: str) -> list[str]:
 
 @pytest.fixture(scope="module")
 def texts() -> dict[str, str]:
-    """Return the tracked text files by name, without golden files and this module."""
-    if not (ROOT / ".git").exists():
-        pytest.skip("not a git checkout")
-    command = ["git", "grep", "-Ilz", "", "--", *DIRECTORIES, ":!tests/golden", ":!tests/test_citations.py"]
-    names = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split("\0")[:-1]
-    return {name: (ROOT / name).read_text(encoding="utf-8", errors="replace") for name in names}
+    """Return the text files by name, without golden files and this module."""
+    files = (file for directory in DIRECTORIES for file in (ROOT / directory).rglob("*") if file.suffix in SUFFIXES)
+    names = {file.relative_to(ROOT).as_posix() for file in files} - {"tests/test_citations.py"}
+    return {name: (ROOT / name).read_text() for name in sorted(names) if not name.startswith("tests/golden/")}
 
 
 @pytest.mark.parametrize("text", ["# F60", '"""Erase it (R142, D8)."""', "# see Q20.", "# (D1-D10)", '"""V34: six changes."""'])

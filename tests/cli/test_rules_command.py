@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from pfspark.query.explain import reasons
+from pfspark.query.explain import hops, reasons
 from tests.support.output_validation import assert_declared
 from tests.support.processes import NO_JAVA, PFSPARK, ROOT
 
@@ -54,7 +54,7 @@ def test_named_rules_are_shown_in_detail() -> None:
 
 
 def test_every_rule_cited_by_why_is_available() -> None:
-    cited = {reason.rule for reason in reasons.CAUSE_TEXTS.values()} | {"R91", "Q10", "R85"}
+    cited = {reason.rule for reason in reasons.CAUSE_TEXTS.values()} | {"R91", "Q10", "R85", *hops._RULES.values()}
     records = [json.loads(line) for line in rules(*sorted(cited), "--json").splitlines()]
     assert {line["rule"] for line in records if line["says"]} == cited
     assert reasons.CITED_RULES.keys() == cited - {row["rule"] for row in BOOK}

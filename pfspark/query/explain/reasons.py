@@ -103,6 +103,7 @@ CAUSE_TEXTS: Mapping[str, CauseText] = {
     ),
 }  # fmt: skip
 CITED_RULES: Mapping[str, str] = {
+    "F8": "A restored store starts a new incarnation, so it never assigns a change number that it has used before.",
     "F27": "A version includes another if its change number for every origin is at least as high.",
     "F28": "A version supersedes any version that it strictly includes. Two versions conflict if neither includes the other.",
     "F31": "The most recently modified version wins a conflict. Ties go to the larger origin. Losing versions are kept.",
