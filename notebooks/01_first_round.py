@@ -100,7 +100,7 @@ def draw(title: str) -> None:
     show(pictures[-1])
 
 
-lake.run(until=morning + timedelta(hours=2), cut=["PFS3"], progress=record_state)
+lake.run(until=morning + timedelta(hours=2), disconnected=["PFS3"], progress=record_state)
 last_disconnected_round = lake.rounds().orderBy("round", ascending=False).first()["round"]
 draw("PFS3 disconnected: applied changes after each round")
 

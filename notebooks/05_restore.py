@@ -203,7 +203,7 @@ held_at_the_end, records[-1]["converged"]
 # COMMAND ----------
 # MAGIC %md
 # MAGIC On a lake, `Lake.losses(store, to)` previews the changes that a restore would lose.
-# MAGIC `Lake.restore(store, to, again=True)` restores the store and ingests those items again from the original edits, under
+# MAGIC `Lake.restore(store, to, resubmit_lost=True)` restores the store and ingests those items again from the original edits, under
 # MAGIC the new incarnation. See `pfspark docs recovery`.
 
 # COMMAND ----------

@@ -57,7 +57,7 @@ lake.run(until=morning + timedelta(minutes=30))
 # COMMAND ----------
 
 lake.post("PFS1", "/Sales", b"the offer", name="offer", at=morning + timedelta(hours=1))
-lake.run(until=morning + timedelta(hours=1, minutes=15), cut=["PFS2"])
+lake.run(until=morning + timedelta(hours=1, minutes=15), disconnected=["PFS2"])
 
 
 def why() -> dict:

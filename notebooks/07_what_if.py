@@ -50,7 +50,7 @@ lake.link("Redmond", "Paris", cost=10)
 lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"], at=morning)
 lake.run(until=morning + timedelta(minutes=30))
 lake.post("PFS1", "/Sales", b"lost on its way", name="lost", at=morning + timedelta(minutes=35))
-lake.run(until=morning + timedelta(minutes=60), cut=["PFS2"])
+lake.run(until=morning + timedelta(minutes=60), disconnected=["PFS2"])
 
 # COMMAND ----------
 # MAGIC %md
