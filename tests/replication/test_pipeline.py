@@ -41,10 +41,13 @@ from pfspark.spark.scheduler import MAX_CONCURRENT_STEPS, Execution
 from pfspark.spark.spill import FILE_MATERIALIZER
 from pfspark.spark.traversal import steps
 from tests.sim.oracle_comparison import without_org
+from tests.support.selection import only
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
     from pyspark.sql.types import StructType
+
+pytestmark = pytest.mark.integration
 
 PLAIN, EVERY_ROUND, ALL_DIRTY, DUPLICATED, REDELIVERED = "plain", "every round", "all dirty", "twice", "again"
 STORES = ("PFS1", "PFS2", "PFS3")
@@ -200,23 +203,27 @@ def test_scenario_covers_all_message_types_and_outputs(run: Run) -> None:
     assert len(set(run.inputs["in_flight"]["recipient"].to_pylist())) == len(STORES)
 
 
+@pytest.mark.data_loss
 def test_skipping_idle_rounds_equals_running_them(run: Run) -> None:
     assert run.rounds[EVERY_ROUND] == 17 > run.rounds[PLAIN]
     assert without_org(run.records[EVERY_ROUND]) == without_org(run.records[PLAIN])
 
 
+@pytest.mark.data_loss
 def test_processing_all_folders_equals_processing_dirty_ones(run: Run) -> None:
     assert without_org(run.records[ALL_DIRTY]) == without_org(run.records[PLAIN])
 
 
 @pytest.mark.rule("R34")
+@pytest.mark.data_loss
 def test_duplicate_delivery_in_one_round_changes_nothing(run: Run) -> None:
-    """A duplicated request is answered only once (I7)."""
+    """A duplicated request is answered only once."""
     assert without_org(run.records[DUPLICATED]) == without_org(run.records[PLAIN])
 
 
+@pytest.mark.data_loss
 def test_redelivery_in_a_later_round_converges_to_the_same_state(run: Run) -> None:
-    """A redelivered request may be answered again, but the final state is the same (I7)."""
+    """A redelivered request may be answered again, but the final state is the same."""
     assert final_records(run.records[REDELIVERED]) == final_records(run.records[PLAIN])
 
 
@@ -282,8 +289,8 @@ def differences(actual: Mapping[str, pa.Table], expected: Mapping[str, pa.Table]
     return diffs
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("partitions", [1, 2, 8])
+@pytest.mark.parametrize("partitions", only(2, among=[2, 8]))
+@pytest.mark.data_loss
 def test_order_and_partitions_do_not_matter(spark: SparkSession, run: Run, partitions: int) -> None:
     """Shuffle and repartition every input and intermediate result. No step is skipped, so every rule is planned."""
     rng = random.Random(partitions)
@@ -306,7 +313,7 @@ def test_order_and_partitions_do_not_matter(spark: SparkSession, run: Run, parti
     assert not differences(rows, run.outputs)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 def test_uncached_execution_gives_the_same_rows(spark: SparkSession, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the cache off, every non-empty result that Spark computes stays on the executors."""
     on_executors = []
@@ -328,7 +335,7 @@ def to_arrow(spark: SparkSession, relation: Relation) -> pa.Table:
     return relation.frame(spark).toArrow() if relation.rows is None else relation.rows
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 def test_rules_match_their_declarations(spark: SparkSession, run: Run) -> None:
     """Each rule has its declared columns, and skipping it is safe.
 
@@ -391,7 +398,6 @@ def test_building_the_graph_does_not_start_spark() -> None:
     assert done.stdout == "None\n"
 
 
-@pytest.mark.integration
 def test_each_store_in_isolation_gives_the_same_outputs(spark: SparkSession, run: Run) -> None:
     """Each store sees only its own rows, its inbox, the changes that it holds or receives, and the directory."""
     alone = [isolated_inputs(run.inputs, store) for store in STORES]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.rules import history_invariants
@@ -47,6 +48,7 @@ def test_message_type_must_match_the_folder(spark: SparkSession) -> None:
     assert {row["message_id"] for row in mixed} == {"0x2 of A:1", "0x4 of 1-1", "0x80000004 of 1-1"}
 
 
+@pytest.mark.data_loss
 def test_each_delivery_is_sent_and_received_at_most_once(spark: SparkSession) -> None:
     """A message in flight has no receipt, and an edit's receipt has no message. Message IDs must be unique."""
     sent = table(

@@ -119,6 +119,7 @@ def test_invalid_edits_are_refused_immediately(spark: SparkSession) -> None:
     assert reasons == dict.fromkeys(GOOD) | dict.fromkeys(BAD, "bad_value")
 
 
+@pytest.mark.data_loss
 def test_resubmission_without_a_new_incarnation_is_a_duplicate(spark: SparkSession) -> None:
     """The hierarchy's incarnation predates the resubmission; that of P1:1 starts with it. Other edits are unaffected."""
     post = {"action": "post", "item": None}
@@ -135,6 +136,7 @@ def test_null_properties_of_a_folder_edit_become_empty(spark: SparkSession) -> N
     assert found == {"set_folder": {}, "delete_folder": {}, "post": None, "said": {"description": "x"}}
 
 
+@pytest.mark.data_loss
 def test_first_edit_with_a_duplicate_id_is_accepted(spark: SparkSession) -> None:
     """Duplicates are ordered by time, `place` and store. IDs are scoped to the organization."""
     before, at = NOW - timedelta(minutes=2), NOW - timedelta(minutes=1)
@@ -281,6 +283,7 @@ def test_stored_schedule_must_match_in_full(spark: SparkSession) -> None:
     assert {row["folder"]: row["schedule"] for row in limits.collect()} == expected
 
 
+@pytest.mark.data_loss
 def test_empty_and_null_edit_ids_count_as_duplicates(spark: SparkSession) -> None:
     rows = [("o", edit_id) for edit_id in ("", "", None, None, "d", "d", "d", "e")] + [("p", "e")]
     found = intake.duplicate_ids(frame_of(spark, rows, "org string, edit_id string")).orderBy("edit_id").collect()

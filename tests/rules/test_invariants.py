@@ -265,5 +265,6 @@ def idle_counts(spark: SparkSession) -> dict[str, tuple[int, int]]:
 
 
 @pytest.mark.parametrize("name", IDLE_CASES)
+@pytest.mark.data_loss
 def test_convergence_and_last_copy_invariants(idle_counts: dict[str, tuple[int, int]], name: str) -> None:
     assert idle_counts[name] == (IDLE_CASES[name].unequal, IDLE_CASES[name].last_copies)

@@ -28,6 +28,7 @@ def ranges(spark: SparkSession, sets: dict[str, str], folder: str = "/F", messag
 
 
 @pytest.mark.rule("R34", "R36", "R73", "R74")
+@pytest.mark.data_loss
 def test_duplicates_are_discarded_per_store_and_folder(spark: SparkSession) -> None:
     """Two messages carry the same numbers in two folders, to a store that holds some of them and one that holds none."""
     held = ranges(spark, HELD).drop("message_id")

@@ -14,6 +14,8 @@ from tests.support.frames import by_org, frame_of
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, Row, SparkSession
 
+pytestmark = pytest.mark.data_loss
+
 NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 EARLIER = NOW - timedelta(hours=1)
 KEY = "org string, store string, folder string"

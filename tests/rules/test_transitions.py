@@ -2,6 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from pfspark.replication.state import SCHEMAS
 from pfspark.rules import intake, transitions
 from pfspark.spark.conversion import schema_of
@@ -54,6 +56,7 @@ def test_messages_add_deliveries_and_receipts_remove_them(spark):
     assert values(spark, update, "message_id", "recipient", "deleted") == expected
 
 
+@pytest.mark.data_loss
 def test_edits_are_deferred_unless_they_are_due_or_duplicates(spark):
     cases = {"due": {}, "no time": {"at": None}, "store down": {"store": "B"}, "not running": {"org": "p"}}
     cases |= {name: {"at": LATER} for name in ("later", "ingested now", "ingested before")}

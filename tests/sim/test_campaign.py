@@ -3,8 +3,8 @@
     pytest -m campaign --campaign-orgs 100 --campaign-rounds 64 --seed 101
     pytest -m planted                               # all mutations, and the checks that caught each
 
-All organizations run in scoped rounds, as in a large lake. A fifth of them, and the regression seeds, also run in the default
-set, whose rounds read all folders.
+All organizations run in scoped rounds, as in a large lake. A fifth of them, and the regression seeds, also run in rounds
+that read all folders.
 
 Every run applies `DEFAULT_BUGS`. Each bug runs in scenarios that expose it regardless of `--seed` and the number of scenarios.
 """
@@ -39,10 +39,13 @@ from tests.sim.oracle_comparison import by_org, first_difference, without_org
 from tests.sim.random_scenarios import ACTIVE_MINUTES, conflict_scenario, expiry_scenario, random_scenario
 from tests.sim.shrink import shrink
 from tests.sim.situations import count_situations
+from tests.support.selection import only
 from tests.support.shared_run import RECORDED_TABLES, RowRecorder
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
+
+pytestmark = pytest.mark.integration
 
 
 INTERVAL = parse_duration("30m")  # the round interval of generated scenarios
@@ -53,6 +56,8 @@ It is the active period, plus the longest clock stall, plus twice the sum of the
 first status time a day after the last update: R136, R137) and the second remote backfill timeout. The wait occurs twice when a
 store learns of changes only from a peer that had to backfill them itself.
 """
+CONVERGENCE_PARTS = 20
+"""The convergence test divides the seeds into this many parts, because each seed simulates nine days."""
 POISON: tuple[tuple[str, dict[str, Any]], ...] = (
     *(("post", {"count": 2, "size": size, "item": None}) for size in (-1, 2**62)),
     ("post", {"count": 1, "size": 1, "item": None, "folder_ref": ("id", HIERARCHY)}),
@@ -238,6 +243,7 @@ def broken_invariants(records: Mapping[str, list[JsonRecord]], played: Sequence[
 
 
 @pytest.mark.campaign
+@pytest.mark.data_loss
 def test_engine_matches_oracle_and_keeps_invariants(
     pytestconfig: pytest.Config, campaign_records: Mapping[str, list[JsonRecord]], spark: SparkSession, tmp_path: Path
 ) -> None:
@@ -245,8 +251,8 @@ def test_engine_matches_oracle_and_keeps_invariants(
     assert not broken_invariants(campaign_records, seeds(pytestconfig, scoped=False))
 
 
-@pytest.mark.integration
 @pytest.mark.campaign
+@pytest.mark.data_loss
 def test_scoped_rounds_match_oracle_and_keep_invariants(
     pytestconfig: pytest.Config, scoped_records: Mapping[str, list[JsonRecord]], spark: SparkSession, tmp_path: Path
 ) -> None:
@@ -256,7 +262,6 @@ def test_scoped_rounds_match_oracle_and_keep_invariants(
     assert not broken_invariants(scoped_records, seeds(pytestconfig))
 
 
-@pytest.mark.integration
 @pytest.mark.campaign
 def test_scenarios_cover_every_situation(
     pytestconfig: pytest.Config,
@@ -275,14 +280,15 @@ def test_scenarios_cover_every_situation(
     assert not [situation for situation, count in seen.items() if not count]
 
 
-@pytest.mark.exhaustive
 @pytest.mark.campaign
-def test_replicas_converge_in_time(pytestconfig: pytest.Config) -> None:
+@pytest.mark.parametrize("part", only(0, among=range(CONVERGENCE_PARTS)))
+@pytest.mark.data_loss
+def test_replicas_converge_in_time(pytestconfig: pytest.Config, part: int) -> None:
     """Replicas converge within a week and two rounds of healing, plus any clock stall, with Exchange's timeouts.
 
     This checks the oracle. It also holds for the engine if `--campaign-rounds` reaches that far.
     """
-    assert not {seed: records for seed in seeds(pytestconfig) if (records := unconverged_states(seed))}
+    assert not {seed: records for seed in seeds(pytestconfig)[part::CONVERGENCE_PARTS] if (records := unconverged_states(seed))}
 
 
 def unconverged_states(seed: int) -> list[JsonRecord]:

@@ -356,6 +356,7 @@ def test_change_is_identified_by_folder_store_and_number(scenario_records: Recor
 
 
 @pytest.mark.rule("R31", "R32")
+@pytest.mark.data_loss
 def test_numbers_are_consecutive_and_never_reused(scenario_rows: RowsByTable) -> None:
     """Checked in every organization without a mutation. A restored store issues numbers under a new incarnation's label."""
     mutated = tuple(f"{bug.name}: " for bug in MUTATIONS)
@@ -386,6 +387,7 @@ LATE = register(
 
 
 @pytest.mark.rule("R34", "R35", "R77")
+@pytest.mark.data_loss
 def test_duplicate_delivery_is_discarded_except_its_status(scenario_records: RecordsByOrg, scenario_rows: RowsByTable) -> None:
     """P3 backfills P1's change from P2. P1's own message arrives later, adds nothing, and reports P1's state."""
     records = scenario_records[LATE]
@@ -619,6 +621,7 @@ RESURRECTED = register(
 
 
 @pytest.mark.rule("R84", "R132")
+@pytest.mark.data_loss
 def test_restored_store_does_not_resurrect_deleted_folder(scenario_records: RecordsByOrg) -> None:
     """After the restore, P2 sees the folder again, requests status for all its replicas, and relearns the deletion."""
     records = scenario_records[RESURRECTED]
@@ -986,6 +989,7 @@ UNADVERTISED_REQUEST = register(
 
 
 @pytest.mark.rule("R129")
+@pytest.mark.data_loss
 def test_restored_store_serves_previously_advertised_change(scenario_records: RecordsByOrg) -> None:
     """After the restore to 1h, P2's change is unsent and not advertised. P1 already knows of it and requests it."""
     records = scenario_records[UNADVERTISED_REQUEST]
@@ -1038,6 +1042,7 @@ DROPPED = unique_content("a folder deleted", "delete_folder")
 
 
 @pytest.mark.rule("R140", "R148")
+@pytest.mark.data_loss
 def test_replica_removal_keeps_content_but_folder_deletion_does_not(scenario_records: RecordsByOrg) -> None:
     kept, dropped = scenario_records[KEPT], scenario_records[DROPPED]
     assert states(kept)["P2"]["applied"] == "P1:1"

@@ -21,6 +21,8 @@ from tests.sim.organizations import elapsed, items, listing, messages, organizat
 from tests.sim.random_scenarios import ACTIVE_MINUTES, random_scenario
 from tests.support.selection import only
 
+pytestmark = pytest.mark.integration
+
 # --- the worked tables of the Exchange documentation ------------------------------------------------------------------
 
 TABLES = {  # applied(1), applied(2), applied(3), known(2,1), known(3,1), known(1,2), known(3,2), known(1,3), known(2,3)
@@ -167,14 +169,14 @@ def test_unsolicited_status_times(profile: str, posts: list[str], expected: list
         ([100, 200000, 200000, 100], ["PFS1:1-2", "PFS1:3-4"]),
     ],
 )
-def test_packing_under_the_size_limit_v34(sizes: list[int], sent: list[str]) -> None:
+def test_packing_under_the_size_limit(sizes: list[int], sent: list[str]) -> None:
     steps = [("0m", *post("PFS1", size=size)) for size in sizes]
     records = list(play(organization({"PFS1": "R", "PFS2": "R"}, steps, folders={"/F": ["PFS1", "PFS2"]}, end="1h")))
     assert [line.split()[-1] for line in messages(records, "0x4")] == sent
     assert records[-1]["converged"]
 
 
-def test_one_message_per_folder_and_one_for_hierarchy_v35() -> None:
+def test_one_message_per_folder_and_one_for_hierarchy() -> None:
     both = ["PFS1", "PFS2"]
     steps = [
         ("0m", *post("PFS1", "/F", count=5)),
@@ -196,7 +198,7 @@ def test_hierarchy_message_folder_limit_before_2003() -> None:
     assert messages(records, "0x2") == ["0m 0x2 PFS1>PFS2 PFS1:1-20", "0m 0x2 PFS1>PFS2 PFS1:21-25"]
 
 
-def test_lost_message_causes_backfill_at_every_recipient_v36() -> None:
+def test_lost_message_causes_backfill_at_every_recipient() -> None:
     names = [f"PFS{n:02}" for n in range(1, 21)]
     steps = [("0m", "cut", ["PFS01"]), ("0m", *post("PFS01")), ("1h", "heal", ["PFS01"])]
     records = list(play(organization(dict.fromkeys(names, "R"), steps, folders={"/F": names}, end="32h")))
@@ -250,7 +252,7 @@ def test_retry_can_choose_another_source_a10() -> None:
     ]
 
 
-def test_removing_a_replica_d1_to_d10() -> None:
+def test_removing_a_replica() -> None:
     """EX02 lacks EX01:10, so its first response is no proof. It backfills after five minutes, and EX01 asks again."""
     steps = [
         ("0m", "cut", ["EX02"]),
@@ -286,7 +288,7 @@ def test_removing_a_replica_d1_to_d10() -> None:
 
 
 @pytest.mark.parametrize(("rule", "standing"), [("one_holds_all", "delete pending"), ("union_holds_all", "delete now")])
-def test_removal_rule_decides_proof_c5(rule: str, standing: str) -> None:
+def test_removal_rule_decides_proof(rule: str, standing: str) -> None:
     """PFS2 and PFS3 each received a different one of PFS1's numbers, and neither backfills the other in time."""
     steps = [
         ("0m", "cut", ["PFS3"]),
@@ -305,7 +307,7 @@ def test_removal_rule_decides_proof_c5(rule: str, standing: str) -> None:
     assert states(records)["PFS1"]["standing"] == standing
 
 
-def test_delete_pending_replica_without_responses_stays_q25() -> None:
+def test_delete_pending_replica_without_responses_stays() -> None:
     steps = [
         ("0m", *listing("remove", "PFS1", "PFS1")),
         ("0m", "down", ["PFS2"]),
@@ -338,6 +340,7 @@ def test_readding_replica_before_and_after_erasure() -> None:
     assert records[-1]["converged"]
 
 
+@pytest.mark.data_loss
 def test_concurrent_removals_keep_one_replica() -> None:
     """Two stores remove each other. Both edits are accepted, but the later removal has no effect."""
     steps = [
@@ -390,6 +393,7 @@ def test_delete_pending_replica_does_not_acknowledge() -> None:
     assert states(records)["P1"]["standing"] == states(records)["P2"]["standing"] == "delete pending"
 
 
+@pytest.mark.data_loss
 def test_erasure_is_deferred_for_last_copy() -> None:
     """P2 acknowledges P1's changes and then loses them in a restore. P1 is re-added and supplies them again."""
     steps = [
@@ -452,7 +456,7 @@ def test_conflict_winner_is_independent_of_arrival_order(
     assert records[-1]["converged"]
 
 
-def test_conflict_method_one_keeps_the_losers_without_a_flag_q23() -> None:
+def test_conflict_method_one_keeps_the_losers_without_a_flag() -> None:
     records = run_concurrent_edits(("0m", "0m", "0m"), "28m modify A, 29m modify B, 30m modify C", {"conflict": 1})
     shown = items([x for x in records if x["kind"] == "item" and elapsed(x) == "5h"])
     assert shown["D", "one"] == ("C:1", False, False, ["A:1", "B:1"])
@@ -571,7 +575,7 @@ def first_request(profile: str, stores: dict[str, Any], folder: dict[str, Any], 
 
 
 @pytest.mark.parametrize(("profile", "source"), [("exchange_2000", "FAR"), ("exchange_2007", "NEAR")])
-def test_local_old_source_versus_remote_new_source_c1(profile: str, source: str) -> None:
+def test_local_old_source_versus_remote_new_source(profile: str, source: str) -> None:
     stores = {"FAR": {"site": "B", "version": "2000"}, "NEAR": {"site": "A", "version": "5.5"}}
     folder = {"replicas": ["FAR", "NEAR"], "holds": "FAR:1-4"}
     requests = first_request(profile, stores, folder, links=[{"sites": ["A", "B"], "cost": 4}])
@@ -768,7 +772,7 @@ def test_restarted_store_requests_status_per_policy_r133_r134(switch: str, expec
     assert sorted(requests) == sorted(expected_folders)
 
 
-def test_unsent_changes_are_not_advertised_f60() -> None:
+def test_unsent_changes_are_not_advertised() -> None:
     steps = [("5m", *post("P1")), ("15m", *listing("add", "NEW", "NEW")), ("45m", "show", ["state"])]
     stores = {"P1": {"site": "A", "interval": "1h"}, "NEW": "A"}
     scenario = organization(stores, steps, folders={"/F": {"replicas": ["P1"], "holds": "P1:1-2"}}, end="1h")
@@ -862,6 +866,7 @@ def test_request_received_during_suspension_is_answered_after_resume() -> None:
     assert messages(records, "0x8", "0x80000004") == ["6h45m 0x8 P2>P1 P1:1", "9h 0x80000004 P1>P2 P1:1"]
 
 
+@pytest.mark.data_loss
 def test_restored_store_starts_new_incarnation_and_backfills_own_changes() -> None:
     """One change that no peer holds is lost, and its number is not reused."""
     steps = [
@@ -886,7 +891,7 @@ def test_restored_store_starts_new_incarnation_and_backfills_own_changes() -> No
     assert end["P2"]["reported"] == {"P1": "P1:1-2,P1~2:1"}  # as P1 reported at 4h
 
 
-def test_expired_numbers_stay_applied_as_empty_q19() -> None:
+def test_expired_numbers_stay_applied_as_empty() -> None:
     """A new replica records a number that expired everywhere as empty, without requesting it."""
     steps = [
         ("0m", *post("P1", item="old")),
@@ -907,7 +912,7 @@ def test_expired_numbers_stay_applied_as_empty_q19() -> None:
     assert messages(records, "0x8") == ["1d10h30m 0x8 P3>P1 P1:2-4"]
 
 
-def test_request_for_expired_change_is_answered_with_status_q13() -> None:
+def test_request_for_expired_change_is_answered_with_status() -> None:
     steps = [("0m", *post("P1")), ("20h", *listing("add", "NEW", "NEW")), ("27h", "show", ["state"])]
     folder = {"replicas": ["P1"], "age_limit": "1d"}
     records = list(play(organization({"P1": "A", "NEW": "A"}, steps, folders={"/F": folder}, end="27h")))
@@ -1036,22 +1041,23 @@ def check_end(simulation: Simulation, end: JsonRecord, *, all_kept: bool) -> Non
 
 
 @pytest.mark.parametrize("first", only(0, among=range(0, 80, SEEDS_PER_CASE)))
+@pytest.mark.data_loss
 def test_random_scenarios_converge_without_loss(first: int) -> None:
     for seed in range(first, first + SEEDS_PER_CASE):
         plain = Simulation(parse(random_scenario(seed), f"world {seed}", conf_folder()))
         check_end(plain, run(plain)[-1], all_kept=True)
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("first", only(80, among=range(80, 160, SEEDS_PER_CASE)))
+@pytest.mark.data_loss
 def test_random_scenarios_converge_without_loss_on_unreliable_transport(first: int) -> None:
     for seed in range(first, first + SEEDS_PER_CASE):
         unreliable = UnreliableSimulation(parse(random_scenario(seed), f"world {seed}", conf_folder()), seed)
         check_end(unreliable, run(unreliable)[-1], all_kept=True)
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("first", only(160, among=range(160, 240, SEEDS_PER_CASE)))
+@pytest.mark.data_loss
 def test_random_scenarios_with_restores_converge(first: int) -> None:
     """Changes that only the restored store held are lost, and everything else converges."""
     for seed in range(first, first + SEEDS_PER_CASE):

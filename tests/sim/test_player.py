@@ -19,6 +19,8 @@ from tests.sim.oracle_comparison import first_difference, to_json
 from tests.sim.organizations import START, elapsed
 from tests.sim.test_why import FILES as EXPLAINED
 
+pytestmark = pytest.mark.integration
+
 RecordsByOrg = dict[str, list[dict[str, Any]]]
 FILES = sorted((conf_folder() / "scenarios").glob("*.toml"))
 GOLDEN = Path(__file__).parents[1] / "golden"
@@ -29,7 +31,15 @@ def shared_run_scenarios(config: pytest.Config) -> list[Scenario]:
 
 
 def scoped_run_scenarios(config: pytest.Config) -> list[Scenario]:
-    return read(FILES, conf_folder())
+    return [scoped_part(each, config) for each in read(FILES, conf_folder())]
+
+
+def scoped_part(whole: Scenario, config: pytest.Config) -> Scenario:
+    """Return the part of a scenario that the randomized tests' rounds have room for, or with `--exhaustive` all of it."""
+    end = whole.start + (config.getoption("--campaign-rounds") - 1) * whole.interval
+    if config.getoption("--exhaustive") or whole.end <= end:
+        return whole
+    return replace(whole, end=end, steps=tuple(step for step in whole.steps if step.at <= end))
 
 
 def scenario(file: Path) -> Scenario:
@@ -38,15 +48,16 @@ def scenario(file: Path) -> Scenario:
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
+@pytest.mark.data_loss
 def test_engine_matches_oracle(scenario_records: RecordsByOrg, file: Path) -> None:
     organization = scenario(file)
     assert first_difference(scenario_records[organization.name], list(oracle.play(organization))) is None
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_scoped_rounds_match_oracle(scoped_records: RecordsByOrg, file: Path) -> None:
-    organization = scenario(file)
+@pytest.mark.data_loss
+def test_scoped_rounds_match_oracle(scoped_records: RecordsByOrg, file: Path, pytestconfig: pytest.Config) -> None:
+    organization = scoped_part(scenario(file), pytestconfig)
     assert first_difference(scoped_records[organization.name], list(oracle.play(organization))) is None
 
 

@@ -19,6 +19,8 @@ from pfspark.spark.conversion import arrow, local_frame, rows_of, schema_of, str
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
+pytestmark = pytest.mark.integration
+
 Row = Mapping[str, Any]
 RowsByTable = Mapping[str, Mapping[str, list[Row]]]
 SEND_HOPS = (Hop.SENT, Hop.ANSWERED, Hop.ASKED)

@@ -22,6 +22,8 @@ from pfspark.spark.evaluator import Evaluator
 from tests.sim import oracle
 from tests.sim.oracle_comparison import first_difference
 
+pytestmark = pytest.mark.integration
+
 SEEDS = range(20)
 STORES = ("P1", "P2", "P3")
 FOLDERS = ("/A", "/A/B", "/A/B/C", "/A/B/C/D", "/A/E", "/F", "/F/G", "/F/G/H", "/I", "/J", "/J/K")
@@ -121,24 +123,24 @@ def scoped_run_context(config: pytest.Config) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.data_loss
 def test_engine_matches_oracle_on_deep_trees(scenario_records: Mapping[str, list[dict[str, Any]]], seed: int) -> None:
     assert first_difference(scenario_records[f"tree {seed}"], list(oracle.play(scenario(seed)))) is None
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.data_loss
 def test_scoped_rounds_match_oracle_on_deep_trees(scoped_records: Mapping[str, list[dict[str, Any]]], seed: int) -> None:
     assert first_difference(scoped_records[f"tree {seed}"], list(oracle.play(scenario(seed)))) is None
 
 
-@pytest.mark.integration
 def test_rounds_read_only_branches_in_scope(scoped_records: Mapping[str, list[dict[str, Any]]]) -> None:
     """The scope suffices for every organization but the mispredicted one, and is smaller than the whole hierarchy."""
     assert scoped_records and READ_COUNTS and {MISPREDICTED_ORG} >= RETRIED_ORGS
     assert sum(READ_COUNTS) < sum(STORED_COUNTS)
 
 
-@pytest.mark.integration
+@pytest.mark.data_loss
 def test_change_outside_scope_retries_round(scoped_records: Mapping[str, list[dict[str, Any]]]) -> None:
     """The retry reads the whole hierarchy and gives the same result as a correct scope."""
     assert first_difference(scoped_records[MISPREDICTED_ORG], list(oracle.play(mispredicted_scenario()))) is None

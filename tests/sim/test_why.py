@@ -26,6 +26,8 @@ from tests.sim import oracle
 from tests.sim.mutations import Mutation, no_rows, set_column, with_inputs, with_mutations, with_output
 from tests.sim.random_scenarios import random_scenario
 
+pytestmark = pytest.mark.integration
+
 ReplicaKey = tuple[str, str, str]
 
 ACTIVE_MINUTES = 5 * 60
