@@ -27,7 +27,7 @@ from tests.support.lakes import (
 )
 from tests.support.power import LOSSES, Disk
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 NOW, LATER = f"{DAY}00:20:00Z", f"{DAY}00:25:00Z"
 
@@ -48,7 +48,6 @@ def source(copy_busy_lake, spark):
         yield lake
 
 
-@pytest.mark.data_loss
 def test_backup_during_a_round_has_the_previous_round_and_the_pending_edits(source, reference_lake, spark, tmp_path, run):
     before, target = rows_at(spark, source.where), tmp_path / "backups" / "lake"
     source._context.tables.hook = run_at(
@@ -69,7 +68,6 @@ def test_backup_during_a_round_has_the_previous_round_and_the_pending_edits(sour
     assert "(0 new files, 0 bytes, not verified)" in run("backup", str(target), "--lake", source.where, "--no-verify")
 
 
-@pytest.mark.data_loss
 def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(source, spark, tmp_path, no_result_cache):
     source.backup(target := tmp_path / "backup", verify=False)
     previous = rows_at(spark, target)
@@ -87,7 +85,6 @@ def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(source
     assert seen == sorted(seen) and (seen[0], seen[-2], seen[-1]) == (0, 1, 1)
 
 
-@pytest.mark.data_loss
 def test_interrupted_first_backup_is_no_lake_and_can_be_continued(source, spark, tmp_path, monkeypatch, no_result_cache):
     with monkeypatch.context() as patch, pytest.raises(SimulatedCrash):
         patch.setattr(backup_files, "commit", lambda target: crash_at(("commit", 1))("commit"))
@@ -98,7 +95,6 @@ def test_interrupted_first_backup_is_no_lake_and_can_be_continued(source, spark,
     assert rows_at(spark, tmp_path / "backup") == rows_at(spark, source.where)
 
 
-@pytest.mark.data_loss
 def test_full_disk_keeps_the_previous_backup(source, spark, tmp_path):
     with small_disk(tmp_path / "disk", 2**21) as disk:
         source.backup(disk, verify=False)
@@ -109,7 +105,6 @@ def test_full_disk_keeps_the_previous_backup(source, spark, tmp_path):
         assert rows_at(spark, disk) == previous
 
 
-@pytest.mark.data_loss
 def test_backup_never_replaces_data_that_the_lake_lacks(source, busy_lake_path, spark, tmp_path):
     target = tmp_path / "backup"
     source.post("PFS1", "/Sales", b"only in the backup", at=NOW)
@@ -130,7 +125,6 @@ def test_backup_never_replaces_data_that_the_lake_lacks(source, busy_lake_path, 
         source.backup(f"{source.where}/backup")
 
 
-@pytest.mark.data_loss
 def test_damage_is_neither_copied_nor_overlooked(source, spark, tmp_path):
     noise = random.Random(1).randbytes(4_000)
     source.post("PFS1", "/Sales", noise, at=NOW)
@@ -150,7 +144,6 @@ def test_damage_is_neither_copied_nor_overlooked(source, spark, tmp_path):
         source.backup(target)
 
 
-@pytest.mark.data_loss
 def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path):
     source.backup(target := tmp_path / "backup", verify=False)
     vacuum_history(spark, source, "changes")
@@ -159,7 +152,6 @@ def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path
     assert rows_at(spark, target) == rows_at(spark, source.where)
 
 
-@pytest.mark.exhaustive
 def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spark, tmp_path, no_result_cache):
     """The first backup goes into a catalog, and the second from there into a directory, as in a restore."""
     schema = "spark_catalog.pfspark_backup"
