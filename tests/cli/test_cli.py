@@ -292,6 +292,7 @@ def two_rounds(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(file)
 
 
+@pytest.mark.integration
 def test_play_json_output(run: Callable[..., str], two_rounds: str) -> None:
     records = [json.loads(record) for record in run("play", two_rounds, "--json").splitlines()]
     assert {line["kind"] for line in records} == {"message", "refused", "state", "item", "folder", "end"}
@@ -303,6 +304,7 @@ def test_play_json_output(run: Callable[..., str], two_rounds: str) -> None:
     }  # fmt: skip
 
 
+@pytest.mark.integration
 def test_play_text_output(run: Callable[..., str], two_rounds: str) -> None:
     lines = [" ".join(line.split()) for line in run("play", two_rounds).splitlines()]
     assert lines[0] == "2026-01-05 00:00 PFS1 refused the edit (step 2: delete PFS1:77 in /[red]Sales): unknown_item"
@@ -314,6 +316,7 @@ def test_play_text_output(run: Callable[..., str], two_rounds: str) -> None:
     assert lines[-1] == "2026-01-05 00:15 end after 2 rounds: converged, 0 missing"
 
 
+@pytest.mark.integration
 def test_doctor_reports_success_and_missing_java(
     run: Callable[..., str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -349,7 +352,7 @@ def with_folders(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return lake
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("args", "offered"),
     [

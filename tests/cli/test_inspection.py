@@ -36,7 +36,6 @@ def lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(where)
 
 
-@pytest.mark.exhaustive
 def test_event_log_of_replica_removal(run: Callable[..., str], lake: str) -> None:
     """A replica removal as logged by two servers. A lost message does not appear in the recipient's log."""
     records = run_json(run, "log", "events", "--lake", lake)

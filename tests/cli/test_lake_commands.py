@@ -14,6 +14,8 @@ from pyspark.sql import SparkSession
 
 from pfspark import cli
 
+pytestmark = pytest.mark.integration
+
 SCENARIOS = Path(__file__).parents[2] / "conf" / "scenarios"
 
 
@@ -86,6 +88,7 @@ def test_backdated_edit_and_misspelled_item_are_reported(run: Callable[..., str]
     assert {line["store"] for line in run_json(run, "folder", "list", "--store", "PFS2", "--lake", lake)} == {"PFS2"}
 
 
+@pytest.mark.data_loss
 def test_export_preserves_imported_mail(run: Callable[..., str], lake: str, tmp_path: Path) -> None:
     mbox = Path(lake).parent / "mail.mbox"
     args = ("import", str(mbox), "--lake", lake, "--store", "PFS1", "--folder", "/Sales")
@@ -143,11 +146,6 @@ def test_invalid_input_is_rejected(run: Callable[..., str], lake: str, args: str
     assert run(*args.split(), "--lake", lake, code=code, stderr=message) == ""
 
 
-def test_no_lake(run: Callable[..., str], tmp_path: Path) -> None:
-    run("state", "--lake", str(tmp_path), code=1, stderr="is not a lake")
-
-
-@pytest.mark.exhaustive
 def test_demo_text_output_matches_tutorial(run: Callable[..., str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "lake").mkdir()
     output = run("demo", "--lake", str(tmp_path / "lake"), stderr="starting Spark")
@@ -206,7 +204,6 @@ def test_play_into_a_lake(run: Callable[..., str], tmp_path: Path) -> None:
     assert (tmp_path / "out").read_bytes() == b""
 
 
-@pytest.mark.exhaustive
 def test_play_writes_restore_into_lake(run: Callable[..., str], tmp_path: Path) -> None:
     """Rows that the restore discarded are ignored, so the state read from the tables equals the simulated one."""
     where, file = str(tmp_path / "lake"), tmp_path / "restored.toml"

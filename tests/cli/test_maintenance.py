@@ -15,7 +15,6 @@ from tests.support.lakes import DAY
 pytestmark = pytest.mark.integration
 
 
-@pytest.mark.exhaustive
 def test_maintenance_commands_json_output(run: Callable[..., str], partitioned_lake_path: Path, tmp_path: Path) -> None:
     """The `run` fixture checks every record against its declaration."""
     lake = shutil.copytree(partitioned_lake_path, tmp_path / "lake")
