@@ -1,13 +1,8 @@
-"""A round that loses an executor or its JVM fails without committing, and a retry gives the normal result.
-
-The integration set loses the executor at two fixed points of the round. `--exhaustive` covers the others.
-"""
+"""A round that loses an executor or its JVM fails without committing, and a retry gives the normal result."""
 
 from __future__ import annotations
 
 import shutil
-import subprocess
-import sys
 from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
@@ -23,6 +18,10 @@ from pfspark.spark import spill
 from pfspark.spark.conversion import rows_of
 from pfspark.storage.ledger import HISTORY_TABLES
 from tests.support.lakes import DAY, LakeCopier, failed_checks, history_rows, ledger_rows
+from tests.support.processes import python
+from tests.support.selection import only
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.usefixtures("no_result_cache")]
 
 AT = f"{DAY}00:20:00Z"
 CACHE_ROWS = 100
@@ -57,9 +56,9 @@ class ExecutorLoss:
         return len(self.spilled)
 
 
-@pytest.mark.integration
+@pytest.mark.parametrize("points", only("two points", among=("two points", "all points")))
 def test_round_with_lost_executor_is_not_committed(
-    copy_one_round_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
+    copy_one_round_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, points: str
 ) -> None:
     path = copy_one_round_lake("disturbed")
     with Lake.open(path, spark) as lake:
@@ -70,7 +69,7 @@ def test_round_with_lost_executor_is_not_committed(
         spills = executors.during(lambda: reference.round(AT))
     assert spills > 3, "results should have been spilled"
     first, *others = range(1, spills // 2 + 1)
-    if not request.config.getoption("--exhaustive"):
+    if points == "two points":
         others = [others[len(others) // 2]] if others else []
     lake = Lake.open(path, spark)
     last, _, _ = ledger_rows(lake)[-1]
@@ -127,13 +126,12 @@ with Lake.open(sys.argv[1], spark) as lake:
 """
 
 
-@pytest.mark.exhaustive
 def test_round_with_killed_jvm_is_not_committed(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """The failure is reported in one line, and the next process runs the round."""
     path = copy_one_round_lake("ended")
     with Lake.open(path, spark) as lake:
         before = history_rows(lake)
-    done = subprocess.run([sys.executable, "-c", KILL_JVM, str(path), AT], capture_output=True, text=True)
+    done = python(KILL_JVM, str(path), AT)
     [line] = done.stdout.splitlines()
     assert line.startswith("The round failed: The JVM exited (")
     assert "It was not committed" in line
