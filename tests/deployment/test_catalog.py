@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import io
 import re
+import shutil
 from collections.abc import Callable, Iterator
+from contextlib import redirect_stdout
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
@@ -16,6 +19,7 @@ from pfspark import cli
 from pfspark.errors import DamageError, LakeError
 from pfspark.lake import Lake
 from pfspark.model.constants import RoundKind
+from pfspark.model.schemas import TABLES
 from pfspark.replication import loading, runner
 from pfspark.spark.checkpoint import CHECKPOINTS
 from pfspark.spark.conversion import rows_of
@@ -25,7 +29,7 @@ from pfspark.storage.ledger import HISTORY_TABLES, LedgerRow
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from tests.support import mail_generator
-from tests.support.lakes import assert_same_state, vacuum_history
+from tests.support.lakes import LakeCopier, assert_same_state, vacuum_history
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -34,9 +38,22 @@ SCHEMA = "spark_catalog.`order`"
 """A schema name that is an SQL keyword."""
 MONDAY = "2026-01-05T0"
 START = datetime(2026, 1, 5, tzinfo=UTC)
-MINUTES = count(35, 5)
+MINUTES = count(10, 5)
 """The minutes at which further rounds run."""
 COMMANDS = f"""
+post --store PFS1 --folder /Sales --name after --text hello --now {MONDAY}0:01:00Z
+round --now {MONDAY}0:05:00Z
+gaps --json
+why --all --json
+state --json
+state --json --as-of 3
+items --store PFS2 --folder /Sales
+diff 3 --json
+show
+export OUT --store PFS2 --folder /Sales
+"""
+"""Commands that continue `one_round_lake_path`."""
+ALL_COMMANDS = f"""
 init --profile modern --start {MONDAY}0:00:00Z
 store add PFS1 --site Redmond
 store add PFS2 --site Paris
@@ -63,31 +80,58 @@ export OUT --store PFS2 --folder /Sales
 
 @pytest.fixture
 def schema(spark: SparkSession) -> Iterator[str]:
-    spark.sql(f"DROP SCHEMA IF EXISTS {SCHEMA} CASCADE")
-    yield SCHEMA
-    spark.sql(f"DROP SCHEMA {SCHEMA} CASCADE")
+    """The name of a schema that does not exist yet."""
+    yield "spark_catalog.`select`"
+    spark.sql("DROP SCHEMA IF EXISTS spark_catalog.`select` CASCADE")
 
 
-@pytest.mark.exhaustive
+def run_commands(commands: str, where: str, directory: Path) -> dict[str, str]:
+    """Return the output of each command, and the exported mail."""
+    directory.mkdir()
+    mbox, out, outputs = directory / "in.mbox", directory / "out.mbox", {}
+    mail_generator.write_mbox(mbox, [each.raw for each in mail_generator.sample_mails(3)])
+    for line in commands.strip().splitlines():
+        args = [{"IN": str(mbox), "OUT": str(out)}.get(arg, arg) for arg in line.split()]
+        with redirect_stdout(io.StringIO()) as stdout:
+            assert cli.run([*args, "--lake", where]) == 0, line
+        output = stdout.getvalue().replace(where, "the lake").replace(str(out), "OUT")
+        outputs[line] = re.sub(r"\b([0-9a-f]{32}|[0-9a-f]{64})\b", "…", output)  # random IDs, and digests that depend on them
+    return outputs | {"the mails": out.read_text()}
+
+
+@pytest.fixture(scope="module")
+def catalog_outputs(
+    one_round_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[dict[str, str]]:
+    """The output of `COMMANDS` in `SCHEMA`. Its tables are a registered copy, because Spark is slow to create and fill them."""
+    directory = tmp_path_factory.mktemp("catalog")
+    shutil.copytree(one_round_lake_path, directory / "tables")
+    spark.sql(f"CREATE SCHEMA {SCHEMA}")
+    try:
+        for name in TABLES:
+            spark.sql(f"CREATE TABLE {SCHEMA}.{name} USING delta LOCATION '{directory}/tables/{name}'")
+        yield run_commands(COMMANDS, SCHEMA, directory / "mail")
+    finally:
+        spark.sql(f"DROP SCHEMA {SCHEMA} CASCADE")
+
+
+@pytest.fixture
+def catalog_lake(catalog_outputs: object) -> str:
+    """The lake that `COMMANDS` leave behind. The tests continue it."""
+    return SCHEMA
+
+
+@pytest.mark.integration
 def test_commands_give_same_output_in_catalog_and_directory(
-    schema: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
+    catalog_outputs: dict[str, str], copy_one_round_lake: LakeCopier, tmp_path: Path
 ) -> None:
-    def output_of(where: str, out: str, args: list[str]) -> str:
-        assert cli.run([*args, "--lake", where]) == 0, args
-        output = capsys.readouterr().out.replace(where, "the lake").replace(out, "OUT")
-        return re.sub(r"\b([0-9a-f]{32}|[0-9a-f]{64})\b", "…", output)  # mask random IDs and digests that depend on them
+    assert catalog_outputs == run_commands(COMMANDS, str(copy_one_round_lake("lake")), tmp_path / "mail")
 
-    mails = [each.raw for each in mail_generator.sample_mails(3)]
-    mail_generator.write_mbox(tmp_path / "in.mbox", mails)
-    outputs = {}
-    for where in (schema, str(tmp_path / "lake")):
-        out = tmp_path / f"{len(outputs)}.mbox"
-        placeholders = {"IN": str(tmp_path / "in.mbox"), "OUT": str(out)}
-        commands = [[placeholders.get(arg, arg) for arg in line.split()] for line in COMMANDS.strip().splitlines()]
-        outputs[where] = [output_of(where, str(out), line) for line in commands]
-        outputs[where].append(out.read_text())
-    for line, *both in zip([*COMMANDS.strip().splitlines(), "the mails"], *outputs.values(), strict=True):
-        assert both[0] == both[1], line
+
+@pytest.mark.exhaustive(variant_of="tests/deployment/test_catalog.py::test_commands_give_same_output_in_catalog_and_directory")
+def test_commands_give_same_output_from_init_to_maintenance(schema: str, tmp_path: Path) -> None:
+    in_directory = run_commands(ALL_COMMANDS, str(tmp_path / "lake"), tmp_path / "directory")
+    assert run_commands(ALL_COMMANDS, schema, tmp_path / "catalog") == in_directory
 
 
 @pytest.mark.parametrize(
@@ -110,21 +154,6 @@ def test_invalid_schema_name_is_not_matched(name: str) -> None:
     assert not locations.SCHEMA.fullmatch(name)
 
 
-@pytest.fixture(scope="module")
-def catalog_lake(spark: SparkSession) -> Iterator[str]:
-    """A lake in a schema, in which one replica lags behind."""
-    where = "spark_catalog.left_behind"
-    with Lake.create(where, spark) as lake:
-        lake.organization(profile="modern", start=START)
-        for store in ("PFS1", "PFS2"):
-            lake.store(store, site="Redmond")
-        lake.folder_create("PFS1", "/Sales", replicas=["PFS1", "PFS2"], at=START)
-        lake.round(now=START)
-        lake.post("PFS1", "/Sales", name="one", body=b"text", at=START + timedelta(minutes=31))
-    yield where
-    spark.sql(f"DROP SCHEMA {where} CASCADE")
-
-
 def post_and_run_round(lake: Lake) -> None:
     """Post an item and run a round."""
     at = START + timedelta(minutes=next(MINUTES))
@@ -132,21 +161,25 @@ def post_and_run_round(lake: Lake) -> None:
     assert lake.round(now=at).round is not None
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
+@pytest.mark.data_loss
 def test_reopened_lake_continues_from_the_state_tables(
     catalog_lake: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch, Lake.open(catalog_lake, spark) as lake:
         patch.setattr(loading, "rebuild", lambda *_: pytest.fail("the state was rebuilt from history"))
+        refreshed = lake._context.tables.snapshot().row.cursors[runner.VERSIONS_REFRESHED]
         post_and_run_round(lake)
+        assert lake._context.tables.snapshot().row.cursors[runner.VERSIONS_REFRESHED] == refreshed
         cached = dict(lake._context.state().tables)
     assert cached["changes"].num_rows and cached["tree"].num_rows
     assert_same_state(cached, loading.load_state(lake._context.tables.snapshot(), CHECKPOINTS, from_history=True).tables)
 
 
 @pytest.mark.integration
-def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(catalog_lake: str, spark: SparkSession) -> None:
-    tables = Tables(spark, catalog_lake)
+def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(schema: str, spark: SparkSession) -> None:
+    spark.sql(f"CREATE SCHEMA {schema}")
+    tables = Tables(spark, schema)
     storage = scratch.Scratch(tables)
     storage._supports_checkpoints = False  # as on serverless compute
     with storage:
@@ -157,15 +190,13 @@ def test_scratch_table_is_dropped_when_it_is_no_longer_referenced(catalog_lake: 
     assert tables.list_tables(scratch.PREFIX) == []
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
+@pytest.mark.data_loss
 def test_compacted_files_are_read_after_external_vacuum(
     catalog_lake: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Long after the last round, external maintenance may have replaced the files of the pinned versions."""
     with Lake.open(catalog_lake, spark) as lake:
-        refreshed = lake._context.tables.snapshot().row.cursors[runner.VERSIONS_REFRESHED]
-        post_and_run_round(lake)
-        assert lake._context.tables.snapshot().row.cursors[runner.VERSIONS_REFRESHED] == refreshed
         counts = {name: lake.table(name).count() for name in HISTORY_TABLES}
     for name in HISTORY_TABLES:
         vacuum_history(spark, lake, name)
@@ -184,10 +215,12 @@ def test_compacted_files_are_read_after_external_vacuum(
 
 
 @pytest.mark.integration
-def test_sweep_drops_only_scratch_tables(catalog_lake: str, new_lake_path: Path, spark: SparkSession) -> None:
+@pytest.mark.data_loss
+def test_sweep_drops_only_scratch_tables(schema: str, new_lake_path: Path, spark: SparkSession) -> None:
+    spark.sql(f"CREATE SCHEMA {schema}")
     for name in (f"{scratch.PREFIX}of_one_who_was_killed", "pfsparkxscratchxtheirs"):
-        spark.sql(f"CREATE TABLE {catalog_lake}.{name} USING delta AS SELECT 1 AS n")
-    tables = Tables.open(spark, catalog_lake)
+        spark.sql(f"CREATE TABLE {schema}.{name} USING delta AS SELECT 1 AS n")
+    tables = Tables(spark, schema)
     scratch.sweep(tables)
     assert tables.list_tables("pfspark") == ["pfsparkxscratchxtheirs"]
     scratch.sweep(Tables.open(spark, new_lake_path))  # a directory lake has no scratch tables
@@ -229,6 +262,7 @@ def test_failed_time_travel_reports_its_cause(schema: str, spark: SparkSession) 
 
 
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_delete_retries_after_concurrent_append(schema: str, spark: SparkSession) -> None:
     """A concurrent append makes a Delta delete fail. The retry must keep the appended rows."""
     spark.sql(f"CREATE SCHEMA {schema}")
