@@ -75,7 +75,7 @@ __all__ = [
 """The shared fixtures, which are defined in `tests/support`."""
 
 LONG = (
-    "test_connect", "test_restore", "test_lost_lakes", "test_crash_recovery", "test_catalog", "test_cluster", "test_submit",
+    "test_connect_features", "test_restore", "test_lost_lakes", "test_crash_recovery", "test_catalog", "test_submit",
     "test_random_organizations", "test_mixed_writers", "test_two_commands", "test_processes", "test_faults", "test_maintenance",
     "test_class_archive", "test_round_writer", "test_whatif", "test_lost_executors", "test_locations", "test_loading",
     "test_new_store", "test_repair", "test_mailbox_through_an_outage", "test_unnoticed_rollback", "test_rounds_run_on_spark",

@@ -1,24 +1,28 @@
-"""pfspark as a Spark Connect client, which has its own DataFrame class."""
+"""pfspark as a Spark Connect client, which has its own DataFrame class. test_connect_features.py covers catalog lakes."""
 
 from __future__ import annotations
 
 import json
-from collections import Counter
+import os
+import pickle
+import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from unittest import mock
 from uuid import uuid4
 
 import pytest
 
 from pfspark.config.resources import conf_folder
 from pfspark.lake import Lake
-from pfspark.maintenance.audit import content_violations
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
+from pfspark.spark.session import open_session
+from tests.support import cluster
 from tests.support.connect import FOR_SMALL_LAKES
 from tests.support.golden_lakes import golden_lake
-from tests.support.lakes import DAY
-from tests.support.processes import ROOT, pfspark, python
+from tests.support.lakes import failed_checks
+from tests.support.processes import ROOT, environment, python, run_batch
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -27,7 +31,7 @@ SCENARIO = """
 name = "A post reaches the other store"
 profile = "exchange_2007"
 start = 2026-01-05T00:00:00Z
-end = "45m"
+end = "15m"
 
 [stores.PFS1]
 site = "Redmond"
@@ -42,7 +46,7 @@ holds = "PFS1:1-3"
 at = "0m"
 post = { store = "PFS1", folder = "/Sales", count = 2 }
 [[steps]]
-at = "45m"
+at = "15m"
 show = ["state", "items"]
 """
 MANUAL = (ROOT / "pfspark" / "docs" / "deployment.md").read_text()
@@ -68,6 +72,7 @@ print(json.dumps(eval(sys.argv[2], seen)))
 """
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", FOR_SMALL_LAKES)
 def test_recommended_server_settings_match_manual_and_own_session(spark: SparkSession, name: str) -> None:
     assert f"`{name}={FOR_SMALL_LAKES[name]}`" in MANUAL
@@ -75,99 +80,17 @@ def test_recommended_server_settings_match_manual_and_own_session(spark: SparkSe
 
 
 @pytest.mark.exhaustive
-def test_spark_reads_a_lake_table_through_connect(service: str, tmp_path: Path) -> None:
-    with Lake.create(tmp_path / "lake") as lake:
-        lake.organization(profile="modern")
-        lake.store("PFS1", "Redmond")
-    # Lake.table would read such a small local table with delta-rs.
-    script = """
-import sys
-from pfspark.storage.tables import Tables
-from pfspark.spark.session import open_session
-stores = Tables(open_session(), sys.argv[1]).read_raw("stores")
-print(type(stores).__module__, *(row["store"] for row in stores.collect()))
-"""
-    done = python(script, str(tmp_path / "lake"), SPARK_REMOTE=service)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.split() == ["pyspark.sql.connect.dataframe", "PFS1"]
-
-
-@pytest.mark.exhaustive
 def test_scenario_through_connect_matches_classic_session(server: str, spark: SparkSession, tmp_path: Path) -> None:
     """The output records are identical, and the server can read the tables back."""
     lake, scenario_file = str(tmp_path / "lake"), tmp_path / "story.toml"
     scenario_file.write_text(SCENARIO)
-
-    def records(*args: str) -> list[dict[str, object]]:
-        return [json.loads(line) for line in pfspark(*args, "--json", SPARK_REMOTE=server)]
-
-    assert records("play", str(scenario_file), "--lake", lake) == list(play(read([scenario_file], conf_folder()), spark))
-    held = {(row["store"], row["applied"]) for row in records("state", "--lake", lake) if row["folder"] == "/Sales"}
+    commands = [([*args, "--lake", lake, "--json"], tmp_path, {}) for args in (["play", str(scenario_file)], ["state"])]
+    results = run_batch(commands, environment(SPARK_REMOTE=server))
+    assert [(code, stderr) for code, _, stderr in results] == [(0, "")] * 2
+    played, state = ([*map(json.loads, stdout.splitlines())] for _, stdout, _ in results)
+    assert played == list(play(read([scenario_file], conf_folder()), spark))
+    held = {(row["store"], row["applied"]) for row in state if row["folder"] == "/Sales"}
     assert held == {("PFS1", "PFS1:1-5"), ("PFS2", "PFS1:1-5")}
-
-
-CATALOG_LAKE = """
-import json, sys
-from pfspark import Lake
-from tests.support.connect_requests import RequestCounter
-from tests.support.lakes import DAY, two_stores
-url, schema, backup = sys.argv[1:]
-requests, seen = RequestCounter(url), {}
-with Lake.create(schema, requests.spark) as lake:
-    two_stores(lake)
-    lake.round(f"{DAY}00:00:00Z")
-with Lake.open(schema, requests.spark) as lake, Lake.open(schema, requests.spark) as other:
-    lake.run(f"{DAY}00:30:00Z")
-    items = lake.items("PFS2", "/Sales")
-    seen["items"] = [type(items).__module__, [row["name"] for row in items.collect()], lake.status()["converged"]]
-
-    def post(lake, store, name):
-        return requests.during(lambda: lake.post(store, "/Sales", name, name=name, at=f"{DAY}00:40:00Z"))[1]
-
-    post(other, "PFS1", "cold")
-    seen["post"] = [post(other, "PFS2", "by another process"), post(lake, "PFS1", "by the writer")]
-    result, seen["round"] = requests.during(lambda: lake.round(f"{DAY}00:45:00Z"))
-    seen["counts"] = result.counts
-    post(lake, "PFS1", "pending")
-    lake.backup(backup, verify=False)
-print(json.dumps(seen))
-"""
-
-
-@pytest.fixture(scope="module")
-def catalog_run(service: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
-    """What a client saw of a catalog lake. delta-rs cannot open its tables, so every read and write goes through the server."""
-    backup = tmp_path_factory.mktemp("connect") / "backup"
-    done = python(
-        CATALOG_LAKE, service, f"spark_catalog.connect_{uuid4().hex}", str(backup), cwd=ROOT, SPARK_CONNECT_MODE_ENABLED="1"
-    )
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout.splitlines()[-1]) | {"backup": backup}
-
-
-@pytest.mark.integration
-def test_catalog_lake_replicates_and_is_backed_up_through_connect(catalog_run: dict[str, Any], spark: SparkSession) -> None:
-    assert catalog_run["items"] == ["pyspark.sql.connect.dataframe", ["first"], True]
-    with Lake.open(catalog_run["backup"], spark) as restored:
-        assert content_violations(restored._context.tables, restored._context.runner.materializer) == []
-        restored.run(f"{DAY}01:15:00Z")
-        names = sorted(row["name"] for row in restored.items("PFS2", "/Sales").collect())
-    assert names == ["by another process", "by the writer", "cold", "first", "pending"]
-
-
-@pytest.mark.integration
-def test_warm_post_runs_at_most_8_queries(catalog_run: dict[str, Any]) -> None:
-    for requests in catalog_run["post"]:
-        assert 2 <= requests["ExecutePlan"] <= 8, requests
-
-
-@pytest.mark.integration
-def test_small_sending_round_runs_at_most_45_queries_and_20_other_requests(catalog_run: dict[str, Any]) -> None:
-    requests, counts = Counter(catalog_run["round"]), catalog_run["counts"]
-    assert counts["changes"] == 3
-    assert counts["messages"] >= 2
-    assert 0 < requests["ExecutePlan"] <= 45, requests
-    assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
 
 
 OLD_AND_MISSING_LEDGER = """
@@ -223,73 +146,64 @@ def test_child_session_has_its_own_settings_and_is_replaced_or_omitted_if_the_se
     assert json.loads(done.stdout.splitlines()[-1]) == ["-1", "7", "7", "-1", "7", 3]
 
 
-WITHOUT_PRIVATE_API = """
-import json, logging, sys
-from pyspark.sql import SparkSession
-from pfspark import Lake
-from pfspark.spark import connect
-from tests.support.lakes import DAY, two_stores
-logging.basicConfig()
-logging.getLogger("pfspark").setLevel("INFO")
+def use_directory_lake(directory: Path) -> dict[str, Any]:
+    """Use the API on a copy of `with_gaps` in the active session. Keep the lake after its first round as `backfilling`."""
+    spark, (_, second, third), seen = open_session(), cluster.BACKFILL_ROUNDS, {}
+    (directory / "in.mbox").write_bytes(b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n")
+    with Lake.open(directory / "lake", spark) as lake:
+        stores = lake._context.tables.read_raw("stores")  # `Lake.table` would read such a small local table with delta-rs
+        seen["module"], seen["stores"] = type(stores).__module__, sorted(row["store"] for row in stores.collect())
+        seen["gaps"] = [(line["store"], line["missing"], line["since"]) for line in lake.lines("gaps")]
+        seen["why"] = [(line["store"], line["item"], line["cause"]) for line in lake.why_lines()]
+    with mock.patch.dict(os.environ, cluster.SMALL_CACHE):
+        cluster.run_backfill(directory / "lake", spark, rounds=1)
+    shutil.copytree(directory / "lake", directory / "backfilling")
+    with Lake.open(directory / "lake", spark) as lake:
+        seen["imports"] = [lake.import_mail(directory / "in.mbox", "PFS1", "/Mail", at=second)]
+        lake.post("PFS1", "/Mail", b"after", name="after", at=second)
+        lake.round(second)
+        seen["imports"].append(lake.import_mail(directory / "in.mbox", "PFS1", "/Mail", at=third))
+        lake.modify("PFS1", "/Mail", "after", b"later", at=third)
+        lake.round(third, cut=["PFS1"])
+        seen["items"] = sorted((row["name"], row["deleted"]) for row in lake.items("PFS2", "/Mail").collect())
+        seen["state"] = sorted((row["store"], row["folder"], row["applied"]) for row in lake.state().collect())
+        seen["export"], seen["remaining gaps"] = lake.export_mail("PFS2", "/Mail", directory / "out", "eml"), lake.gaps().count()
+        seen["maintain"], seen["audit"] = lake.maintain(), failed_checks(lake)
+    return seen
 
-def changed_in_a_later_release(frame):
-    raise AttributeError("_to_table")
 
-connect.fetch = changed_in_a_later_release
-with Lake.create(sys.argv[2], SparkSession.builder.remote(sys.argv[1]).getOrCreate()) as lake:
-    two_stores(lake)
-    lake.run(f"{DAY}00:30:00Z")
-    print(lake.read("PFS2", "/Sales", "first").decode())
+USE_DIRECTORY_LAKE = """
+import pathlib, pickle, sys
+from tests.deployment.test_connect import use_directory_lake
+directory = pathlib.Path(sys.argv[1])
+(directory / "seen.pickle").write_bytes(pickle.dumps(use_directory_lake(directory)))
 """
 
 
-@pytest.mark.exhaustive
-def test_client_that_fails_the_self_check_uses_the_public_api(service: str) -> None:
-    done = python(WITHOUT_PRIVATE_API, service, f"spark_catalog.connect_{uuid4().hex}", cwd=ROOT)
-    assert (done.returncode, done.stdout.strip()) == (0, "first"), done.stderr
-    assert done.stderr.count("Using only the public API") == 1
-
-
-def api_script(directory: Path) -> str:
-    """Return a script that creates a lake, disconnects a store, and prints the gaps, their causes and an audit."""
-    return f"""
-from pathlib import Path
-from pfspark import Lake
-place, day = Path({str(directory)!r}), "2026-01-05T"
-with Lake.create(place / "lake") as lake:
-    lake.organization(profile="modern", start=day + "00:00:00Z")
-    lake.store("PFS1", "Redmond"), lake.store("PFS2", "Paris"), lake.link("Redmond", "Paris", delay="5m")
-    lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"], at=day + "00:00:00Z")
-    lake.run(day + "00:30:00Z")
-    print(lake.import_mail(place / "in.mbox", "PFS1", "/Sales", at=day + "00:31:00Z"))
-    lake.round(day + "00:45:00Z", cut=["PFS2"])
-    print(lake.import_mail(place / "in.mbox", "PFS1", "/Sales", at=day + "00:46:00Z"))
-    lake.post("PFS1", "/Sales", b"after", name="after", at=day + "00:50:00Z")
-    lake.run(day + "01:06:00Z")
-    print([(line["store"], line["missing"], line["since"]) for line in lake.lines("gaps")])
-    print([(line["store"], line["item"], line["cause"]) for line in lake.why_lines()])
-    lake.modify("PFS1", "/Sales", "after", b"later", at=day + "01:07:00Z")
-    lake.run(day + "01:45:00Z")
-    print(sorted((row["name"], row["deleted"]) for row in lake.items("PFS2", "/Sales").collect()))
-    print(sorted((row["store"], row["applied"]) for row in lake.state().where("folder = '/Sales'").collect()))
-    print(lake.export_mail("PFS2", "/Sales", place / "out", "eml"), lake.gaps().count())
-    print(lake.maintain(), [line["id"] for line in lake.audit() if line.get("rows")])
-"""
-
-
-@pytest.mark.exhaustive
-def test_lake_api_through_connect_matches_classic_session(
-    service: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    for name in ("classic", "server"):
-        (tmp_path / name).mkdir()
-        (tmp_path / name / "in.mbox").write_bytes(b"From a@example.com Mon Jan  5 08:00:00 2026\nSubject: one\n\nhello\n\n")
-    exec(api_script(tmp_path / "classic"), {})  # noqa: S102  # this file's own script
-    done = python(api_script(tmp_path / "server"), SPARK_REMOTE=service)
+@pytest.fixture(scope="module")
+def used_through_connect(with_gaps: Path, service: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory in which a client has run `use_directory_lake`."""
+    directory = tmp_path_factory.mktemp("connect")
+    shutil.copytree(with_gaps, directory / "lake")
+    done = python(USE_DIRECTORY_LAKE, str(directory), cwd=ROOT, SPARK_REMOTE=service)
     assert (done.returncode, done.stderr) == (0, "")
-    printed = [capsys.readouterr().out.splitlines(), done.stdout.splitlines()]
-    assert printed[0] == printed[1]
-    assert len(printed[0]) == 8 and printed[0][4] == "[('after', False), ('one', False)]"
+    return directory
+
+
+@pytest.mark.exhaustive
+def test_backfill_through_connect_gives_the_same_tables(
+    used_through_connect: Path, backfilled: Path, spark: SparkSession
+) -> None:
+    cluster.assert_same_lake(used_through_connect / "backfilling", backfilled, spark)
+
+
+@pytest.mark.exhaustive
+def test_lake_api_through_connect_matches_classic_session(used_through_connect: Path, with_gaps: Path, tmp_path: Path) -> None:
+    seen = pickle.loads((used_through_connect / "seen.pickle").read_bytes())
+    assert (seen["module"], seen["stores"]) == ("pyspark.sql.connect.dataframe", ["PFS1", "PFS2"])
+    assert seen["gaps"] and seen["why"] and seen["items"] == [("after", False), ("one", False)]
+    shutil.copytree(with_gaps, tmp_path / "lake")
+    assert use_directory_lake(tmp_path) == seen | {"module": "pyspark.sql.classic.dataframe"}
 
 
 @pytest.mark.exhaustive

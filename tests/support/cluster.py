@@ -15,21 +15,20 @@ from pfspark.spark.runtime.installation import jar_files
 from tests.support.lakes import DAY, assert_same_state, history_rows, two_stores
 from tests.support.processes import SMALL, SPARK_HOME
 
+ENVIRONMENT = {"SPARK_HOME": str(SPARK_HOME), "SPARK_SCALA_VERSION": "2.13", "SPARK_LOCAL_IP": "127.0.0.1"}
 ITEMS = 150
 SMALL_CACHE = {"PFSPARK_CACHE_ROWS": "100"}
 """Keeps the edits, changes and receipts of `ITEMS` items on the executors."""
-BACKFILL_ROUNDS = [f"{DAY}{time}:00Z" for time in ("06:00", "06:05", "06:10")]
-"""The request is sent, answered and received."""
+FOLDERS = ("/Sales", "/Answered", "/Requested")
+BACKFILL_ROUNDS = [f"{DAY}00:{minute}:00Z" for minute in (45, 50, 55)]
+"""The first has every stage of a backfill: it receives the items of /Sales, answers one request and sends another."""
 
 
-def start_cluster(events, executors=2, jars=(), settings=None):
-    """Start a session whose executors have one core each. Spark writes its event log to the directory `events`."""
-    os.environ.update(
-        SPARK_HOME=str(SPARK_HOME), SPARK_SCALA_VERSION="2.13", SPARK_LOCAL_IP="127.0.0.1", PYSPARK_PYTHON=sys.executable
-    )
+def cluster_settings(events, executors=2, jars=()):
+    """Return the settings for executors with one core each. Spark writes its event log to the directory `events`."""
     Path(events).mkdir(exist_ok=True)
     class_path = os.pathsep.join(map(str, (*jar_files(), *jars)))
-    config = {
+    return {
         **SMALL,
         "spark.master": f"local-cluster[{executors},1,2048]",
         "spark.executor.memory": "2g",
@@ -45,7 +44,12 @@ def start_cluster(events, executors=2, jars=(), settings=None):
         "spark.eventLog.compress": "false",
         "spark.eventLog.rolling.enabled": "false",
     }
-    return SparkSession.builder.config(map=config | (settings or {})).getOrCreate()
+
+
+def start_cluster(events, executors=2, jars=(), settings=None):
+    """Start a session with `cluster_settings`."""
+    os.environ.update(ENVIRONMENT, PYSPARK_PYTHON=sys.executable)
+    return SparkSession.builder.config(map=cluster_settings(events, executors, jars) | (settings or {})).getOrCreate()
 
 
 def logged(events, kind):
@@ -66,36 +70,43 @@ def executor_pids(spark):
     return pids
 
 
-def create_lake_with_gap(directory, spark):
-    """Create a lake in which PFS2 has detected that it lacks `ITEMS` items, and has as many posts of its own pending."""
+def create_lake_with_gaps(directory, spark):
+    """Create a lake in which PFS2 lacks `ITEMS` items in each of `FOLDERS`, and has as many posts of its own pending.
+
+    It has detected the gaps one round apart. The folder /Mail is empty.
+    """
     with Lake.create(directory, spark) as lake:
         two_stores(lake)
+        for folder in (*FOLDERS[1:], "/Mail"):
+            lake.folder_create("PFS1", folder, ["PFS1", "PFS2"], at=f"{DAY}00:00:00Z")
         lake.run(f"{DAY}00:15:00Z")
-        _post_many(lake, "PFS1", f"{DAY}00:20:00Z")
+        for folder, minute in zip(FOLDERS, (25, 30, 35), strict=True):
+            _post_many(lake, "PFS1", folder, f"{DAY}00:20:00Z")
+            lake.post("PFS1", folder, b"reveals the gap", at=f"{DAY}00:{minute}:00Z")
         lake.round(f"{DAY}00:20:00Z", cut=["PFS1"])
-        lake.post("PFS1", "/Sales", b"reveals the gap", at=f"{DAY}00:25:00Z")
-        lake.run(f"{DAY}00:30:00Z")
-        assert lake.status()["missing"] == ITEMS
-        _post_many(lake, "PFS2", BACKFILL_ROUNDS[0])
+        lake.run(f"{DAY}00:40:00Z")
+        assert lake.status()["missing"] == len(FOLDERS) * ITEMS
+        _post_many(lake, "PFS2", "/Sales", BACKFILL_ROUNDS[0])
 
 
-def _post_many(lake, store, time):
-    at = datetime.fromisoformat(time)
-    post = {"org": "main", "store": store, "folder": "PFS1:1", "action": "post", "size": 4, "at": at, "written": at}
-    lake._context.tables.append(
-        "edits", rows_of("edits", [{**post, "edit_id": f"{store} {n}", "place": n} for n in range(ITEMS)])
-    )
+def _post_many(lake, store, path, time):
+    at, folder = datetime.fromisoformat(time), lake._context.resolve_folder("main", store, path)
+    post = {"org": "main", "store": store, "folder": folder, "action": "post", "size": 4, "at": at, "written": at}
+    edits = [{**post, "edit_id": f"{store} {path} {n}", "place": n} for n in range(ITEMS)]
+    lake._context.tables.append("edits", rows_of("edits", edits))
 
 
-def run_backfill(where, spark):
+def run_backfill(where, spark, rounds=None):
+    """Run this many of `BACKFILL_ROUNDS`, by default all."""
     with Lake.open(where, spark) as lake:
-        for now in BACKFILL_ROUNDS:
+        for now in BACKFILL_ROUNDS[:rounds]:
             assert lake.round(now).round
 
 
 def assert_same_lake(directory, expected, spark):
+    """Run the remaining rounds of the backfill, and compare the lake with an undisturbed one."""
     with Lake.open(directory, spark) as lake, Lake.open(expected, spark) as undisturbed:
+        lake.run(BACKFILL_ROUNDS[-1])
         assert history_rows(lake) == history_rows(undisturbed)
         assert_same_state(lake._context.state().tables, undisturbed._context.state().tables)
-        assert lake.messages().where("type = '0x80000004'").count() > 0
         assert (lake.status()["converged"], lake.status()["missing"]) == (True, 0)

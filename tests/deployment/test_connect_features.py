@@ -1,0 +1,242 @@
+"""Every feature works on a catalog lake through Spark Connect.
+
+`tests/support/connect_features.py` plays the features in one lake. Each is a fixture here, whose value is its observations.
+"""
+
+import re
+import shutil
+
+import pytest
+from pyspark import RDD
+from pyspark.sql import SparkSession
+
+from pfspark.lake import Lake
+from pfspark.lake.submission import SubmitResult
+from pfspark.maintenance.audit import content_violations
+from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
+from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
+from pfspark.spark.runtime.tuning import BULK_SETTINGS
+from pfspark.storage.delta_log import Log
+from pfspark.storage.tables import Tables
+from tests.support import imap_server, reads
+from tests.support.connect_features import BODY, DELETED_LATER, HIDDEN, INCONSISTENT, KEPT, UNUSED, mapping_ids
+from tests.support.connect_story import FEATURES, INTERVAL, play
+
+pytestmark = pytest.mark.integration
+
+MAPPING_COLUMNS = OPTIONAL_TABLES[IMAP_MAPPING].names
+
+
+@pytest.fixture(scope="module")
+def has_dovecot():
+    try:
+        with imap_server.running():
+            return True
+    except pytest.skip.Exception:
+        return False
+
+
+@pytest.fixture(scope="module")
+def observations(request, service, has_dovecot, tmp_path_factory):
+    """The observations of each feature that a selected test uses."""
+    used = {name for item in request.session.items if item.path == request.path for name in item.fixturenames}
+    names = FEATURES.keys() & used - (set() if has_dovecot else {"imap_sync"})
+    return play(service, tmp_path_factory.mktemp("connect"), names)
+
+
+def feature_fixture(name):
+    @pytest.fixture(name=name)
+    def observed(observations):
+        if name not in observations:
+            pytest.skip("Dovecot is not installed")
+        if observations[name].error:
+            pytest.fail(observations[name].error, pytrace=False)
+        return observations[name]
+
+    return observed
+
+
+globals().update({name: feature_fixture(name) for name in FEATURES})
+
+
+def backed_up_mapping(backup, spark):
+    tables = Tables.open(spark, backup)
+    assert tables.damaged_files() == []
+    return tables.snapshot().arrow(IMAP_MAPPING)
+
+
+@pytest.mark.data_loss
+def test_item_is_replicated(replication):
+    assert (replication.module, replication.items, replication.converged) == ("pyspark.sql.connect.dataframe", ["first"], True)
+
+
+def test_warm_post_runs_at_most_8_queries(replication):
+    for requests in replication.post_requests:
+        assert 2 <= requests["ExecutePlan"] <= 8, requests
+
+
+def test_small_sending_round_runs_at_most_45_queries_and_20_other_requests(replication):
+    requests, counts = replication.round_requests, replication.round_counts
+    assert counts["changes"] == 3
+    assert counts["messages"] >= 2
+    assert 0 < requests["ExecutePlan"] <= 45, requests
+    assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
+
+
+def assert_submitted_once(seen):
+    assert seen.submitted == [SubmitResult(3, 0), SubmitResult(0, 3)]
+    assert seen.unknown_item.startswith("Nothing was submitted. 1 row has an `item`")
+    assert seen.deleted == SubmitResult(1, 0)
+    assert seen.imported == [{"posted": 1, "known": 0, "unkept": 0}, {"posted": 0, "known": 1, "unkept": 0}]
+    assert seen.sizes == [("n0", 0), ("n1", 36), ("n2", 36), ("one", 20)]
+
+
+@pytest.mark.data_loss
+def test_rows_and_mail_are_submitted_once(submission):
+    assert_submitted_once(submission)
+
+
+@pytest.mark.exhaustive(variant_of="tests/deployment/test_connect_features.py::test_rows_and_mail_are_submitted_once")
+def test_rows_and_mail_beyond_the_cache_are_submitted_once(uncached_submission):
+    assert_submitted_once(uncached_submission)
+
+
+@pytest.mark.data_loss
+def test_killed_stream_adds_nothing_on_restart(stream):
+    orders = ["order 1", "order 2", "order 3"]
+    assert stream.killed == ("other", orders[:2])
+    assert stream.restarted == (None, orders)
+    assert stream.with_new_checkpoint == ("new app_id", orders)
+    assert stream.items == orders
+
+
+@pytest.mark.data_loss
+def test_documents_are_imported_updated_and_exported(documents):
+    assert documents.first == {"posted": 3}
+    assert documents.second == {"modified": 1, "known": 1, "missing": 1, "deleted": 1}
+    assert documents.exported == documents.source | {"posted": (b"posted", int(documents.posted_at.timestamp()) * 10**9)}
+    assert documents.reimported == {"known": 3}
+
+
+def test_queries_return_bodies_changes_mail_and_search_results(item_reads):
+    assert (item_reads.module, item_reads.results) == ("pyspark.sql.connect.dataframe", reads.EXPECTED)
+
+
+@pytest.mark.exhaustive
+def test_supplied_classic_session_reads_the_same(item_reads, spark, monkeypatch):
+    """The session has Spark's defaults instead of the SQL settings that pfspark gives its own."""
+    monkeypatch.setattr(RDD, "toDF", RDD.toDF)  # PySpark binds it to the newest session
+    supplied = spark.newSession()
+    arrow = ("spark.sql.execution.arrow.pyspark.enabled", "spark.sql.execution.arrow.localRelationThreshold")
+    for name in {*BULK_SETTINGS, *TIME_TRAVEL_SETTINGS, *arrow} - {"spark.sql.shuffle.partitions"}:
+        supplied.conf.unset(name)
+    for name in ("_instantiatedSession", "_activeSession"):
+        monkeypatch.setattr(SparkSession, name, supplied)
+    try:
+        with Lake.open(item_reads.schema) as lake:
+            assert lake._context.tables.spark is supplied
+            assert reads.read_items(lake, supplied, item_reads.posted) == ("pyspark.sql.classic.dataframe", reads.EXPECTED)
+    finally:
+        spark._jvm.SparkSession.setActiveSession(spark._jsparkSession)
+
+
+@pytest.mark.data_loss
+def test_posts_in_a_deleted_folder_are_reported_and_recovered(deleted_folder):
+    [warning] = deleted_folder.early_warnings + deleted_folder.warnings
+    assert re.match(r"Folder /Deleted was deleted at PFS1, which had not seen 2 items .* such as 'ingested'\. ", warning)
+    assert deleted_folder.copied == ["first", "ingested", "pending"]
+
+
+@pytest.mark.data_loss
+def test_imap_sync_pulls_pushes_and_expunges(imap_sync):
+    assert (imap_sync.pull, imap_sync.push) == ({"pulled": 2}, {"pushed": 2})
+    assert imap_sync.second_push == {"pushed": 2, "known": 1, "expunged": 1}
+    assert imap_sync.subjects == {"Sales": ["b", "posted", "streamed"]}
+
+
+@pytest.mark.data_loss
+def test_lease_keeps_a_second_imap_sync_out(imap_sync):
+    assert imap_sync.second_sync_codes == [4]
+
+
+def test_absent_mapping_reads_as_empty_and_is_not_created(mapping):
+    assert (mapping.absent, mapping.created_by_queries) == ((MAPPING_COLUMNS, 0), False)
+
+
+def test_mapping_queries_return_all_or_current_rows(mapping):
+    current = [*KEPT, *UNUSED]
+    assert mapping.rows == mapping_ids([*HIDDEN, *current, DELETED_LATER, mapping.tombstone])
+    assert mapping.past_rows == mapping_ids([*HIDDEN, *current, DELETED_LATER])
+    assert mapping.current_rows == mapping_ids(current)
+    assert mapping.past_current_rows == mapping_ids([*current, DELETED_LATER])
+    assert mapping.view_columns == [name for name in MAPPING_COLUMNS if name != "deleted"]
+
+
+@pytest.mark.data_loss
+@pytest.mark.usefixtures("replication")
+def test_backup_has_the_items_messages_pending_edits_and_mapping(backup, mapping, spark, tmp_path):
+    """The posts of the counted round are in flight."""
+    assert mapping_ids(backed_up_mapping(backup.directory, spark)) == mapping.rows
+    with Lake.open(shutil.copytree(backup.directory, tmp_path / "lake"), spark) as restored:
+        assert content_violations(restored._context.tables, restored._context.runner.materializer) == []
+        restored.run(backup.now + INTERVAL)
+        items = restored.items("PFS2").collect()
+    assert sorted(row["name"] for row in items if row["path"] == "/Backup") == ["pending", "replicated"]
+    assert sorted(row["name"] for row in items if row["path"] == "/Sales") == [
+        "by another process", "by the writer", "cold", "first",
+    ]  # fmt: skip
+
+
+@pytest.mark.exhaustive(
+    variant_of="tests/deployment/test_connect_features.py::test_backup_has_the_items_messages_pending_edits_and_mapping"
+)
+@pytest.mark.usefixtures("mapping", "maintenance", "damaged_mapping")
+def test_repeated_backups_follow_each_change_of_the_mapping(repeated_backups, spark):
+    assert not (repeated_backups.without_mapping / IMAP_MAPPING).exists()
+    rows = backed_up_mapping(repeated_backups.with_new_row, spark)
+    assert [id for _, id, _, _ in mapping_ids(rows, "repeated")] == ["new", "old"]
+    assert Log(repeated_backups.with_new_row / IMAP_MAPPING).commit(2).info["operationMetrics"]["numOutputRows"] == "1"
+    assert mapping_ids(backed_up_mapping(repeated_backups.after_maintenance, spark)) == mapping_ids(KEPT)
+    assert backed_up_mapping(repeated_backups.after_damage, spark).num_rows == len(KEPT)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("backup")
+def test_backup_is_restored_into_a_schema(restored_schema, mapping):
+    assert (restored_schema.items, restored_schema.mapping) == (["replicated"], mapping.rows)
+
+
+@pytest.mark.exhaustive
+def test_audit_finds_only_the_inconsistent_mapping_rows_and_repair_deletes_them(audit):
+    assert audit.violations == [("imap", 1), ("imap", 1)]
+    assert audit.certified_count == audit.count_before + len(INCONSISTENT)
+    assert (audit.repairs, audit.count_after) == (["delete mapping rows"], audit.count_before)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("mapping")
+def test_maintenance_keeps_the_items_and_the_current_mapping(maintenance):
+    assert (maintenance.body, mapping_ids(maintenance.mapping)) == (BODY, mapping_ids(KEPT))
+    assert maintenance.removed[IMAP_MAPPING] == maintenance.mapping_count - maintenance.mapping.num_rows
+
+
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("mapping")
+def test_mapping_without_its_files_is_discarded_and_can_be_created_again(damaged_mapping):
+    assert damaged_mapping.repairs == ["discard mapping"]
+    assert (mapping_ids(damaged_mapping.rows), damaged_mapping.rows.num_rows) == (mapping_ids(KEPT), len(KEPT))
+
+
+def test_client_that_fails_the_self_check_uses_the_public_api(public_api):
+    assert public_api.bodies == [b"replicated", b"posted"]
+    assert [message.startswith("Using only the public API") for message in public_api.messages] == [True] * 2  # with its child
+
+
+def test_stalled_job_is_cancelled_and_a_slow_one_is_not(watchdog):
+    finished, error = watchdog.stalled
+    assert not finished and "CANCEL" in error
+    assert watchdog.slow
+
+
+def test_read_error_names_the_damaged_table(watchdog):
+    assert "NO_HINT" in watchdog.read_error and watchdog.damaged_table == "content"
