@@ -21,6 +21,8 @@ from pfspark.spark.relation import Relation
 from tests.support.hosts import START, TWO, Sites, declaration, named
 from tests.support.lakes import DAY, LakeCopier
 
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+
 WARNING = re.compile(r"Folder (\S+) was deleted at (\w+), which had not seen (\d+) items? .* such as '(.*)'\. .*`pfspark (.*)`\.")
 
 
@@ -59,27 +61,6 @@ def test_posts_that_the_deleting_store_made_or_saw_are_dropped(
     assert set(Evaluator(spark).collect(unseen)["cn"].to_pylist()) == expected
 
 
-@pytest.mark.integration
-def test_poster_is_warned_and_the_command_recovers_the_items(
-    spark: SparkSession, tmp_path: Path, caplog: pytest.LogCaptureFixture, run: Callable[..., str]
-) -> None:
-    with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]}, interval="5m")) as sites:
-        sites.step("redmond")
-        sites.step("paris")
-        sites.post("PFS2", "/Sales", "ingested")
-        sites.step("paris")
-        sites["redmond"].folder_delete("PFS1", "/Sales", at=sites.now)
-        sites.step("redmond")
-        sites.post("PFS2", "/Sales", "pending")
-        sites.step("paris")
-        warnings, [command] = take_warnings(caplog)
-        assert warnings == [("/Sales", "PFS1", 2, "ingested")]
-        run(*command, "--now", sites.now.isoformat())
-        sites.step("paris")
-        assert sites.bodies("PFS2", "/Sales recovered") == named("ingested", "pending")
-
-
-@pytest.mark.exhaustive
 def test_warnings_cover_modifications_and_subfolders_but_not_seen_items(
     spark: SparkSession,
     tmp_path: Path,
@@ -141,7 +122,6 @@ def test_warnings_cover_modifications_and_subfolders_but_not_seen_items(
         assert sites.bodies("PFS2", "/Sales recovered 2") == named("deep", "ingested")
 
 
-@pytest.mark.exhaustive
 def test_posts_in_a_new_subfolder_are_recovered_after_maintenance(
     spark: SparkSession, copy_new_lake: LakeCopier, caplog: pytest.LogCaptureFixture, run: Callable[..., str],
     monkeypatch: pytest.MonkeyPatch,

@@ -139,6 +139,7 @@ def test_metrics_describe_local_stores_and_peers(lagging):
     assert {"peer_error", "peer_lag_seconds"} <= alerts <= {*GAUGES, *PEER_GAUGES}
 
 
+@pytest.mark.data_loss
 def test_drain_counts_only_copies_that_were_read(settled):
     lake = settled["redmond"]
     safe = lake.drain("PFS1")
@@ -150,6 +151,7 @@ def test_drain_counts_only_copies_that_were_read(settled):
     assert "could not read host paris" in text_of(unsure) and "nothing" not in text_of(unsure)
 
 
+@pytest.mark.data_loss
 def test_remote_store_is_needed_unless_its_lake_shows_it_empty(settled):
     lake = settled["redmond"]
     assert lake.needed("PFS2").startswith("it has 2 replicas and 0 edits waiting")
@@ -193,6 +195,7 @@ def test_report_separates_hosts(settled, lagging):
     assert "No changes are missing" not in page
 
 
+@pytest.mark.data_loss
 def test_drain_of_a_remote_store(settled, lagging):
     lake = lagging["redmond"]
     read = lake.drain("PFS2")
@@ -209,6 +212,7 @@ def test_drain_of_a_remote_store(settled, lagging):
     assert text_of(local).endswith("could not read host redmond; other stores there last reported having PFS1:1 of /Sales")
 
 
+@pytest.mark.data_loss
 def test_prune_keeps_remote_stores_that_are_listed_or_unread(settled, tmp_path):
     def pruned(lake):
         stores = {name: each for name, each in sites.declared["stores"].items() if name != "PFS3"}
@@ -232,7 +236,7 @@ def test_damaged_peer_counts_as_unread(settled, tmp_path):
         assert sales_at(sites["redmond"])["lacks"] is None
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 def test_replica_moves_to_another_host(settled, tmp_path):
     awaited = []
 
