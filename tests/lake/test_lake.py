@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -11,9 +12,9 @@ from pyspark.sql import functions as F
 from pfspark.errors import NameWarning, RefusedError, UsageError, ViolationError
 from pfspark.lake import Lake
 from pfspark.spark.dag import RULES
+from tests.support.lakes import DAY, LakeCopier
 from tests.support.mutation import replace_rule
 
-DAY = "2026-01-05T"
 MBOX = (
     b"From a@example.com Mon Jan  5 08:00:00 2026\nFrom: a@example.com\nSubject: one\n\nhello\n\n"
     b"From b@example.com Mon Jan  5 08:01:00 2026\nFrom: b@example.com\nSubject: two\n"
@@ -76,7 +77,21 @@ def test_status_reports_convergence(lake: Lake) -> None:
 
 @pytest.mark.data_loss
 @pytest.mark.rule("R23")
-def test_mail_round_trips_through_import_and_export(lake: Lake, tmp_path: Path) -> None:
+def test_mail_round_trips_through_import_and_export(copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path) -> None:
+    """PFS1 imports and sends the mail in the first round, and PFS2 receives it in the second."""
+    (tmp_path / "in.mbox").write_bytes(MBOX)
+    with Lake.open(copy_new_lake("lake"), spark) as lake:
+        lake.folder_create("PFS1", "/Mail", ["PFS1", "PFS2"], at=f"{DAY}00:00:00Z")
+        lake.import_mail(tmp_path / "in.mbox", "PFS1", "/Mail", at=f"{DAY}00:00:00Z")
+        assert lake.run(f"{DAY}00:05:00Z") == 2
+        assert lake.export_mail("PFS2", "/Mail", tmp_path / "out.mbox") == 3
+    assert (tmp_path / "out.mbox").read_bytes() == MBOX
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_mail_is_exported_at_another_site(lake: Lake, tmp_path: Path) -> None:
+    """The deleted item is left out."""
     assert lake.export_mail("PFS2", "/Sales", tmp_path / "out.mbox") == 3
     assert (tmp_path / "out.mbox").read_bytes() == MBOX
     assert lake.export_mail("PFS2", "/Sales", tmp_path / "eml", form="eml") == 3
@@ -115,7 +130,7 @@ def test_queries_as_of_earlier_round(lake: Lake) -> None:
     assert lake.rounds(as_of=rounds[0]).count() == rounds[0]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_as_of_time_uses_each_organizations_clock(spark: SparkSession, tmp_path: Path) -> None:
     """Two organizations run one after the other over the same hours. Each is shown as it was at the requested time."""
     with Lake.create(tmp_path / "lake", spark) as lake:
@@ -208,15 +223,16 @@ def test_latest_directory_update_wins(lake: Lake) -> None:
 def test_replica_move_removes_source_after_target_catches_up(lake: Lake) -> None:
     """The `wait` callback is given the name of the store that is still behind."""
     awaited: list[str] = []
+    cycles = (f"{DAY}12:{minute:02}:00Z" for minute in range(0, 60, 5))
 
     def wait(reason: str) -> None:
         awaited.append(reason)
-        assert lake.run(until_quiet=True)
+        lake.round(next(cycles))
 
     at = f"{DAY}12:00:00Z"
     lake.post("PFS1", "/Sales/West", b"moves along", name="along", at=at)
     lake.replica_move("PFS2", "/Sales/West", "PFS1", "PFS2", wait, at=at)
-    lake.run(until_quiet=True)
+    lake.run(timedelta(minutes=30))
     assert any("PFS2 to get" in reason for reason in awaited)
     seen = {(record["store"], record["path"]): record["replicas"] for record in lake.lines("folders")}
     assert seen["PFS1", "/Sales/West"] == seen["PFS2", "/Sales/West"] == {"PFS2": "active"}
@@ -226,6 +242,7 @@ def test_replica_move_removes_source_after_target_catches_up(lake: Lake) -> None
 
 
 @pytest.mark.data_loss
+@pytest.mark.usefixtures("no_result_cache")
 @pytest.mark.integration
 def test_round_that_violates_invariant_is_not_committed(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Duplicate change numbers stop the round before its ledger row. A correct round then ingests the same edits."""
@@ -255,7 +272,8 @@ NAMES = [
 ]  # fmt: skip
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_special_characters_in_names_are_preserved(lake: Lake, tmp_path: Path) -> None:
     """Folder and item names replicate unchanged, and are never interpreted as SQL or file paths."""
     at = f"{DAY}20:00:00Z"
@@ -266,7 +284,8 @@ def test_special_characters_in_names_are_preserved(lake: Lake, tmp_path: Path) -
     for name in NAMES:
         lake.post("PFS1", "/Names", name.encode(), name=name, at=at)
         lake.post("PFS1", f"/Names/{name}", b"below", name="below", at=at)
-    lake.run(until_quiet=True)
+    lake.round(at)
+    lake.round(f"{DAY}20:05:00Z")
     seen = {record["path"] for record in lake.lines("folders") if record["store"] == "PFS2"}
     assert {f"/Names/{name}" for name in NAMES} <= seen
     assert {row["name"] for row in lake.items("PFS2", "/Names").collect()} == set(NAMES)
