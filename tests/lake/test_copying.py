@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import UsageError
 from pfspark.lake import Lake, copying
-from tests.support.lakes import DAY, two_stores
+from tests.support.lakes import DAY, LakeCopier
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)
 
@@ -86,14 +87,16 @@ def test_recovered_copy_of_unnamed_item_has_no_name() -> None:
     assert row["name"] is None
 
 
-@pytest.mark.exhaustive
-def test_resolve_conflict_then_recover_deleted_folder(spark: SparkSession, tmp_path: Path) -> None:
-    with Lake.create(tmp_path / "lake", spark) as lake:
-        two_stores(lake, "it")
-        lake.run(f"{DAY}00:10:00Z")
-        lake.modify("PFS1", "/Sales", "it", b"mine", at=f"{DAY}00:11:00Z")
-        lake.modify("PFS2", "/Sales", "it", b"yours", at=f"{DAY}00:12:00Z")
-        lake.run(f"{DAY}00:30:00Z")
+@pytest.mark.data_loss
+@pytest.mark.integration
+def test_resolve_conflict_then_recover_deleted_folder(
+    copy_one_round_lake: LakeCopier, spark: SparkSession, tmp_path: Path
+) -> None:
+    with Lake.open(copy_one_round_lake("lake"), spark) as lake:
+        lake.run(f"{DAY}00:05:00Z")
+        lake.modify("PFS1", "/Sales", "first", b"mine", at=f"{DAY}00:06:00Z")
+        lake.modify("PFS2", "/Sales", "first", b"yours", at=f"{DAY}00:07:00Z")
+        lake.run(f"{DAY}00:15:00Z")
         [item] = lake.items("PFS1", "/Sales").collect()
         assert (item["version"], item["conflict"], list(item["losers"])) == ("PFS2:1", True, ["PFS1:2"])
         left_out = []
@@ -103,15 +106,15 @@ def test_resolve_conflict_then_recover_deleted_folder(spark: SparkSession, tmp_p
         assert [row["conflict"] for row in lake.items("PFS1", "/Sales").collect()] == [False]
         assert [record["conflict"] for record in lake.lines("items", store="PFS1", folder="/Sales")] == [False]
         lake.set_options({"conflict": 0})
-        edits = lake.resolve("PFS1", "/Sales", "it", "PFS1:2", at=f"{DAY}00:31:00Z")
-        assert lake.resolve("PFS1", "/Sales", "it", "PFS1:2", at=f"{DAY}00:31:00Z") == edits  # repeating it is idempotent
-        lake.run(f"{DAY}00:45:00Z")
+        edits = lake.resolve("PFS1", "/Sales", "first", "PFS1:2", at=f"{DAY}00:16:00Z")
+        assert lake.resolve("PFS1", "/Sales", "first", "PFS1:2", at=f"{DAY}00:16:00Z") == edits  # repeating it is idempotent
+        lake.run(f"{DAY}00:25:00Z")
         bodies = {row["hash"]: bytes(row["body"]) for row in lake.table("content").collect()}
         for store in ("PFS1", "PFS2"):
             [item] = lake.items(store, "/Sales").collect()
             assert (item["conflict"], bodies[item["hash"]]) == (False, b"mine"), store
-        lake.folder_delete("PFS1", "/Sales", at=f"{DAY}01:00:00Z")
-        lake.run(f"{DAY}01:15:00Z")
+        lake.folder_delete("PFS1", "/Sales", at=f"{DAY}00:30:00Z")
+        lake.run(f"{DAY}00:45:00Z")
         for query in (lambda: lake.items("PFS2", "/Sales"), lambda: lake.lines("gaps", folder="/Sales")):
             with pytest.raises(
                 UsageError,
@@ -134,42 +137,58 @@ def test_resolve_conflict_then_recover_deleted_folder(spark: SparkSession, tmp_p
         ):
             lake.folder_recover("PFS2", "/Old/Sales")
         lake.maintain("2026-03-05T00:00:00Z")  # removes the bodies from the table, but not from its history
-        lake.folder_recover("PFS2", "/Sales", at=f"{DAY}02:00:00Z")
-        lake.run(f"{DAY}02:15:00Z")
+        lake.folder_recover("PFS2", "/Sales", at=f"{DAY}00:50:00Z")
+        lake.run(f"{DAY}00:50:00Z")
         [copy] = lake.items("PFS2", "/Sales recovered").collect()
-        assert (copy["item"], copy["name"]) != ("PFS1:1", "it") and copy["name"] == "it"
+        assert (copy["item"], copy["name"]) != ("PFS1:1", "first") and copy["name"] == "first"
         assert lake.export_mail("PFS2", "/Sales recovered", tmp_path / "out", "eml") == 1
         assert next((tmp_path / "out").iterdir()).read_bytes() == b"mine"
 
 
+CONFLICT_METHODS = {"keep both": 0, "last writer wins": 1}
+
+
+@pytest.fixture(scope="module")
+def recovered(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lake]:
+    """A lake with one organization per conflict method, each of which deleted /Sales during edits and then recovered it."""
+    with Lake.create(tmp_path_factory.mktemp("recovered") / "lake", spark) as lake:
+        for org, method in CONFLICT_METHODS.items():
+            lake.organization(org, "modern", options={"conflict": method}, start=NOW)
+            for store in ("PFS1", "PFS2"):
+                lake.store(store, "Redmond", org=org)
+            lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"], org=org, at=NOW)
+            lake.post("PFS1", "/Sales", b"first", name="it", org=org, at=NOW)
+        lake.run(f"{DAY}00:05:00Z")
+        for org in CONFLICT_METHODS:
+            lake.post("PFS1", "/Sales", b"mine", name="near", org=org, at=f"{DAY}00:06:00Z")
+            lake.post("PFS2", "/Sales", b"yours", name="far", org=org, at=f"{DAY}00:06:00Z")
+        lake.run(f"{DAY}00:15:00Z")
+        for org in CONFLICT_METHODS:
+            lake.delete("PFS2", "/Sales", "it", org=org, at=f"{DAY}00:16:00Z")
+            lake.post("PFS1", "/Sales", b"late", name="late", org=org, at=f"{DAY}00:16:00Z")
+            lake.post("PFS1", "/Sales", b"nameless", org=org, at=f"{DAY}00:16:00Z")
+            lake.modify("PFS1", "/Sales", "near", b"near", org=org, at=f"{DAY}00:16:00Z")
+            lake.modify("PFS2", "/Sales", "near", b"there", org=org, at=f"{DAY}00:16:30Z")
+            lake.folder_delete("PFS1", "/Sales", org=org, at=f"{DAY}00:17:00Z")
+        lake.run(f"{DAY}00:25:00Z")
+        for org in CONFLICT_METHODS:
+            lake.folder_recover("PFS2", "/Sales", org=org, at=f"{DAY}00:26:00Z")
+            lake.folder_recover("PFS2", "/Sales", "of then", f"{DAY}00:05:00Z", org=org, at=f"{DAY}00:26:00Z")
+        lake.run(f"{DAY}00:30:00Z")
+        yield lake
+
+
 @pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("method, copies", [(0, {b"near", b"there"}), (1, {b"there"})])
-def test_recovery_includes_items_from_every_store(spark: SparkSession, tmp_path: Path, method: int, copies: set[bytes]) -> None:
+@pytest.mark.parametrize("org, copies", [("keep both", {b"near", b"there"}), ("last writer wins", {b"there"})])
+def test_recovery_includes_items_from_every_store(recovered: Lake, org: str, copies: set[bytes]) -> None:
     """No store has all items: `late` was ingested with the deletion, and `far` at a store that had not received it.
 
     `near` was modified at both stores. Both versions are kept unless the last writer wins.
     """
-    with Lake.create(tmp_path / "lake", spark) as lake:
-        two_stores(lake, "it")
-        lake.set_options({"conflict": method})
-        lake.run(f"{DAY}00:30:00Z")
-        lake.post("PFS1", "/Sales", b"mine", name="near", at=f"{DAY}00:31:00Z")
-        lake.post("PFS2", "/Sales", b"yours", name="far", at=f"{DAY}00:31:00Z")
-        lake.run(f"{DAY}00:45:00Z")
-        lake.delete("PFS2", "/Sales", "it", at=f"{DAY}00:46:00Z")
-        lake.post("PFS1", "/Sales", b"late", name="late", at=f"{DAY}00:46:00Z")
-        lake.post("PFS1", "/Sales", b"nameless", at=f"{DAY}00:46:00Z")
-        lake.modify("PFS1", "/Sales", "near", b"near", at=f"{DAY}00:46:00Z")
-        lake.modify("PFS2", "/Sales", "near", b"there", at=f"{DAY}00:46:30Z")
-        lake.folder_delete("PFS1", "/Sales", at=f"{DAY}00:47:00Z")
-        lake.run(f"{DAY}01:15:00Z")
-        lake.folder_recover("PFS2", "/Sales", at=f"{DAY}01:16:00Z")
-        lake.folder_recover("PFS2", "/Sales", "of then", f"{DAY}00:30:00Z", at=f"{DAY}01:16:00Z")
-        lake.run(f"{DAY}01:30:00Z")
-        rows = lake.items("PFS2").collect()
-        seen = {(row["path"], row["name"]) for row in rows if row["name"] != row["item"]}
-        assert seen == {*(("/Sales recovered", name) for name in ("far", "late", "near")), ("/of then", "it")}
-        bodies = {row["hash"]: bytes(row["body"]) for row in lake.table("content").collect()}
-        assert {bodies[row["hash"]] for row in rows if row["name"] == "near"} == copies
-        assert [bodies[row["hash"]] for row in rows if row["name"] == row["item"]] == [b"nameless"]
+    rows = recovered.items("PFS2", org=org).collect()
+    seen = {(row["path"], row["name"]) for row in rows if row["name"] != row["item"]}
+    assert seen == {*(("/Sales recovered", name) for name in ("far", "late", "near")), ("/of then", "it")}
+    bodies = {row["hash"]: row["body"] for row in recovered.table("content").toArrow().to_pylist()}
+    assert {bodies[row["hash"]] for row in rows if row["name"] == "near"} == copies
+    assert [bodies[row["hash"]] for row in rows if row["name"] == row["item"]] == [b"nameless"]
