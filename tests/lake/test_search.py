@@ -17,7 +17,7 @@ from pfspark.lake.search import Criteria
 from pfspark.mail import contents
 from pfspark.mail.mime import MAIL_BYTES
 from pfspark.spark.conversion import rows_of
-from tests.support.hosts import TWO, Sites, declaration
+from tests.support.hosts import Sites
 from tests.support.lakes import DAY
 
 pytestmark = pytest.mark.integration
@@ -137,7 +137,6 @@ def test_search_prints_the_newest_matches_and_what_it_left_out(mail_lake: Lake, 
     ]
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("args", "expected", "note"),
     [
@@ -170,7 +169,6 @@ def test_invalid_search_is_explained(mail_lake: Lake, run: Callable[..., str], a
     assert run("search", *args, "--lake", mail_lake._context.where, code=code, stderr=message) == ""
 
 
-@pytest.mark.exhaustive
 def test_limits_past_rounds_and_corrupt_bodies(
     mail_lake: Lake, spark: SparkSession, tmp_path: Path, run: Callable[..., str]
 ) -> None:
@@ -190,15 +188,15 @@ def test_limits_past_rounds_and_corrupt_bodies(
     run(*args, code=1, stderr="pfspark: Cannot read /Sales at PFS1. The body of PFS1:2 does not match its hash.")
 
 
-@pytest.mark.exhaustive
-def test_host_reads_the_mail_that_it_pulled(spark: SparkSession, tmp_path: Path, run: Callable[..., str]) -> None:
-    with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]})) as sites:
-        sites.settle()
-        paris, before = sites["paris"], sites["paris"].rounds().count()
-        sites["redmond"].post("PFS1", "/Sales", REPLY, at=sites.now)
-        sites.settle()
-        assert [row["body"] for row in paris.items("PFS2", "/Sales", since=before, bodies=True).collect()] == [REPLY]
-        assert [row["text"] for row in paris.mail("PFS2").collect()] == ["Ten units"]
-        assert [tuple(row) for row in paris.sql("SELECT store, subject FROM current_mail").collect()] == [("PFS2", "Re: Offer")]
-    assert "Re: Offer" in run("search", "units", "--store", "PFS2", "--lake", str(tmp_path / "paris"))
-    run("search", "--store", "PFS1", "--lake", str(tmp_path / "paris"), code=1, stderr="belongs to host redmond")
+def test_host_reads_the_mail_that_it_pulled(two_hosts: Sites, run: Callable[..., str]) -> None:
+    """The item `old` is not mail."""
+    paris, before = two_hosts["paris"], two_hosts["paris"].rounds().count()
+    two_hosts["redmond"].post("PFS1", "/Sales", REPLY, at=two_hosts.now)
+    two_hosts.settle()
+    assert [row["body"] for row in paris.items("PFS2", "/Sales", since=before, bodies=True).collect()] == [REPLY]
+    assert [row["text"] for row in paris.mail("PFS2").orderBy("item").collect()] == [None, "Ten units"]
+    rows = paris.sql("SELECT store, subject FROM current_mail ORDER BY item").collect()
+    assert [tuple(row) for row in rows] == [("PFS2", None), ("PFS2", "Re: Offer")]
+    where = ("--lake", str(two_hosts.path("paris")))
+    assert "Re: Offer" in run("search", "units", "--store", "PFS2", *where, stderr="Skipped 1 item that could not be parsed")
+    run("search", "--store", "PFS1", *where, code=1, stderr="belongs to host redmond")
