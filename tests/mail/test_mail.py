@@ -393,9 +393,11 @@ def test_single_message_files_round_trip(read_frame, tmp_path, samples, layout):
     frame.unpersist()
 
 
-@pytest.mark.exhaustive
-def test_range_and_batch_sizes_do_not_affect_rows(read_frame, batches, spark, tmp_path):
-    raws = [mail_generator.in_mbox(sample.raw) for sample in mail_generator.sample_mails(400) if len(sample.raw) < 10_000]
+@pytest.mark.integration
+@pytest.mark.data_loss
+@pytest.mark.parametrize("count", [100, pytest.param(400, marks=pytest.mark.exhaustive)])
+def test_range_and_batch_sizes_do_not_affect_rows(read_frame, batches, spark, tmp_path, count):
+    raws = [mail_generator.in_mbox(sample.raw) for sample in mail_generator.sample_mails(count) if len(sample.raw) < 10_000]
     mail_generator.write_mbox(tmp_path / "box", raws)
     mail_generator.write_maildir(tmp_path / "Maildir", raws[:50])
     sources = find([tmp_path / "box", tmp_path / "Maildir"])
@@ -406,7 +408,7 @@ def test_range_and_batch_sizes_do_not_affect_rows(read_frame, batches, spark, tm
 
     reported: list[tuple[int, int]] = []
     frames = []
-    for frame in batches(sources, batch_bytes=50_000, progress=lambda *done: reported.append(done)):
+    for frame in batches(sources, batch_bytes=125 * count, progress=lambda *done: reported.append(done)):
         assert len(reported) == len(frames)
         frames.append(rows(frame, *columns))
     total = sum(source.size for source in sources)
@@ -486,8 +488,8 @@ def test_local_and_executor_reads_match(executor_rows, mbox_path, monkeypatch, m
     assert local_rows.to_pylist() == executor_rows.to_pylist()
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_killed_worker_raises_mail_error(mbox_path, monkeypatch):
     monkeypatch.setattr(processes, "MAX_INLINE_GROUPS", 0)
     started: list[subprocess.Popen[bytes]] = []
@@ -509,8 +511,8 @@ def test_killed_worker_raises_mail_error(mbox_path, monkeypatch):
 # --- writing ---
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 @given(names=st.lists(st.text(st.characters(exclude_categories=()), max_size=300), max_size=8))
 def test_eml_names_cannot_escape_directory_or_collide(tmp_path_factory, names):
     parent = tmp_path_factory.mktemp("above")
@@ -634,8 +636,8 @@ def test_write_error_is_reported_and_leaves_no_partial_file(tmp_path):
     assert [path.name for path in tmp_path.rglob("*")] == ["mails", "a.eml"]
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_killed_export_does_not_create_target(tmp_path):
     """The target name never refers to a partial mbox, and a retry can use the same name."""
     endless = f"""

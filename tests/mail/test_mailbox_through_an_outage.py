@@ -1,4 +1,4 @@
-"""End-to-end test: thousands of varied messages replicate to four stores in two sites despite an outage and export unchanged."""
+"""End-to-end test: varied messages replicate to four stores in two sites despite an outage and export unchanged."""
 
 from __future__ import annotations
 
@@ -11,23 +11,24 @@ from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 from tests.support import mail_generator
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
 DAY = "2026-01-05T"
 STORES = {"PFS1": "Redmond", "PFS2": "Redmond", "PFS3": "Paris", "PFS4": "Paris"}
-COUNT = 2_000
 
 
 def digests(bodies: list[bytes]) -> Counter[str]:
     return Counter(hashlib.sha256(body).hexdigest() for body in bodies)
 
 
-@pytest.mark.exhaustive
-def test_imported_mail_replicates_unchanged_after_outage(spark: SparkSession, tmp_path: Path) -> None:
+@pytest.mark.data_loss
+@pytest.mark.parametrize("count", only(300, among=[300, 2_000]))
+def test_imported_mail_replicates_unchanged_after_outage(spark: SparkSession, tmp_path: Path, count: int) -> None:
     # An import lists a blank file instead of posting it.
-    raws = [sample.raw for sample in mail_generator.sample_mails(COUNT) if sample.raw.strip()]
-    halves = {"PFS1": raws[: COUNT // 2], "PFS3": raws[COUNT // 2 :]}
+    raws = [sample.raw for sample in mail_generator.sample_mails(count) if sample.raw.strip()]
+    halves = {"PFS1": raws[: count // 2], "PFS3": raws[count // 2 :]}
     notes = {store: f"after the outage, {store}".encode() for store in STORES}
     timeouts = ["10m", "10m", "10m"]
     seen: Counter[str] = Counter()
@@ -53,8 +54,8 @@ def test_imported_mail_replicates_unchanged_after_outage(spark: SparkSession, tm
         applied = {row["store"]: row["applied"] for row in lake.state().where("folder = '/Mail'").collect()}
         assert applied["PFS1"] == applied["PFS2"] != applied["PFS3"] and applied["PFS4"] == ""
         for store, note in notes.items():
-            lake.post(store, "/Mail", note, at=f"{DAY}01:00:00Z")
-        lake.run(f"{DAY}06:00:00Z")
+            lake.post(store, "/Mail", note, at=f"{DAY}00:50:00Z")
+        lake.run(f"{DAY}01:25:00Z")
         assert lake.gaps().count() == 0
         for store in STORES:
             lake.export_mail(store, "/Mail", tmp_path / f"{store}-out", "eml")

@@ -134,7 +134,8 @@ def test_dovecot_reads_exported_flags_and_arrival_times(home):
     assert losses == [f"its keywords {str(numbered[22:])[1:-1]}, because a Maildir folder can have only 26"]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_recursive_export_reports_folders_without_replica(spark, tmp_path):
     at = "2026-01-05T00:00:00Z"
     with Lake.create(tmp_path / "lake", spark) as lake:
