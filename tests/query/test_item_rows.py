@@ -90,23 +90,23 @@ def history(idle_lake_template: Path, spark: SparkSession, tmp_path_factory: pyt
         for minute in ("01", "15", "20"):
             lake.round(f"2026-01-10T01:{minute}:00Z", cut=["PFS2"])
         rounds["missed"] = last_round(lake)
-        stage("backfilled", "2026-01-12T12:00:00Z")
-        at = "2026-01-13T00:00:00Z"
+        stage("backfilled", "2026-01-10T03:00:00Z")
+        at = "2026-01-13T01:30:00Z"  # shortly before the nightly expiry and erasure
         lake.folder_set("PFS2", "/Aging", age_limit="1d", at=at)
         lake.folder_rename("PFS2", "/Moved", "Renamed", at=at)
         lake.folder_delete("PFS2", "/Dropped", at=at)
         lake.folder_delete("PFS2", "/Replaced", at=at)
         lake.replica_remove("PFS2", "/Sales", "PFS2", at=at)
         lake.round(at)
-        lake.folder_create("PFS2", "/Replaced", ["PFS2"], at="2026-01-13T00:01:00Z")
-        lake.post("PFS2", "/Replaced", b"new", name="new", at="2026-01-13T00:01:00Z")
-        stage("removed", "2026-01-13T12:00:00Z")
-        lake.restore("PFS2", rounds["start"], now="2026-01-13T13:00:00Z")
+        lake.folder_create("PFS2", "/Replaced", ["PFS2"], at="2026-01-13T01:31:00Z")
+        lake.post("PFS2", "/Replaced", b"new", name="new", at="2026-01-13T01:31:00Z")
+        stage("removed", "2026-01-13T02:05:00Z")
+        lake.restore("PFS2", rounds["start"], now="2026-01-13T02:10:00Z")
         rounds["restored"] = last_round(lake)
         yield History(lake, rounds)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 @pytest.mark.parametrize(
     ("folder", "since", "as_of", "expected"),
     [
@@ -125,17 +125,27 @@ def history(idle_lake_template: Path, spark: SparkSession, tmp_path_factory: pyt
 )
 def test_since_returns_what_changed_at_the_store(history: History, folder: str, since: str, as_of: str, expected: list) -> None:
     lake, rounds = history
-    items = lake.items("PFS2", folder, rounds[as_of], since=rounds[since], bodies=True)
-    assert contents(items) == expected
-    assert all(row["deleted"] == (row["body"] is None) and row["path"] == folder for row in items.collect())
+    items = lake.items("PFS2", folder, rounds[as_of], since=rounds[since], bodies=True).collect()
+    assert sorted((row["name"], row["body"]) for row in items) == expected
+    assert all(row["deleted"] == (row["body"] is None) and row["path"] == folder for row in items)
 
 
-@pytest.mark.exhaustive
-def test_merge_keeps_a_table_current(history: History, spark: SparkSession, tmp_path: Path) -> None:
+@pytest.mark.data_loss
+@pytest.mark.parametrize(
+    "stages",
+    [
+        pytest.param(("created", "removed", "restored"), id="three merges"),
+        pytest.param(
+            ("start", "created", "missed", "backfilled", "removed", "restored"), id="six merges", marks=pytest.mark.exhaustive
+        ),
+    ],
+)
+def test_merge_keeps_a_table_current(history: History, spark: SparkSession, tmp_path: Path, stages: tuple[str, ...]) -> None:
+    """The merges insert, update and delete rows."""
     lake, rounds = history
     lake.items(bodies=True).limit(0).write.format("delta").save(str(tmp_path / "copy"))
     previous, columns = 0, ("store", "folder", "item", "version", "body")
-    for last in rounds.values():
+    for last in (rounds[stage] for stage in stages):
         lake.items(as_of=last, since=previous, bodies=True).createOrReplaceTempView("changed_items")
         spark.sql(f"""
             MERGE INTO delta.`{tmp_path / "copy"}` t USING changed_items s
@@ -150,13 +160,12 @@ def test_merge_keeps_a_table_current(history: History, spark: SparkSession, tmp_
     spark.catalog.dropTempView("changed_items")
 
 
-@pytest.mark.exhaustive
 def test_folder_that_is_unknown_at_both_rounds_is_an_error(history: History) -> None:
     with pytest.raises(UsageError, match="Unknown folder"):
         history.lake.items("PFS2", "/Dropped", history.rounds["removed"], since=history.rounds["start"])
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 @pytest.mark.parametrize("table", ["changes", "state", "folder_properties"])
 def test_since_beyond_the_retained_history_says_how_to_start_over(lake: Lake, spark: SparkSession, table: str) -> None:
     lake.folder_create("PFS1", "/Other", ["PFS1"], at=f"{DAY}01:06:00Z")
