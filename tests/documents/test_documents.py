@@ -14,7 +14,7 @@ from pfspark.lake import Lake
 from pfspark.model.constants import MAX_BODY_BYTES
 from pfspark.spark import limits
 from tests.support.documents import MTIME, contents, write_files
-from tests.support.hosts import START, TWO, Sites, declaration
+from tests.support.hosts import START
 from tests.support.lakes import DAY
 
 TREE = {
@@ -22,6 +22,7 @@ TREE = {
     "Docs/a.txt": b"\x00\xff\r\n", "docs/a.txt": b"other", "Büro/leer/ganz": None, "B\udcfcro/\udcff.txt": b"Latin-1",
     "24%2F7/100%25": b"percent", "é" * 125 + ".long": b"long", "\udce9" * 100 + "/a": b"long folder", "shared.txt": b"first",
 }  # fmt: skip
+PLANS = {"plan.txt": b"first", "notes": b"old"}
 AT = f"{DAY}00:01:00Z"
 
 pytestmark = [pytest.mark.integration, pytest.mark.filterwarnings("ignore::pfspark.errors.NameWarning")]
@@ -44,22 +45,32 @@ def sales(copy_one_round_lake, spark):
         yield lake
 
 
-@pytest.fixture
-def sites(spark, tmp_path):
-    with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]})) as created:
-        yield created
+@pytest.fixture(scope="module")
+def sources(tmp_path_factory):
+    """The directories `Tree`, with unusual names and times, and `Plans`."""
+    root = tmp_path_factory.mktemp("sources")
+    write_files(root / "Tree", {name: body for name, body in TREE.items() if not name.startswith("\udce9")})
+    write_files(root / "Tree", {"before 1970": b"old"}, mtime=-1_500_000_001)
+    write_files(root / "Plans", PLANS)
+    return root
+
+
+@pytest.fixture(scope="module")
+def sites(two_hosts_template, sources, tmp_path_factory):
+    """Two hosts that have replicated Redmond's imports of the `sources`. Each test uses one of the two folders."""
+    with two_hosts_template.copy(tmp_path_factory.mktemp("sites")) as sites:
+        for name, files in (("Tree", 12), ("Plans", 2)):
+            sites["redmond"].folder_create("PFS1", f"/{name}", ["PFS1", "PFS2"], at=sites.now)
+            assert imported(sites["redmond"], sources / name, folder=f"/{name}", at=sites.now) == {"posted": files}
+        sites.settle()
+        yield sites
 
 
 @pytest.mark.data_loss
-def test_tree_passes_through_two_hosts_unchanged(sites, tmp_path):
-    files = {name: body for name, body in TREE.items() if not name.startswith("\udce9")}
-    source = write_files(tmp_path / "source", files)
-    write_files(source, {"before 1970": b"old"}, mtime=-1_500_000_001)
-    assert imported(sites["redmond"], source, at=sites.now) == {"posted": 12}
-    sites.settle()
-    assert exported(sites["paris"], tmp_path / "out", "PFS2") == contents(source)
+def test_tree_passes_through_two_hosts_unchanged(sites, sources, tmp_path):
+    assert exported(sites["paris"], tmp_path / "out", "PFS2", "/Tree") == contents(sources / "Tree")
     os.utime(tmp_path / "out" / "readme")  # as in a copy that does not preserve times
-    assert imported(sites["paris"], tmp_path / "out", "PFS2", at=sites.now, delete=True) == {"known": 12}
+    assert imported(sites["paris"], tmp_path / "out", "PFS2", "/Tree", at=sites.now, delete=True) == {"known": 12}
 
 
 @pytest.mark.data_loss
@@ -92,10 +103,12 @@ def test_delete_removes_only_the_items_of_files_that_are_gone(sales, tmp_path, r
     }  # fmt: skip
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 @pytest.mark.parametrize("with_rounds", [False, True])
 def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds):
+    """Each file has another history. The earlier imports are either ingested or still pending."""
     source, times = tmp_path / "source", (START + timedelta(minutes=minute) for minute in range(1, 60))
+    sub, differences = source / "sub", {}
 
     def again(**options):
         at = next(times) if with_rounds else AT
@@ -104,40 +117,51 @@ def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds):
             sales.round(at)
         return counts
 
-    write_files(source, {"sub/a": b"one"})
-    assert again() == {"posted": 1}
-    assert again() == {"known": 1}
-    write_files(source, {"sub/a": b"two"})  # the same size and time
-    assert again() == {"modified": 1}
-    write_files(source, {"sub/a": b"one"})
-    assert again() == {"modified": 1}
-    write_files(source, {"sub/a": b"one"}, MTIME - MTIME % 10**9)
-    assert again() == {"known": 1}
-    write_files(source, {"sub/a": b"one"}, MTIME + 1)
-    assert again() == {"modified": 1}
-    (source / "sub" / "a").unlink()
-    assert again() == {"missing": 1}
-    assert again(delete=True) == {"missing": 1, "deleted": 1}
-    assert again(delete=True) == {}
-    write_files(source, {"sub/a": b"one"}, MTIME + 1)
-    assert again() == {"posted": 1}
-    sales.round(f"{DAY}01:00:00Z")
+    write_files(sub, dict.fromkeys(("same", "reverted", "rounded", "touched", "recreated"), b"one"))
+    assert again() == {"posted": 5}
+    write_files(sub, {"reverted": b"two"})  # the same size and time
+    write_files(sub, {"rounded": b"one"}, MTIME - MTIME % 10**9)
+    write_files(sub, {"touched": b"one", "recreated": b"one"}, MTIME + 1)
+    assert again(per_file=differences.__setitem__) == {"known": 2, "modified": 3}
+    assert differences == {f"/Sales/sub/{name}": "changed" for name in ("reverted", "touched", "recreated")}
+    write_files(sub, {"reverted": b"one"})
+    (sub / "recreated").unlink()
+    assert again() == {"known": 3, "modified": 1, "missing": 1}
+    assert again(delete=True) == {"known": 4, "missing": 1, "deleted": 1}
+    assert again(delete=True) == {"known": 4}
+    write_files(sub, {"recreated": b"one"}, MTIME + 1)
+    assert again() == {"known": 4, "posted": 1}
+    if not with_rounds:
+        sales.round(f"{DAY}00:02:00Z")
     items = sales.items("PFS1", "/Sales/sub").collect()
-    assert sorted((row["item"] == "PFS1:1", row["deleted"]) for row in items) == [(False, False), (True, True)]
-    assert max(row["cn"] for row in items) == 6
-    assert exported(sales, tmp_path / "out", folder="/Sales/sub") == {"a": (b"one", MTIME + 1)}
+    recreated = [(int(row["item"].partition(":")[2]), row["deleted"]) for row in items if row["name"] == "recreated"]
+    assert sorted((number <= 5, deleted) for number, deleted in recreated) == [(False, False), (True, True)]
+    assert max(row["cn"] for row in items) == 5 + 3 + 1 + 1 + 1
+    assert exported(sales, tmp_path / "out", folder="/Sales/sub") == {
+        **dict.fromkeys(("same", "reverted", "rounded"), (b"one", MTIME)),
+        **dict.fromkeys(("touched", "recreated"), (b"one", MTIME + 1)),
+    }
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("cache_rows", ["100000", "0"])
+@pytest.mark.data_loss
+@pytest.mark.parametrize("cache_rows", ["100000", pytest.param("0", marks=pytest.mark.exhaustive)])
 def test_export_with_suffixes_is_known_when_imported(sales, tmp_path, monkeypatch, cache_rows):
+    def run_round(at):
+        """Run a round with the cache, and then drop the cached state."""
+        with monkeypatch.context() as patch:
+            patch.delenv(limits.CACHE_VARIABLE)
+            sales.close()
+            sales.round(at)
+        sales.close()
+
     source = write_files(tmp_path / "source", TREE)
     for name in ("a.txt", "a.txt", "a (PFS1-3).txt", "../x", "", None, "Docs", "x" * 300, "x" * 301, "nul\0"):
         sales.post("PFS1", "/Sales", repr(name), name, {"owner": "me"}, at=AT)
     sales.post("PFS1", "/Sales", b"Subject: readme\n\n", "readme", {"subject": "readme"}, at=AT)
     monkeypatch.setenv(limits.CACHE_VARIABLE, cache_rows)
+    sales.close()
     assert imported(sales, source) == {"posted": 12}
-    sales.round(f"{DAY}00:02:00Z")
+    run_round(f"{DAY}00:02:00Z")
     out = tmp_path / "out"
     tree = exported(sales, out)
     posted = int((START + timedelta(minutes=1)).timestamp()) * 10**9
@@ -151,52 +175,49 @@ def test_export_with_suffixes_is_known_when_imported(sales, tmp_path, monkeypatc
     (out / "Büro").rename(out / "Bu\u0308ro")
     (out / ("é" * 125 + ".long")).unlink()
     assert imported(sales, out, at=f"{DAY}00:03:00Z") == {"modified": 1, "known": 22, "missing": 1}
-    sales.round(f"{DAY}00:04:00Z")
+    run_round(f"{DAY}00:04:00Z")
     assert exported(sales, tmp_path / "later") == tree | {"a (PFS1-3, 2).txt": (b"edited", MTIME)}
     assert exported(sales, tmp_path / "earlier", as_of=f"{DAY}00:02:00Z") == tree
     [row] = sales.items("PFS1", "/Sales").where("item = 'PFS1:3'").collect()
     assert (row["name"], [each["name"] for each in row["properties"]]) == ("a.txt", ["mtime_ns", "owner"])
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 def test_concurrent_imports_at_two_hosts_lose_nothing(sites, tmp_path, spark):
     redmond, paris = sites["redmond"], sites["paris"]
-    here, there = (write_files(tmp_path / name, {"plan.txt": b"first", "notes": b"old"}) for name in ("here", "there"))
-    imported(redmond, here, at=sites.now)
-    sites.settle()
+    here, there = (write_files(tmp_path / name, PLANS) for name in ("here", "there"))
     write_files(here, {"plan.txt": b"redmond", "both": b"r", "dir/a": b"r"})
     write_files(there, {"plan.txt": b"paris", "both": b"p", "dir/a": b"p", "notes": b"new"})
-    imported(redmond, here, at=sites.now + timedelta(seconds=1))
-    imported(paris, there, "PFS2", at=sites.now + timedelta(seconds=2))
+    imported(redmond, here, "PFS1", "/Plans", at=sites.now + timedelta(seconds=1))
+    imported(paris, there, "PFS2", "/Plans", at=sites.now + timedelta(seconds=2))
     sites.step("paris")
     with sites.unreachable("paris"):
         sites.step("redmond")
     paris = sites["paris"]
     sites.settle()
     differences = {}
-    assert imported(redmond, here, at=sites.now, delete=True, per_file=differences.__setitem__) == {"known": 4}
-    assert differences == {"/Sales/plan.txt": "outdated", "/Sales/notes": "outdated"}
+    assert imported(redmond, here, "PFS1", "/Plans", at=sites.now, delete=True, per_file=differences.__setitem__) == {"known": 4}
+    assert differences == {"/Plans/plan.txt": "outdated", "/Plans/notes": "outdated"}
     out = tmp_path / "out"
-    tree = exported(paris, out, "PFS2")
+    tree = exported(paris, out, "PFS2", "/Plans")
     assert {name: value[0] for name, value in tree.items() if value} == {
         "plan.txt": b"paris", "plan (conflict PFS1-4).txt": b"redmond", "both": b"r", "both (PFS2-1)": b"p", "notes": b"new",
         "dir/a": b"r", "dir (PFS2-1)/a": b"p",
     }  # fmt: skip
-    assert imported(paris, out, "PFS2", at=sites.now, delete=True) == {"known": 7}
+    assert imported(paris, out, "PFS2", "/Plans", at=sites.now, delete=True) == {"known": 7}
 
     spark.sql(f"DELETE FROM {paris._context.tables.name('content')} WHERE body = cast('redmond' as binary)")
     skipped = {}
-    assert tree.keys() - exported(paris, tmp_path / "partial", "PFS2", left_out=skipped.__setitem__).keys() == {
+    assert tree.keys() - exported(paris, tmp_path / "partial", "PFS2", "/Plans", left_out=skipped.__setitem__).keys() == {
         "plan (conflict PFS1-4).txt"
     }
     assert "lacks the body of the conflicting version PFS1:4" in skipped["PFS1:2"]
     write_files(out, {"plan.txt": b"merged"})
-    assert imported(paris, out, "PFS2", at=sites.now) == {"modified": 1, "known": 6}
+    assert imported(paris, out, "PFS2", "/Plans", at=sites.now) == {"modified": 1, "known": 6}
     sites.step("paris")
-    assert imported(paris, out, "PFS2", at=sites.now, delete=True) == {"known": 7}
+    assert imported(paris, out, "PFS2", "/Plans", at=sites.now, delete=True) == {"known": 7}
 
 
-@pytest.mark.exhaustive
 def test_commands_report_a_dry_run_and_an_export(sales, tmp_path, run):
     source = write_files(tmp_path / "source", {"new/a": b"a", "first": b"changed"})
     place = ("--store", "PFS1", "--folder", "/Sales", "--lake", str(tmp_path / "lake"))
@@ -218,7 +239,6 @@ def test_commands_report_a_dry_run_and_an_export(sales, tmp_path, run):
     }  # fmt: skip
 
 
-@pytest.mark.exhaustive
 def test_failures_change_nothing(sales, tmp_path, monkeypatch):
     sales.folder_create("PFS1", "/Sales/away", ["PFS2"], at=AT)
     source, version = write_files(tmp_path / "source", {"away/a": b"a", "new/b": b"b"}), sales._context.version()
@@ -239,14 +259,14 @@ def test_failures_change_nothing(sales, tmp_path, monkeypatch):
     assert sales._context.version() == version
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 def test_file_that_vanishes_during_the_import_is_listed(sales, tmp_path):
     source, skipped = write_files(tmp_path / "source", {"a": b"a", "b": b"b"}), {}
     counts = imported(sales, source, per_file=lambda *_: (source / "a").unlink(missing_ok=True), left_out=skipped.__setitem__)
     assert (counts, skipped) == ({"posted": 1, "unkept": 1}, {str(source / "a"): "unreadable: No such file or directory"})
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 def test_export_keeps_its_order_across_pages_and_uses_any_intact_body(sales, tmp_path, spark, monkeypatch):
     bodies = [b"%d\n" % number * (3000 if number % 7 == 0 else 1) for number in range(40)]
     sales.submit(spark.createDataFrame([(body,) for body in bodies], "body binary"), "PFS1", "/Sales", at=AT)
