@@ -27,7 +27,6 @@ from pfspark.sim.player import play
 from pfspark.sim.scenario import read
 from pfspark.spark import limits
 from tests.support.output_validation import assert_declared
-from tests.support.selection import only
 
 
 @pytest.fixture(scope="module")
@@ -79,32 +78,38 @@ def test_dataframes_match_json_records(lake: Lake) -> None:
     assert gap["heard"].astimezone(UTC) == gap["at"].astimezone(UTC) and gap["due"] > gap["heard"]
 
 
-@pytest.mark.exhaustive
+@pytest.fixture(scope="module")
+def uncached(reference_lake: Lake, spark: SparkSession) -> Iterator[Lake]:
+    """A second instance of `reference_lake`, which tests query only while the cache is off."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(limits.CACHE_VARIABLE, "0")
+        opened = Lake.open(reference_lake.where, spark)
+    with opened:
+        yield opened
+
+
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["state", "ranges", "replicas", "folders", "gaps", "items", "referrals"])
 def test_uncached_query_scans_delta_and_gives_the_same_rows(
-    reference_lake: Lake, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, name: str
+    reference_lake: Lake, uncached: Lake, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     expected = rows(getattr(reference_lake, name)(as_of=9))
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
-    with Lake.open(reference_lake.where, spark) as uncached:
-        frame = getattr(uncached, name)(as_of=9)
-        table = "replica_lists" if name in ("folders", "referrals") else "state"
-        assert any(f"/{table}/" in path for path in frame.inputFiles())
-        found = rows(frame)
+    frame = getattr(uncached, name)(as_of=9)
+    table = "replica_lists" if name in ("folders", "referrals") else "state"
+    assert any(f"/{table}/" in path for path in frame.inputFiles())
+    found = rows(frame)
     if name == "items":  # the only one without an order
         found, expected = sorted(found, key=str), sorted(expected, key=str)
     assert found == expected != []
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("kind", only("messages", among=["state", "messages"]))
-def test_uncached_records_are_the_same(
-    reference_lake: Lake, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, kind: str
-) -> None:
+@pytest.mark.parametrize("kind", ["state", "messages"])
+def test_uncached_records_are_the_same(reference_lake: Lake, uncached: Lake, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     expected = [*reference_lake.lines(kind, 9)]
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
-    with Lake.open(reference_lake.where, spark) as uncached:
-        assert [*uncached.lines(kind, 9)] == expected != []
+    assert [*uncached.lines(kind, 9)] == expected != []
 
 
 @pytest.mark.integration
@@ -154,7 +159,7 @@ def test_gap_due_time_matches_why(lake: Lake) -> None:
         }
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: Path, spark: SparkSession) -> None:
     """A suspended gap has no due time. The pending edit is in a folder that did not exist when it was submitted."""
     with Lake.open(gap_lake_path, spark) as lake:
@@ -181,7 +186,7 @@ def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: P
         assert {record["store"] for record in lake.why_lines(folder="/Sales")} == {"PFS1"}
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_request_undone_by_restore_is_not_reported(backfilling_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """`why` and `gaps` report the earlier request. After maintenance its time is still known, but its source is not."""
     org = "The best source has gone silent"
@@ -201,7 +206,7 @@ def test_request_undone_by_restore_is_not_reported(backfilling_lake: Lake, tmp_p
             assert f"requested BEST:1 from {'another store' if maintained else first['peer']} (attempt 1)" in record["says"]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_diff_reports_changes_between_rounds(lake: Lake) -> None:
     """The diff is symmetric, and agrees with the state after each round."""
     last = lake.rounds().agg({"round": "max"}).collect()[0][0]
@@ -301,7 +306,7 @@ def backfilling_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFacto
         yield lake
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_request_goes_to_best_candidate(backfilling_lake: Lake) -> None:
     """Candidates are sorted by ascending keys. Each is asked only for ranges that earlier ones do not offer."""
     contested = set()
@@ -358,7 +363,7 @@ def test_ranges_work_with_cnset_functions(lake: Lake) -> None:
     assert cntext.parse(from_records["PFS2", "/Sales"])["PFS2"] == ((1, 2),)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_queries_filter_by_store_folder_and_organization(lake: Lake) -> None:
     for name in ("state", "gaps", "folders", "stores", "events"):
         of_one = rows(getattr(lake, name)(store="PFS1", org="main"))
@@ -384,7 +389,7 @@ def test_queries_filter_by_store_folder_and_organization(lake: Lake) -> None:
     assert {row["at"].minute for row in rows(lake.state(as_of=4))} == {5}
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_filtered_queries_match_unfiltered_ones(reference_lake: Lake) -> None:
     """The filtered queries read only the selected rows. The hierarchy has no items and no referrals."""
     all_items, referrals = rows(reference_lake.items()), [*reference_lake.refer()]
@@ -432,7 +437,7 @@ def test_unknown_folder_id_is_rejected(lake: Lake) -> None:
     assert lake.messages(folder="PFS1:1").count() == lake.messages(folder="/Sales").count() > 0
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_logs_are_read_in_pages(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """The records and their order do not depend on the page size."""
     whole = {name: [*lake.lines(name)] for name in ("messages", "events", "rounds")}
