@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from functools import partial
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -140,8 +141,8 @@ def test_exported_declaration_round_trips(lake: Lake, file: Path, tmp_path: Path
     assert {**lake.declared(org="other"), "name": "main"} == declaration
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_undeclared_objects_are_kept(lake: Lake, file: Path) -> None:
     lake.apply(file)
     stays = lake.plan({"stores": {"PFS1": {}}})
@@ -382,30 +383,6 @@ def assert_matches(lake: Lake, declaration: dict[str, Any]) -> None:
         assert set(found["replicas"]) >= set(folder.get("replicas", ()))
 
 
-@pytest.mark.exhaustive
-@given(any_organization(), any_organization())
-@settings(max_examples=20, deadline=None)
-def test_second_declaration_replaces_first(spark: SparkSession, one: dict[str, Any], other: dict[str, Any]) -> None:
-    with TemporaryDirectory() as folder, Lake.create((Path(folder) / "lake").as_uri(), spark) as lake:
-        lake.apply(one)
-        assert_matches(lake, one)
-        lake.apply(other)
-        assert lake.plan(other).is_empty
-        assert_matches(lake, other)
-        lake.apply(other, prune=True)
-        assert lake.plan(other, prune=True).is_empty
-        assert_matches(lake, other)
-        back = lake.declared()
-        assert {name for name, store in back["stores"].items() if not store.get("retired")} == set(other["stores"])
-        assert back["folders"].keys() == other["folders"].keys()
-        for path, entry in other["folders"].items():
-            assert set(back["folders"][path]["replicas"]) == set(entry.get("replicas", other["stores"]))
-        assert lake.plan(tomlkit.parse(tomlkit.dumps(back)).unwrap(), prune=True).is_empty
-
-
-# --- after rounds have run ---
-
-
 class OrgScope:
     """A proxy for a lake that passes one `org` to every method."""
 
@@ -416,20 +393,52 @@ class OrgScope:
         return partial(getattr(self._lake, name), org=self._org)
 
 
+@pytest.fixture(scope="module")
+def new_organizations(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Iterator[Any]]:
+    """An endless series of undeclared organizations in one lake."""
+    with Lake.create((tmp_path_factory.mktemp("pairs") / "lake").as_uri(), spark) as lake:
+        yield (OrgScope(lake, f"org {index}") for index in count())
+
+
+@pytest.mark.integration
+@given(one=any_organization(), other=any_organization())
+@settings(max_examples=20, deadline=None)
+def test_second_declaration_replaces_first(new_organizations: Iterator[Any], one: dict[str, Any], other: dict[str, Any]) -> None:
+    lake = next(new_organizations)
+    lake.apply(one)
+    assert_matches(lake, one)
+    lake.apply(other)
+    assert lake.plan(other).is_empty
+    assert_matches(lake, other)
+    lake.apply(other, prune=True)
+    assert lake.plan(other, prune=True).is_empty
+    assert_matches(lake, other)
+    back = lake.declared()
+    assert {name for name, store in back["stores"].items() if not store.get("retired")} == set(other["stores"])
+    assert back["folders"].keys() == other["folders"].keys()
+    for path, entry in other["folders"].items():
+        assert set(back["folders"][path]["replicas"]) == set(entry.get("replicas", other["stores"]))
+    assert lake.plan(tomlkit.parse(tomlkit.dumps(back)).unwrap(), prune=True).is_empty
+
+
+# --- after rounds have run ---
+
+
 def has_folders(pairs: list[tuple[dict[str, Any], dict[str, Any]]]) -> bool:
     """Return whether enough pairs have folders. Without this filter, Hypothesis starts with the minimal example."""
     return sum(bool(one["folders"] and other["folders"]) for one, other in pairs) > 3
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 @given(st.lists(st.tuples(any_organization(), any_organization()), min_size=12, max_size=12).filter(has_folders))
-@settings(max_examples=1, phases=[Phase.generate], database=None)  # each example runs for minutes
+@settings(max_examples=1, phases=[Phase.generate], database=None)  # each example runs dozens of rounds
 def test_second_declaration_replaces_first_across_rounds(
     spark: SparkSession, pairs: list[tuple[dict[str, Any], dict[str, Any]]]
 ) -> None:
     """Twelve pairs run in one lake, with rounds after the first declaration, the second and the pruning.
 
-    Undeclared replicas are then removed and erased, and stores that hold nothing are retired.
+    Undeclared replicas are then removed and erased, and stores that hold nothing are retired. These phases have one round a
+    day, so that no timeout or nightly task needs a round of its own.
     """
 
     def for_each(action: Callable[[Any, dict[str, Any]], object]) -> None:
@@ -452,6 +461,10 @@ def test_second_declaration_replaces_first_across_rounds(
             path: set(folder.get("replicas", declaration["stores"])) for path, folder in declaration["folders"].items()
         }
 
+    def run_daily(days: range) -> None:
+        for each in days:
+            lake.round(f"2026-02-{each:02}T04:00:00Z")
+
     day = "2026-02-02T"
     with TemporaryDirectory() as folder, Lake.create(Path(folder) / "lake", spark) as lake:
         for index, (one, _) in enumerate(pairs):
@@ -465,10 +478,10 @@ def test_second_declaration_replaces_first_across_rounds(
         for_each(assert_applied)
         for_each(applied(f"{day}00:30:00Z", prune=True))
         for_each(assert_applied)
-        lake.run(until="2026-02-05T04:00:00Z")
-        for_each(applied("2026-02-05T04:00:00Z", prune=True))
+        run_daily(range(3, 17))
+        for_each(applied("2026-02-17T04:00:00Z", prune=True))
         for_each(assert_pruned)
-        lake.run(until="2026-02-08T04:00:00Z")
+        run_daily(range(17, 23))
         for_each(assert_pruned)
         assert not lake.unfit
         assert [record for record in lake.audit() if record.get("rows")] == []
@@ -638,7 +651,8 @@ def test_prune_keeps_store_with_incoming_folder(incoming_lake: Lake) -> None:
     assert "is due to receive 1 more folder" in str(unseen.says)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_drain_reports_what_blocks_a_shutdown(
     running_lake: Lake, incoming_lake: Lake, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -769,8 +783,8 @@ def test_invalid_store_and_link_values_are_not_written(lake: Lake) -> None:
     assert lake.declared() != before
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_concurrent_directory_update_is_not_overwritten(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """The second of two concurrent updates of an entry is refused, because it is based on the earlier row."""
     lake.apply(tomlkit.parse(FILE))
