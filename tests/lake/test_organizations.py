@@ -400,6 +400,7 @@ def new_organizations(spark: SparkSession, tmp_path_factory: pytest.TempPathFact
         yield (OrgScope(lake, f"org {index}") for index in count())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 @given(one=any_organization(), other=any_organization())
 @settings(max_examples=20, deadline=None)
@@ -429,6 +430,7 @@ def has_folders(pairs: list[tuple[dict[str, Any], dict[str, Any]]]) -> bool:
     return sum(bool(one["folders"] and other["folders"]) for one, other in pairs) > 3
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 @given(st.lists(st.tuples(any_organization(), any_organization()), min_size=12, max_size=12).filter(has_folders))
 @settings(max_examples=1, phases=[Phase.generate], database=None)  # each example runs dozens of rounds

@@ -61,6 +61,7 @@ def real_rows(lake: Lake, since: datetime) -> Mapping[str, list[str]]:
     return {name: normalized(rows.filter(pc.greater(rows["at"], pa.scalar(since)))) for name, rows in tables.items()}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("span", [timedelta(minutes=90), pytest.param(SPAN, marks=pytest.mark.exhaustive)], ids=["90m", "3h"])
 def test_simulation_matches_real_run(
     gap_lake_path: Path, histories: list[whatif.History], spark: SparkSession, span: timedelta
@@ -130,6 +131,7 @@ def outcomes(gap_lake: Lake) -> DataFrame:
     return gap_lake.whatif(variants=VARIANTS, until=SPAN)
 
 
+@pytest.mark.exhaustive
 def test_variants_are_simulated_together(outcomes: DataFrame) -> None:
     """Variants run in the same rounds. Each reports its first difference from the baseline and the rule that caused it."""
     assert [field.name for field in outcomes.schema] == [key.name.removesuffix("?") for key in RECORD_SCHEMAS["whatif"].keys]
@@ -142,6 +144,7 @@ def test_variants_are_simulated_together(outcomes: DataFrame) -> None:
     assert dict(rows["refused"]["refused"]) == {"no_replica_here": 1}
 
 
+@pytest.mark.exhaustive
 def test_variant_timeouts_apply_to_existing_gaps(outcomes: DataFrame) -> None:
     """PFS1's request is due in five minutes. The first difference is an event that happens, not one that is only scheduled."""
     rows = {row["variant"]: row for row in outcomes.toArrow().to_pylist()}
@@ -150,6 +153,7 @@ def test_variant_timeouts_apply_to_existing_gaps(outcomes: DataFrame) -> None:
     assert rows["15m"]["difference"]["says"] == "Only in the baseline: PFS1 asks PFS2 for missing changes in /Sales"
 
 
+@pytest.mark.exhaustive
 def test_variant_can_change_link_delay(gap_lake_path: Path, spark: SparkSession) -> None:
     """A post reaches the other site within the hour, except in the variant whose link has a two-hour delay."""
     with Lake.open(gap_lake_path, spark) as lake:

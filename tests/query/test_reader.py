@@ -88,6 +88,7 @@ def uncached(reference_lake: Lake, spark: SparkSession) -> Iterator[Lake]:
         yield opened
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 @pytest.mark.parametrize("name", ["state", "ranges", "replicas", "folders", "gaps", "items", "referrals"])
 def test_uncached_query_scans_delta_and_gives_the_same_rows(
@@ -159,6 +160,7 @@ def test_gap_due_time_matches_why(lake: Lake) -> None:
         }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: Path, spark: SparkSession) -> None:
     """A suspended gap has no due time. The pending edit is in a folder that did not exist when it was submitted."""
@@ -186,6 +188,7 @@ def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: P
         assert {record["store"] for record in lake.why_lines(folder="/Sales")} == {"PFS1"}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 def test_request_undone_by_restore_is_not_reported(backfilling_lake: Lake, tmp_path: Path, spark: SparkSession) -> None:
     """`why` and `gaps` report the earlier request. After maintenance its time is still known, but its source is not."""
@@ -306,6 +309,7 @@ def backfilling_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFacto
         yield lake
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 def test_request_goes_to_best_candidate(backfilling_lake: Lake) -> None:
     """Candidates are sorted by ascending keys. Each is asked only for ranges that earlier ones do not offer."""
@@ -437,6 +441,7 @@ def test_unknown_folder_id_is_rejected(lake: Lake) -> None:
     assert lake.messages(folder="PFS1:1").count() == lake.messages(folder="/Sales").count() > 0
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 def test_logs_are_read_in_pages(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """The records and their order do not depend on the page size."""
