@@ -94,6 +94,43 @@ def test_tasks_are_limited_only_if_the_bodies_would_not_fit(spark, tmp_path):
     assert settings() == before
 
 
+def replicate(sites, posted, count):
+    """Post large bodies at Redmond, add their hashes to `posted`, and run both hosts. Return the number of rounds."""
+    for _ in range(count):
+        body = random.Random(len(posted)).randbytes(SOAK_BODY_BYTES)
+        sites["redmond"].post("PFS1", "/Sales", body, name=str(len(posted)), at=sites.now)
+        posted.append(hashlib.sha256(body).hexdigest())
+    return sites.step("redmond") + sites["paris"].run(until=sites.now + timedelta(minutes=1))
+
+
+def live_heap_mb(spark):
+    runtime = spark._jvm.Runtime.getRuntime()
+    spark._jvm.System.gc()
+    return (runtime.totalMemory() - runtime.freeMemory()) // MB
+
+
+def hashes_at_paris(sites):
+    """Return the hashes of the visible items, and those of the stored bodies."""
+    paris = sites["paris"]
+    return {
+        "items": sorted(row["hash"] for row in paris.items("PFS2", "/Sales").select("hash").collect()),
+        "stored": sorted(paris._context.tables.arrow("content", columns=["hash"])["hash"].to_pylist()),
+    }
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_heap_keeps_no_replicated_body(spark, two_hosts):
+    """The first cycle prepares the plans. Keeping the bodies of the other two would add twice the allowed growth."""
+    posted, heap = [], []
+    for _ in range(3):
+        replicate(two_hosts, posted, 1)
+        heap.append(live_heap_mb(spark))
+    expected = sorted([*posted, hashlib.sha256(b"old").hexdigest()])
+    assert hashes_at_paris(two_hosts) == {"items": expected, "stored": expected}
+    assert heap[-1] - heap[0] < SOAK_BODY_BYTES / MB, heap
+
+
 def soak(root):
     """Replicate large bodies in a new session, audit and maintain the copies, and print the measurements as JSON."""
     spark = open_session(lasting=True)
@@ -124,7 +161,7 @@ def soak(root):
     print(json.dumps(result))
 
 
-@pytest.mark.exhaustive
+@pytest.mark.exhaustive(variant_of="tests/hosts/test_large_bodies.py::test_heap_keeps_no_replicated_body")
 def test_heap_stays_flat_in_a_long_run_with_large_bodies(tmp_path):
     """This needs 11 GB of disk space. Its progress is in `soak.log` in the temporary directory."""
     script = "import runpy, sys; runpy.run_path(sys.argv[1])['soak'](sys.argv[2])"
