@@ -1,25 +1,29 @@
 """Three processes, one per lake, run rounds at the same time and are killed at the commit points of a round.
 
 The processes share the JVM of the test session. They commit small tables themselves, so SIGKILL also ends the commits that are in
-progress. The integration set kills them at three points, and `--exhaustive` at all.
+progress. The integration set kills them at three points, and `--exhaustive` at all. The hosts then recover in three threads,
+which need not prepare their query plans again.
 """
 
 import shutil
 import signal
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from datetime import timedelta
 
 import pytest
 
 from pfspark.lake import Lake
-from tests.support.hosts import THREE, Sites, declaration, named
+from tests.support.hosts import THREE, Sites, named
 from tests.support.lakes import assert_state_is_consistent, counting_hook, failed_checks
 from tests.support.processes import kill
 from tests.support.shared_jvm import start_attached
 
+pytestmark = pytest.mark.usefixtures("no_result_cache")
+
 STORES = {host: store for host, [store] in THREE.items()}
-MAILS = [f"{kind} {store}" for kind in ("sent by", "pending at") for store in STORES.values()]
+MAILS = ["old", *(f"{kind} {store}" for kind in ("sent by", "pending at") for store in STORES.values())]
 CYCLE = timedelta(minutes=5)
 BEFORE_COMMIT, AFTER_COMMIT = ("before rounds", 2), ("after rounds", 2)
 """The points around the ledger row that commits the round. The first row only claims a round number."""
@@ -30,7 +34,7 @@ import os, signal, sys
 from pfspark.lake import Lake
 from tests.support.lakes import run_at
 from tests.support.shared_jvm import attach
-where, point, nth, *times = sys.argv[1:]
+where, point, nth, now = sys.argv[1:]
 
 def die():
     print(point, nth, flush=True)
@@ -39,16 +43,14 @@ def die():
 with Lake.open(where, attach(), hook=run_at((point, int(nth)), die)) as lake:
     print("ready", flush=True)
     sys.stdin.readline()
-    for now in times:
-        lake.round(now)
+    lake.round(now)
 """
 
 
 @pytest.fixture
-def sites(spark, tmp_path):
+def sites(three_hosts_template, spark, tmp_path):
     """Three closed lakes. The next round of each pulls a mail from both peers and sends one of its own."""
-    with Sites.create(spark, declaration(tmp_path, THREE, {"/Sales": list(STORES.values())})) as sites:
-        sites.settle()
+    with three_hosts_template.copy(tmp_path) as sites:
         for host, store in STORES.items():
             sites.post(store, "/Sales", f"sent by {store}")
             with sites.unreachable(*(THREE.keys() - {host})):
@@ -68,12 +70,12 @@ def commit_points(sites, host):
     return points
 
 
-def run_together(sites, points, times):
-    """Run rounds at `times` in one process per host. Return the point at which each was killed, or `NEVER` if it finished."""
+def run_together(sites, points):
+    """Run the next round in one process per host. Return the point at which each was killed, or `NEVER` if it finished."""
     with ExitStack() as stack:
         workers = []
         for host, (point, nth) in zip(THREE, points, strict=True):
-            workers.append(start_attached(sites.spark, WORKER, str(sites.path(host)), point, str(nth), *map(str, times)))
+            workers.append(start_attached(sites.spark, WORKER, str(sites.path(host)), point, str(nth), str(sites.now)))
             stack.callback(kill, workers[-1])
         assert [worker.stdout.readline() for worker in workers] == ["ready\n"] * len(workers)
         for worker in workers:
@@ -90,7 +92,7 @@ def end_of(worker):
 def kill_at(sites, points):
     """Kill each host's process at its point, and check that only a committed round has moved the cursors."""
     before = [sites[host]._context.tables.snapshot().row.cursors for host in THREE]
-    killed = run_together(sites, points, [sites.now])
+    killed = run_together(sites, points)
     moved = [sites[host]._context.tables.snapshot().row.cursors != cursors for host, cursors in zip(THREE, before, strict=True)]
     assert moved == [point == AFTER_COMMIT for point in killed], killed
     return killed
@@ -98,7 +100,14 @@ def kill_at(sites, points):
 
 def assert_recovers(sites):
     times = [sites.now + CYCLE, sites.now + 2 * CYCLE]
-    assert run_together(sites, [NEVER] * len(THREE), times) == [NEVER] * len(THREE)
+
+    def run_rounds(host):
+        with Lake.open(sites.path(host), sites.spark) as lake:
+            for now in times:
+                lake.round(now)
+
+    with ThreadPoolExecutor(len(THREE)) as threads:
+        list(threads.map(run_rounds, THREE))
     sites.now = times[-1]
     sites.settle()
 
@@ -120,13 +129,14 @@ def assert_recovers(sites):
 
 
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_hosts_converge_after_kills_around_the_commit_of_a_pull(sites):
     points = [("after content", 1), BEFORE_COMMIT, AFTER_COMMIT]
     assert kill_at(sites, points) == points
     assert_recovers(sites)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.exhaustive(variant_of="tests/hosts/test_processes.py::test_hosts_converge_after_kills_around_the_commit_of_a_pull")
 def test_hosts_converge_after_kills_at_every_commit_point(sites):
     """The hosts take turns with the points, and each new process starts from the files that the last one left."""
     points, *others = (commit_points(sites, host) for host in THREE)
