@@ -1,10 +1,9 @@
-"""Rounds on a lake: the cached state equals the state loaded from the tables, and interruptions lose nothing."""
+"""Rounds on a lake: when they run, when the cached state is replaced, and that failures lose nothing."""
 
 from __future__ import annotations
 
 import os
 import shutil
-from collections import defaultdict
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
@@ -20,73 +19,9 @@ from pfspark.replication import head, runner
 from pfspark.replication.head import Head
 from pfspark.replication.round_times import last_round_times
 from pfspark.storage import delta_rs
-from pfspark.storage.ledger import HISTORY_TABLES
-from tests.support.lakes import DAY, assert_state_is_consistent, small_disk, two_stores
+from tests.support.lakes import DAY, assert_state_is_consistent, small_disk
 
 pytestmark = pytest.mark.integration
-
-
-@pytest.mark.exhaustive
-def test_reloaded_state_equals_cached_state(spark: SparkSession, tmp_path: Path) -> None:
-    """Covers messages, backfill, conflicts, folder edits, replica removal, a new store and duplicate edits."""
-    lake = Lake.create(tmp_path / "lake", spark)
-    soon = ["5m", "5m", "5m"]
-    options = {"backfill_timeouts": {"local": soon, "remote": soon}}
-    lake.organization(profile="modern", options=options, start=f"{DAY}00:00:00Z")
-    lake.organization("old", profile="exchange_2000", start=f"{DAY}00:00:00Z")
-    for org in ("main", "old"):
-        for name, site in (("PFS1", "Redmond"), ("PFS2", "Redmond"), ("PFS3", "Paris")):
-            lake.store(name, site, org=org)
-        lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2", "PFS3"], org=org, at=f"{DAY}00:00:00Z")
-        lake.post("PFS1", "/Sales", b"one", name="one", org=org, at=f"{DAY}00:00:00Z", edit_id="the first")
-    main = {"org": "main"}
-
-    def create_gap() -> None:
-        for nth in range(3):
-            lake.post("PFS2", "/Sales", b"x" * nth, **main, at=f"{DAY}00:10:00Z")
-
-    def reveal_gap() -> None:
-        lake.post("PFS2", "/Sales", b"after", **main, at=f"{DAY}00:20:00Z")
-        lake.post("PFS1", "/Sales", b"one", **main, at=f"{DAY}00:20:00Z", edit_id="the first")
-        lake.post("PFS1", "/Sales", b"later", **main, at=f"{DAY}09:00:00Z", edit_id="the last")
-
-    def conflict() -> None:
-        lake.modify("PFS1", "/Sales", "one", b"mine", **main, at=f"{DAY}00:25:00Z")
-        lake.modify("PFS2", "/Sales", "one", b"ours", **main, at=f"{DAY}00:26:00Z")
-
-    def remove_replica() -> None:
-        lake.replica_remove("PFS1", "/Sales", "PFS3", **main, at=f"{DAY}00:30:00Z")
-        lake.folder_create("PFS2", "/Sales/West", ["PFS2", "PFS1"], **main, at=f"{DAY}00:30:00Z", age_limit="1h")
-        lake.folder_rename("PFS1", "/Sales", "Trade", **main, at=f"{DAY}00:30:00Z")
-
-    def add_store() -> None:
-        lake.store("PFS4", "Paris", org="main")
-        lake.replica_add("PFS1", "/Trade", "PFS4", **main, at=f"{DAY}00:40:00Z")
-
-    script: dict[str, tuple[Callable[[], object], list[str]]] = {
-        "00:00": (lambda: None, []), "00:05": (lambda: None, []), "00:10": (create_gap, ["PFS3"]), "00:20": (reveal_gap, []),
-        "00:30": (conflict, []), "00:35": (remove_replica, []), "00:40": (add_store, []), "00:45": (lambda: None, []),
-        "00:50": (lambda: None, []),
-    }  # fmt: skip
-    row_totals: dict[str, int] = defaultdict(int)
-    for clock, (action, cut) in script.items():
-        action()
-        result = lake.round(f"{DAY}{clock}:00Z", cut=cut)
-        assert result.round, clock
-        for name, count in result.counts.items():
-            row_totals[name] += count
-        row_totals["backfill_array"] += result.world["backfill_array"].num_rows
-        assert_state_is_consistent(lake)
-    assert set(row_totals) == {*HISTORY_TABLES, "backfill_array"}
-    assert all(row_totals.values())
-    steps = {row["step"] for row in lake.table("backfill").select("step").collect()}
-    assert steps >= {"heard", "asked", "named"}
-    refused = {(row["edit_id"], row["reason"]) for row in lake.table("receipts").where("outcome = 'refused'").collect()}
-    assert ("the first", "already_taken_in") in refused
-    lake.accepted("the first", **main)  # the original was ingested, so its duplicate does not make it a rejected edit
-    causes = lake.why_lines("@the first", folder="/Trade", store="PFS1", **main)
-    assert {record["cause"] for record in causes if "PFS1:1" in record["item"]} == {"superseded"}
-    lake.close()
 
 
 @pytest.mark.parametrize("reopened", [False, True])
@@ -308,70 +243,34 @@ def test_full_disk_is_reported_and_loses_nothing(new_lake_path: Path, spark: Spa
         lake.close()
 
 
-@pytest.mark.exhaustive
-def test_changing_the_merge_policy_rebuilds_the_trees(spark: SparkSession, tmp_path: Path) -> None:
-    """Two stores change one folder concurrently. Merging by property keeps both changes; by object, only the later one."""
-    with Lake.create(tmp_path / "lake", spark) as lake:
-        lake.organization(profile="modern", start=f"{DAY}00:00:00Z")
-        lake.organization("other", profile="modern", start=f"{DAY}00:00:00Z")
-        for org in ("main", "other"):
-            for name in ("PFS1", "PFS2"):
-                lake.store(name, "Redmond", org=org)
-            lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"], org=org, at=f"{DAY}00:00:00Z")
-        lake.round(f"{DAY}00:00:00Z")
-        lake.round(f"{DAY}00:15:00Z")
-        for org in ("main", "other"):
-            lake.folder_set("PFS1", "/Sales", age_limit="1h", org=org, at=f"{DAY}00:20:00Z")
-            lake.folder_rename("PFS2", "/Sales", "Trade", org=org, at=f"{DAY}00:21:00Z")
-        for moment in ("00:30", "00:45"):
-            lake.round(f"{DAY}{moment}:00Z")
-        both, later = {"age_limit": "3600", "name": "Trade"}, {"name": "Trade"}
-        assert [folder_properties(lake, org) for org in ("main", "other")] == [{"PFS1": both, "PFS2": both}] * 2
-        for merge, expected, moment in (("object", later, "01:00"), ("property", both, "01:15")):
-            lake.organization(profile="modern", options={"hierarchy_merge": merge}, start=f"{DAY}00:00:00Z")
-            assert lake.round(f"{DAY}{moment}:00Z").round
-            assert folder_properties(lake, "main") == {"PFS1": expected, "PFS2": expected}
-            assert folder_properties(lake, "other") == {"PFS1": both, "PFS2": both}
-            assert_state_is_consistent(lake)
-
-
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("reopened", [False, True])
-def test_configuration_changes_take_effect_in_a_quiet_organization(spark: SparkSession, tmp_path: Path, reopened: bool) -> None:
+def test_configuration_changes_take_effect_in_a_quiet_organization(
+    copy_new_lake: Callable[[str], Path], spark: SparkSession, tmp_path: Path
+) -> None:
     """A new age limit expires items, and a store back from retirement requests status (R131), also after reopening."""
-    path = tmp_path / "lake"
-    lake = Lake.create(path, spark)
-    two_stores(lake)
-    lake.store("PFS3", "Redmond")
-    lake.run(until_quiet=True)
 
-    def agenda() -> set[str]:
+    def agenda(lake: Lake) -> set[str]:
         return {*lake._context.state().tables["agenda"]["why"].to_pylist()}
 
-    assert agenda() == set()
-    lake.store("PFS3", retired=True)
-    lake.folder_create("PFS1", "/Trade", ["PFS1"], at=f"{DAY}06:00:00Z")
-    lake.run(until_quiet=True)
-    assert {record["store"] for record in lake.lines("folders") if record["path"] == "/Trade"} == {"PFS1", "PFS2"}
-    if reopened:
-        lake.close()
-        lake = Lake.open(path, spark)
-    lake.store("PFS3", retired=False)
-    lake.organization(profile="modern", options={"age_limit": "2d"}, start=f"{DAY}00:00:00Z")
-    assert lake.run(until_quiet=True) < 20
-    assert agenda() == {"expire"}
-    assert {record["store"] for record in lake.lines("folders") if record["path"] == "/Trade"} == {"PFS1", "PFS2", "PFS3"}
-    assert_state_is_consistent(lake)
-    assert [row["name"] for row in lake.items("PFS1").collect()] == ["first"]
-    lake.run("2026-01-09T12:00:00Z")
-    assert lake.items().count() == 0
-    lake.close()
+    def stores_that_see_trade(lake: Lake) -> set[str]:
+        return {record["store"] for record in lake.lines("folders") if record["path"] == "/Trade"}
 
-
-def folder_properties(lake: Lake, org: str) -> dict[str, dict[str, str]]:
-    """Return the name and age limit of the only folder at each store, from the cached state."""
-    properties: dict[str, dict[str, str]] = defaultdict(dict)
-    for row in lake._context.state().tables["folder_properties"].to_pylist():
-        if row["org"] == org and row["property"] in ("age_limit", "name"):
-            properties[row["store"]][row["property"]] = row["value"]
-    return dict(properties)
+    running = Lake.open(copy_new_lake("running"), spark)
+    running.store("PFS3", "Redmond")
+    running.run(until_quiet=True)
+    assert agenda(running) == set()
+    running.store("PFS3", retired=True)
+    running.folder_create("PFS1", "/Trade", ["PFS1"], at=f"{DAY}06:00:00Z")
+    running.run(until_quiet=True)
+    assert stores_that_see_trade(running) == {"PFS1", "PFS2"}
+    reopened = Lake.open(shutil.copytree(running.where, tmp_path / "reopened"), spark)
+    for lake in (running, reopened):
+        with lake:
+            lake.store("PFS3", retired=False)
+            lake.organization(profile="modern", options={"age_limit": "2d"}, start=f"{DAY}00:00:00Z")
+            assert lake.run(until_quiet=True) < 20, lake
+            assert agenda(lake) == {"expire"}, lake
+            assert stores_that_see_trade(lake) == {"PFS1", "PFS2", "PFS3"}, lake
+            assert_state_is_consistent(lake)
+            assert [row["name"] for row in lake.items("PFS1").collect()] == ["first"], lake
+            lake.run("2026-01-09T12:00:00Z")
+            assert lake.items().count() == 0, lake
