@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from itertools import product
+from itertools import cycle, product
 from pathlib import Path
-from typing import Any
 
 import pytest
 from pyspark.sql import SparkSession
@@ -14,6 +13,7 @@ from pfspark.replication import advance
 from pfspark.spark import limits
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, LakeCopier, assert_same_state, failed_checks, history_rows, stored_state
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -51,17 +51,17 @@ def test_uncached_tables_are_delta_scans_with_the_same_rows(
         assert_same_state(cached, {name: state.tables[name]})
 
 
-@pytest.mark.exhaustive
-def test_ledger_lookup_agrees_between_arrow_and_spark(copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
+@pytest.mark.parametrize("every_pair", only(False, among=[False, True]))
+def test_ledger_lookup_agrees_between_arrow_and_spark(every_pair: bool, copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
+    """Only a time is resolved by the clock of an organization, so a round number need not be paired with each of them."""
     path = copy_busy_lake("lake")
     with Lake.open(path, spark) as lake:
-        lake.run(until=f"{DAY}00:25:00Z")
-        lake.restore("PFS1", 9)
+        lake.restore("PFS1", 5, now=f"{DAY}00:16:00Z")
     tables = Tables.open(spark, path)
     last = tables.snapshot().row.round
-    moments: list[Any] = [None, 1, 3, last, last + 1, 0]
-    moments += [Lake.open(path, spark).answers(number).at["main"] for number in (last, last - 3)]
-    for moment, org in product(moments, (None, "main", "nobody")):
+    orgs, numbers = (None, "main", "nobody"), [None, 1, 3, last, last + 1, 0]
+    times = [Lake.open(path, spark).answers(number).at["main"] for number in (last, last - 3)]
+    for moment, org in (*product(times, orgs), *(product(numbers, orgs) if every_pair else zip(numbers, cycle(orgs)))):
         from_arrow, from_spark = tables._resolve_from_cache(moment, org), tables._resolve_with_spark(moment, org)
         assert from_arrow is not None and from_arrow.pop("round") == (from_spark["row"] or {}).get("round")
         restores = sorted((row["round"], row["restored"]) for row in from_spark["restores"])
@@ -73,7 +73,6 @@ def test_ledger_lookup_agrees_between_arrow_and_spark(copy_busy_lake: LakeCopier
         assert [(row["round"], row["restored"]) for row in from_arrow["restores"]] == restores
 
 
-@pytest.mark.exhaustive
 def test_audit_accepts_a_new_store_but_reports_an_altered_state_table(copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_busy_lake("lake"), spark) as lake:
         lake.store("PFS9", "Paris")

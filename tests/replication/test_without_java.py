@@ -18,7 +18,7 @@ from pfspark import cli
 from pfspark.lake import Lake
 from pfspark.query import json_records
 from pfspark.storage.tables import Tables
-from tests.support.lakes import DAY, LakeCopier
+from tests.support.lakes import DAY
 from tests.support.processes import NO_JAVA, PFSPARK, ROOT, environment, python, run_batch
 
 pytestmark = pytest.mark.integration
@@ -46,7 +46,6 @@ def test_idle_round_needs_no_jvm(idle_lake_path: Path, spark: SparkSession) -> N
         assert lake.round(now).counts["changes"] == 1
 
 
-@pytest.mark.exhaustive
 def test_post_needs_no_jvm_after_an_interrupted_round(
     with_spark: Callable[..., str], idle_lake_path: Path, spark: SparkSession
 ) -> None:
@@ -62,13 +61,13 @@ def test_post_needs_no_jvm_after_an_interrupted_round(
     tables = Tables.open(spark, idle_lake_path)
     with tables.writing() as writer:
         writer.open()
-    post = ("post", "--store", "PFS1", "--folder", "/Sales", "--text", "2", "--now", (start + timedelta(hours=1)).isoformat())
+    post = ("post", "--store", "PFS1", "--folder", "/Sales", "--text", "2", "--now", (start + timedelta(minutes=20)).isoformat())
     listing = ("items", "--store", "PFS2", "--folder", "/Sales", "--json")
     run_without_java(idle_lake_path, post)
     items = with_spark(idle_lake_path, *listing)
     assert "lost" not in [record["name"] for record in parse_records(items)]
     with Lake.open(idle_lake_path, spark) as lake:
-        lake.run(until=start + timedelta(days=2))
+        lake.run(until=start + timedelta(minutes=55))
         sent = [(record["from"], record["to"], record["type"]) for record in lake.lines("messages")]
     assert ("PFS2", ["PFS1"], "0x8") in sent and ("PFS1", ["PFS2"], "0x80000004") in sent
     items = with_spark(idle_lake_path, *listing)
@@ -182,7 +181,6 @@ def test_edit_after_an_import_is_ordered_after_it(with_spark: Callable[..., str]
     assert names == ["mail 0", "mail 1", "mail 2", "later"]
 
 
-@pytest.mark.exhaustive
 def test_lake_created_without_java_works_with_spark(
     with_spark: Callable[..., str], without_java: Path, spark: SparkSession, tmp_path: Path
 ) -> None:
@@ -213,19 +211,17 @@ def test_lake_created_without_java_works_with_spark(
     assert posted.startswith("edit post:")
 
 
-@pytest.mark.exhaustive
 def test_edits_of_existing_items_look_them_up_with_spark(
-    with_spark: Callable[..., str], capsys: pytest.CaptureFixture[str], copy_busy_lake: LakeCopier, spark: SparkSession
+    with_spark: Callable[..., str], capsys: pytest.CaptureFixture[str], reference_lake: Lake, spark: SparkSession, tmp_path: Path
 ) -> None:
     """An item is identified by its name, its ID, or the edit that posted it."""
-    path = copy_busy_lake("lake")
+    path = Path(shutil.copytree(reference_lake.where, tmp_path / "lake"))
     with Lake.open(path, spark) as lake:
-        lake.run(until=f"{DAY}00:25:00Z")
         for store, body in (("PFS1", b"mine"), ("PFS2", b"yours")):
-            lake.modify(store, "/Sales", "first", body, at=f"{DAY}00:26:00Z")
-        posted = lake.post("PFS1", "/Sales", b"posted", name="posted", at=f"{DAY}00:26:00Z")
-        lake.run(until=f"{DAY}00:40:00Z")
-    at = ("--store", "PFS1", "--folder", "/Sales", "--now", f"{DAY}00:41:00Z")
+            lake.modify(store, "/Sales", "first", body, at=f"{DAY}00:50:00Z")
+        posted = lake.post("PFS1", "/Sales", b"posted", name="posted", at=f"{DAY}00:50:00Z")
+        lake.run(until=f"{DAY}00:55:00Z")
+    at = ("--store", "PFS1", "--folder", "/Sales", "--now", f"{DAY}00:56:00Z")
     items = ("items", "--store", "PFS1", "--folder", "/Sales", "--json")
     shown = with_spark(path, *items)
     seen = {record["name"]: record for record in parse_records(shown)}

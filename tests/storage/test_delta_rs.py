@@ -106,8 +106,8 @@ def test_dataset_uses_native_arrow_file_system(tables: Tables) -> None:
     assert isinstance(opened.filesystem.base_fs, pyarrow.fs.LocalFileSystem)
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_change_feed_includes_edits_of_both_writers(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
     before = tables.version("edits")
     one = {"org": "o", "edit_id": "one", "store": "A", "at": AT, "action": "post", "properties": [("a", "b")]}
@@ -175,7 +175,8 @@ def test_delta_rs_write_failure_raises_lake_error(tables: Tables, monkeypatch: p
         tables.append("state", rows_of("state", [], ["round"]), 8)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both paths exclude uncommitted rows and rows of later rounds."""
     snapshot = gap_lake.answers(5).snapshot
@@ -217,7 +218,8 @@ def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSessi
     assert Tables.open(spark, gap_lake_path).snapshot(before[-1]["round"]).row.round == before[-1]["round"]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.integration
 def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """User tables are not compacted. Current and past query results match those of an uncompacted lake."""
     files: list[int] = []
@@ -226,28 +228,28 @@ def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkS
         monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", max_files)
         path = copy_new_lake(name)
         with Lake.open(path, spark) as lake:
-            for quarter in range(12):
+            for quarter in range(5):
                 at = DAWN + quarter * QUARTER
                 lake.post("PFS1", "/Sales", f"note {quarter}", at=at, edit_id=f"note {quarter}")
                 lake.round(at)
                 files.append(delta_rs.file_count(path / LEDGER))
             *checks, certificate = lake.audit()
             assert certificate["kind"] == "certificate" and {*certificate["checks"].values()} == {0}
-            lines = [lake.lines("messages"), lake.lines("messages", as_of=7), lake.lines("edits"), checks]
+            lines = [lake.lines("messages"), lake.lines("messages", as_of=3), lake.lines("edits"), checks]
             return path, [json.dumps(line, sort_keys=True) for each in lines for line in each]
 
-    path, lines = run_rounds("joined", 6)
-    assert max(files) == 7 and sum(after < before for before, after in pairwise(files)) == 2
-    uncompacted, others = run_rounds("as they were", 100)
-    assert lines == others and max(files) > 12
+    path, lines = run_rounds("compacted", 2)
+    assert max(files) == 3 and sum(after < before for before, after in pairwise(files)) == 2
+    uncompacted, others = run_rounds("uncompacted", 100)
+    assert lines == others and max(files) > 5
     for name in ("receipts", "messages", "state"):
-        assert 1 <= delta_rs.file_count(path / name) < 8 < delta_rs.file_count(uncompacted / name)
-    assert delta_rs.file_count(path / "edits") == delta_rs.file_count(uncompacted / "edits") > 12
+        assert 1 <= delta_rs.file_count(path / name) < 4 < delta_rs.file_count(uncompacted / name)
+    assert delta_rs.file_count(path / "edits") == delta_rs.file_count(uncompacted / "edits") > 5
     assert Tables.open(spark, path).snapshot().broken_links() == 0
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_transaction_number_is_committed_once(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
     """Covers a number that delta-rs, Spark or a concurrent writer has already committed."""
     assert tables.local_dir is not None
@@ -277,8 +279,8 @@ def test_transaction_number_is_committed_once(tables: Tables, monkeypatch: pytes
     assert by_delta_rs(5)
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_writer_stops_after_its_lock_file_is_deleted(
     gap_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -309,8 +311,8 @@ def orphan_file(path: Path, name: str, age: timedelta) -> Path:
     return file
 
 
-@pytest.mark.data_loss
 @pytest.mark.integration
+@pytest.mark.data_loss
 def test_small_table_is_optimized_and_vacuumed_without_spark(spark: SparkSession, tmp_path: Path) -> None:
     """Rows, change feed, history and recent uncommitted files are kept. Old orphan files are deleted."""
 

@@ -18,7 +18,7 @@ from pyspark.sql import SparkSession
 from pfspark.errors import DamageError, LakeError, OtherWriterError
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.round_times import last_round_times
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.conversion import local_frame, rows_of, schema_of
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
 from pfspark.storage import delta_rs, quoting, snapshot, table_creation
 from pfspark.storage import ledger as ledger_module
@@ -248,8 +248,8 @@ FAR = datetime(2999, 1, 1, tzinfo=UTC)
 
 
 @pytest.fixture(scope="module")
-def skewed_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Tables:
-    """A lake with one organization far ahead of the system time and one behind it, with maintenance between rounds."""
+def skewed_ledger(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> pa.Table:
+    """A ledger with one organization far ahead of the system time and one behind it, with maintenance between rounds."""
     tables = Tables.create(spark, tmp_path_factory.mktemp("lakes") / "lake")
     schedule = [(3, "main", 0), (5, "main", 1), (7, "old", 0), (9, None, 0), (11, "main", 1), (13, "main", 2), (15, "old", 1)]
     for number, org, hours in schedule:
@@ -258,7 +258,7 @@ def skewed_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -
             round_times = {org: (FAR if org == "main" else MONDAY) + timedelta(hours=hours)} if org else {}
             kind = "restored" if number == 11 else "played" if org else "maintained"
             writer.record(replace(row, round=number, kind=kind, turns=round_times, began=now, ended=now))
-    return tables
+    return tables.read_raw("rounds").toArrow()
 
 
 @pytest.mark.parametrize(
@@ -281,12 +281,12 @@ def skewed_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -
     ],
 )
 def test_as_of_timestamp_uses_organization_clock(
-    skewed_lake: Tables, org: str | None, as_of: datetime, round: int | None
+    skewed_ledger: pa.Table, spark: SparkSession, org: str | None, as_of: datetime, round: int | None
 ) -> None:
     """The result ignores the system time and other organizations, and is the same with and without Spark."""
-    ledger = skewed_lake.read_raw("rounds")
+    ledger = local_frame(spark, skewed_ledger, schema_of("rounds"))
     [by_spark] = resolve_as_of_with_spark(ledger, as_of, org).toArrow().to_pylist()
-    assert resolve_as_of(ledger.toArrow(), as_of, org)["round"] == round
+    assert resolve_as_of(skewed_ledger, as_of, org)["round"] == round
     assert (by_spark["row"] or {"round": None})["round"] == round
 
 
