@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import mailbox
 import random
 from datetime import timedelta
 
@@ -14,8 +13,11 @@ from pfspark.errors import RefusedError
 from pfspark.maintenance import compaction
 from pfspark.maintenance.audit import LOCAL_SCOPE
 from pfspark.storage import delta_rs
-from tests.support.hosts import THREE, TWO, Sites, declaration, named
+from tests.support.host_mail import import_mail, write_mailbox
+from tests.support.hosts import TWO, Sites, declaration, named
 from tests.support.lakes import failed_checks
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 NOISE = random.Random(1).randbytes(4_000)
 """A body that Parquet cannot compress, so that it can be found and damaged in its file."""
@@ -59,24 +61,10 @@ def file_with_noise(sites, host):
     return path
 
 
-def write_mailbox(path, *subjects):
-    box = mailbox.mbox(path)
-    for subject in subjects:
-        box.add(f"From: a@example.org\nSubject: {subject}\nMessage-ID: <{subject}@example.org>\n\n{subject}\n")
-    box.close()
-    return path
-
-
-def import_mail(sites, store, folder, path):
-    counts = sites[sites.declared["stores"][store]["host"]].import_mail(path, store, folder, at=sites.now)
-    return counts["posted"], counts["known"]
-
-
 def names(sites, store, folder="/Sales"):
     return [name for name, _ in sites.bodies(store, folder)]
 
 
-@pytest.mark.integration
 def test_audit_needs_no_peer_and_states_its_scope(sites):
     with sites.unreachable("redmond"):
         *checks, _ = sites["paris"].audit()
@@ -92,7 +80,6 @@ def test_audit_needs_no_peer_and_states_its_scope(sites):
     }
 
 
-@pytest.mark.integration
 def test_repair_fetches_a_damaged_body_once_a_peer_is_reachable(sites, caplog):
     path, paris = file_with_noise(sites, "paris"), sites["paris"]
     path.write_bytes(path.read_bytes().replace(NOISE[1_000:1_100], bytes(100)))
@@ -107,8 +94,7 @@ def test_repair_fetches_a_damaged_body_once_a_peer_is_reachable(sites, caplog):
     assert sites.bodies("PFS2", "/Sales") == ITEMS
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("damage", [pytest.param("flipped", marks=pytest.mark.exhaustive), "truncated", "deleted"])
+@pytest.mark.parametrize("damage", ["flipped", "truncated", "deleted"])
 def test_repair_command_recovers_from_a_disk_error(sites, capsys, damage):
     path = file_with_noise(sites, "paris")
     if damage == "deleted":
@@ -125,7 +111,6 @@ def test_repair_command_recovers_from_a_disk_error(sites, capsys, damage):
     assert (path.parent / "_damaged" / path.name).exists() == (damage == "truncated")
 
 
-@pytest.mark.integration
 def test_maintenance_keeps_a_body_until_the_peer_has_pulled_it(sites, monkeypatch):
     monkeypatch.setattr(compaction, "BODY_GRACE", timedelta(0))
     redmond = sites["redmond"]
@@ -143,7 +128,6 @@ def test_maintenance_keeps_a_body_until_the_peer_has_pulled_it(sites, monkeypatc
     assert not has_body(redmond, b"brief")
 
 
-@pytest.mark.integration
 def test_losses_count_the_copies_at_peers_and_in_the_outbox(sites, capsys):
     redmond = sites["redmond"]
     point = last_round(redmond)
@@ -163,7 +147,6 @@ def test_losses_count_the_copies_at_peers_and_in_the_outbox(sites, capsys):
             redmond.restore("PFS1", point, again=True, now=sites.now)
 
 
-@pytest.mark.integration
 def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, caplog):
     redmond = sites["redmond"]
     redmond.folder_create("PFS1", "/Own", ["PFS1"], at=sites.now)
@@ -187,15 +170,12 @@ def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, capl
     assert import_mail(sites, "PFS1", "/Own", mail) == (1, 0)
 
 
-@pytest.mark.integration
-@pytest.mark.data_loss
 def test_import_knows_the_mail_that_a_peer_imported(sites, tmp_path):
     assert import_mail(sites, "PFS1", "/Sales", write_mailbox(tmp_path / "mail.mbox", "one")) == (1, 0)
     sites.step("redmond", "paris")
     assert import_mail(sites, "PFS2", "/Sales", write_mailbox(tmp_path / "mail.mbox", "two")) == (1, 1)
 
 
-@pytest.mark.integration
 def test_last_copy_is_safe_at_a_peer_and_its_edits_cannot_be_resubmitted_there(sites):
     redmond, paris = sites["redmond"], sites["paris"]
     point = last_round(paris)
@@ -210,34 +190,3 @@ def test_last_copy_is_safe_at_a_peer_and_its_edits_cannot_be_resubmitted_there(s
     assert failed_checks(redmond) == failed_checks(paris) == set()
     with pytest.raises(RefusedError, match=r"Cannot resubmit PFS1:3\S* of /Sales: the edits were made in another lake"):
         paris.restore("PFS2", point, again=True, now=sites.now)
-
-
-@pytest.mark.exhaustive
-def test_maintenance_after_a_withdrawal_and_a_rejoin(spark, tmp_path):
-    mail = write_mailbox(tmp_path / "mail.mbox", "mail")
-    with Sites.create(spark, declaration(tmp_path, THREE, {"/Sales": ["PFS1", "PFS2", "PFS3"]})) as sites:
-        sites.settle()
-        assert import_mail(sites, "PFS2", "/Sales", mail) == (1, 0)
-        backup = sites.backup("redmond")
-        sites.post("PFS1", "/Sales", "first")
-        sites.step("redmond", "paris")
-        sites.roll_back("redmond", backup)
-        with sites.unreachable("paris"):
-            sites.post("PFS1", "/Sales", "second")
-            sites["redmond"].folder_create("PFS1", "/New", ["PFS1", "PFS3"], at=sites.now)
-            sites.step("redmond", "tokyo")
-            assert import_mail(sites, "PFS3", "/New", mail) == (1, 0)
-            sites.step("tokyo")
-        point = last_round(sites["tokyo"])
-        sites.settle()
-        with pytest.raises(RefusedError, match=rf"Cannot restore to round {point}: round \d+ withdrew changes"):
-            sites["tokyo"].losses("PFS3", point)
-        assert names(sites, "PFS3", "/New") == []
-        assert import_mail(sites, "PFS3", "/New", mail) == (1, 0)
-        sites.destroy("paris")
-        point = last_round(sites.init("paris", rejoin=True))
-        sites.settle()
-        with pytest.raises(RefusedError, match="host paris had not rejoined yet"):
-            sites["paris"].restore("PFS2", point)
-        assert import_mail(sites, "PFS2", "/Sales", mail) == (0, 1)
-        assert {host: failed_checks(sites[host]) for host in THREE} == {host: set() for host in THREE}
