@@ -105,23 +105,19 @@ def test_run_prints_its_rounds_and_messages(job: Job) -> None:
     assert {record["kind"] for record in job.result("run")} == {"round", "message"}
 
 
-@pytest.mark.exhaustive
 def test_play_converges(job: Job) -> None:
     [end] = [record for record in job.result("play") if record["kind"] == "end"]
     assert end["converged"] and end["missing"] == 0
 
 
-@pytest.mark.exhaustive
 def test_archive_ships_package_and_dependencies_to_workers(job: Job) -> None:
     assert job.result("parse_on_executors") == sum(map(len, processes.read_locally(discovery.find([batch_job.MBOX]))))
 
 
-@pytest.mark.exhaustive
 def test_plans_are_reused_and_are_released_with_their_context(job: Job) -> None:
     assert job.result("restart_context") == {"reused before": True, "reused after": True, "released": True}
 
 
-@pytest.mark.exhaustive
 def test_failing_command_writes_results(job: Job) -> None:
     """After an I/O or Spark error the handler checks the JVM, which is not a child process under spark-submit."""
     done, written = job.process, job.result("results")

@@ -135,7 +135,6 @@ def test_reloaded_state_equals_cached_state(story: Story, clock: str) -> None:
     assert_same_state(cached, rebuilt)
 
 
-@pytest.mark.exhaustive
 def test_rounds_write_every_history_table_and_run_a_backfill(story: Story) -> None:
     """Otherwise the comparison would be one of empty tables."""
     assert sum((Counter(each.counts) for each in story.rounds.values()), Counter()).keys() == {*HISTORY_TABLES}
@@ -156,7 +155,6 @@ def test_duplicate_edit_is_refused_without_rejecting_the_original(story: Story) 
 BOTH, LATER = {"age_limit": "3600", "name": "Trade"}, {"name": "Trade"}
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize(("clock", "expected"), [("00:40", BOTH), ("00:45", LATER), ("00:50", BOTH)])
 def test_changing_the_merge_policy_rebuilds_the_trees(story: Story, clock: str, expected: dict[str, str]) -> None:
     """Merging by property keeps both concurrent changes; by object, only the later one."""
