@@ -118,8 +118,9 @@ def test_skipped_examples_state_a_reason(page: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_all_examples_parse(page: str) -> None:
+def test_all_examples_parse(page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Includes skipped blocks and commands in running text."""
+    monkeypatch.setenv("HOME", str(tmp_path))  # parsing runs eager options, and --install-completion writes there
     lines = re.findall(r"`(pfspark [^`\n]+)`", prose(PAGES[page]))
     for block in blocks(page):
         if block.kind == "python":

@@ -9,6 +9,8 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.spark.spill import FILE_MATERIALIZER
 
+pytestmark = pytest.mark.integration
+
 
 def test_collect_refuses_more_rows_than_the_cap(spark, monkeypatch):
     monkeypatch.setattr(limits, "MAX_ROWS", 3)

@@ -9,6 +9,8 @@ from pfspark.spark import pushdown
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 
+pytestmark = pytest.mark.integration
+
 ORIGIN = {"org": "main", "folder": "PFS1:1", "origin": "PFS1"}
 CHANGES = "org string, folder string, origin string, cn bigint"
 RANGES = "org string, store string, folder string, origin string, cn_min bigint, cn_max bigint"

@@ -8,10 +8,12 @@ from pfspark import Lake
 from tests.support.job_history import executed_queries
 from tests.support.lakes import two_stores
 
+pytestmark = pytest.mark.integration
+
 START = datetime(2026, 1, 5, tzinfo=UTC)
 
 
-@pytest.mark.parametrize("session", ["own", pytest.param("supplied", marks=pytest.mark.integration)])
+@pytest.mark.parametrize("session", ["own", "supplied"])
 def test_every_busy_round_joins_and_source_selection_uses_a_window(spark, tmp_path, session):
     plans = {}
     with Lake.create(tmp_path / "lake", spark=spark if session == "own" else spark.newSession()) as lake:

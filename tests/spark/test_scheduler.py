@@ -31,6 +31,8 @@ from pfspark.spark.spill import FILE_MATERIALIZER
 from tests.sim.organizations import organization
 from tests.support.frames import collected
 
+pytestmark = pytest.mark.integration
+
 TIMEOUT_S = 30.0
 """Seconds that a thread waits, so that a deadlock fails the test instead of hanging it."""
 

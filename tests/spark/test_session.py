@@ -30,6 +30,8 @@ from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
 from pfspark.spark.threads import inheriting_thread_pool
 from tests.support.processes import DELTA, environment, kill, python, start_python, with_delta
 
+pytestmark = pytest.mark.integration
+
 
 def fake_java_home(script: str, folder: Path) -> Path:
     """Create a Java home whose `java` only runs one shell command."""
@@ -261,7 +263,6 @@ except Exception as error:
         session._heap("4 GB")
 
 
-@pytest.mark.integration
 def test_external_session_is_not_reconfigured(tmp_path: Path, jar_dir: Path) -> None:
     """It is rejected if it lacks the Delta extension, and otherwise used unchanged."""
     script = """

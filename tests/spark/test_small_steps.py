@@ -23,6 +23,8 @@ from tests.support.frames import collected
 from tests.support.job_history import executed_queries
 from tests.support.mutation import forget_plans
 
+pytestmark = pytest.mark.integration
+
 NUMBERS = struct("n bigint")
 LEFT, RIGHT = source("left"), source("right")
 
@@ -57,6 +59,7 @@ def run(spark, output, left, right=None):
         ("Broadcast", lambda left, right: left.join(right.toDF("m"), F.expr("n between m and m"), "left_semi")),
     ],
 )
+@pytest.mark.data_loss
 def test_plan_is_built_once_and_reads_the_current_rows(spark, operator, intersect):
     builds = []
 
@@ -86,6 +89,7 @@ def test_joins_and_unions_of_single_partitions_run_as_one_stage(spark):
     assert [("Exchange" in query.plan, query.stages) for query in queries] == [(True, 1)] * len(cases)
 
 
+@pytest.mark.data_loss
 def test_limit_over_several_partitions_reads_the_current_rows(spark):
     """This limit shuffles, although its plan has no exchange."""
 
@@ -245,6 +249,7 @@ def test_cancelled_step_is_not_run_again_and_reuse_stays_on(spark, caplog):
     assert (count_builds(spark), caplog.messages) == (1, [])
 
 
+@pytest.mark.data_loss
 def test_threads_get_their_own_rows_and_leave_the_active_session(session):
     @rule(like="rows")
     def negated(rows):

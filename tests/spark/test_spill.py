@@ -21,6 +21,8 @@ from pfspark.spark.dag import source
 from pfspark.spark.relation import Relation, conformed
 from tests.support.frames import collected
 
+pytestmark = pytest.mark.integration
+
 STAMP = {"at": datetime(1601, 1, 1, microsecond=1, tzinfo=UTC), "origin": "PFS1", "cn": 2**62}
 CHANGES: list[dict[str, Any]] = [
     {

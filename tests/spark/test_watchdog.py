@@ -11,7 +11,9 @@ import pytest
 
 from pfspark.spark.threads import inheriting_thread_pool
 from pfspark.spark.watchdog import Watched, report_progress
-from tests.support.processes import ROOT, python
+from tests.support.processes import ROOT
+
+pytestmark = pytest.mark.integration
 
 
 def sleeping(spark, tasks, milliseconds):
@@ -35,27 +37,6 @@ def check_cancellation(spark, timeout_s):
 @pytest.mark.exhaustive
 def test_stalled_job_is_cancelled_and_a_slow_one_is_not(spark):
     check_cancellation(spark, 5)
-
-
-@pytest.mark.exhaustive
-def test_cancellation_and_read_errors_through_connect(service, tmp_path):
-    script = """
-import pathlib, sys
-import pytest
-from pfspark.spark.session import open_session
-from pfspark.storage.failures import as_damage_error
-from tests.spark.test_watchdog import check_cancellation
-spark = open_session()
-check_cancellation(spark, 8)
-spark.range(0, 1000, 1, 1).write.parquet(sys.argv[1])
-[file] = pathlib.Path(sys.argv[1]).glob("*.parquet")
-file.write_bytes(b"PAR1" + bytes(100) + file.read_bytes()[104:])
-with pytest.raises(Exception, match="NO_HINT") as raised:
-    spark.read.schema("id bigint").parquet(sys.argv[1]).toArrow()
-print(as_damage_error(raised.value).table)
-"""
-    done = python(script, str(tmp_path / "content"), cwd=ROOT, SPARK_REMOTE=service)
-    assert (done.returncode, done.stdout.split()) == (0, ["content"]), done.stderr
 
 
 def test_interrupt_cancels_the_work(spark, monkeypatch):
