@@ -36,9 +36,10 @@ from tests.support.lake_fixtures import (
     two_hosts,
     two_hosts_template,
 )
-from tests.support.selection import is_selected
+from tests.support.selection import COLLECTED, is_selected
 from tests.support.shared_run import scenario_records, scenario_rows, scenario_run, scoped_records, scoped_run
 from tests.support.step_results import no_result_cache, remember_results
+from tests.support.timeline import Timeline
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -102,7 +103,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--writers", type=int, default=2, help="concurrent writer processes per lake (default: 2)")
     group.addoption("--integration", action="store_true", help="also run the integration set")
     group.addoption("--exhaustive", action="store_true", help="also run the integration set and the campaigns")
+    group.addoption("--timeline", action="store_true", help="print failures at once, and the time and rounds of each file")
     group.addoption("--s3", action="store_true", help="also run the tests that start an S3 server on loopback")
+    group.addoption("--older-spark", action="store_true", help="also run the tests that install Spark 4.0 and 4.1")
     group.addoption(
         "--without-native", action="store_true", help="access local tables only through Spark, as if deltalake were missing"
     )
@@ -115,7 +118,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Apply `--without-native`, and restore Ctrl-C, which xdist workers and their subprocesses would otherwise ignore."""
+    """Apply the options, and restore Ctrl-C, which xdist workers and their subprocesses would otherwise ignore."""
+    if config.getoption("--timeline"):
+        config.pluginmanager.register(Timeline(config))
     if config.getoption("--without-native"):
         delta_rs.IS_INSTALLED = False  # subprocesses are not affected
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -124,6 +129,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     return True if collection_path == Path(__file__).parent / "bench" and not config.getoption("--bench") else None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    item.config.stash.setdefault(COLLECTED, []).append(item)
 
 
 @pytest.hookimpl(trylast=True)  # after `-k` and `-m`, so the order depends only on the tests that run

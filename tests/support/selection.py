@@ -1,4 +1,4 @@
-"""The fixed test sets: default (no marker), `integration`, the optional campaigns and sweeps (`exhaustive`), and `s3`."""
+"""The fixed test sets: default (no marker), `integration`, longer variants (`exhaustive`), and `WITH_DOWNLOADS`."""
 
 from __future__ import annotations
 
@@ -6,6 +6,11 @@ import re
 from collections.abc import Iterable
 
 import pytest
+
+WITH_DOWNLOADS = {"s3": "--s3", "older_spark": "--older-spark"}
+"""The markers of tests that download hundreds of megabytes, each with the only option that selects them."""
+COLLECTED = pytest.StashKey[list[pytest.Item]]()
+"""All collected tests, including the deselected ones."""
 
 
 def only(regular: object, *, among: Iterable[object]) -> list[object]:
@@ -18,12 +23,12 @@ def only(regular: object, *, among: Iterable[object]) -> list[object]:
 def is_selected(item: pytest.Item) -> bool:
     """Return whether the command line selects the test's set, or names the test or one of its markers."""
     config, markers = item.config, {mark.name for mark in item.iter_markers()}
-    if "s3" in markers:  # they need extra packages, so nothing else selects them
-        return bool(config.getoption("--s3"))
+    if options := [option for marker, option in WITH_DOWNLOADS.items() if marker in markers]:
+        return all(map(config.getoption, options))
     test_set = next((name for name in ("exhaustive", "integration") if name in markers), None)
     if test_set is None or config.getoption("--exhaustive") or config.getoption(f"--{test_set}"):
         return True
-    if {test_set, *markers & {"campaign"}} & {*re.findall(r"\w+", config.getoption("-m"))}:
+    if {test_set, *markers & {"campaign", "planted"}} & {*re.findall(r"\w+", config.getoption("-m"))}:
         return True
     name = item.nodeid.partition("::")[2]
     return any(

@@ -1,0 +1,52 @@
+"""A catalog lake replicates on the Spark versions of Databricks' long-term support runtimes."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes import ROOT, SHORT_LIVED
+
+pytestmark = pytest.mark.older_spark
+
+REPLICATE = f"""
+import os
+from pyspark.sql import SparkSession
+from pfspark import Lake
+from pfspark.spark.runtime.installation import delta_jars, find_java
+
+jars = os.pathsep.join(map(str, delta_jars(find_java().path)))
+settings = {SHORT_LIVED!r} | {{"spark.driver.extraClassPath": jars, "spark.driver.memory": "2g"}}
+spark = SparkSession.builder.master("local[2]").config(map=settings).getOrCreate()
+with Lake.create("spark_catalog.mail", spark) as lake:
+    lake.organization(profile="modern", start="2026-01-05T00:00:00Z")
+    lake.store("PFS1", "Redmond")
+    lake.store("PFS2", "Redmond")
+    lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"], at="2026-01-05T00:00:00Z")
+    offers = spark.createDataFrame([("offer", "Ten units")], "name string, body string")
+    lake.submit(offers, "PFS1", "/Sales", at="2026-01-05T00:00:00Z")
+    lake.run("2026-01-05T00:05:00Z")
+    [item] = lake.items("PFS2", "/Sales", bodies=True).selectExpr("item", "name", "string(body)").collect()
+print(spark.version, *item, sep=", ")
+"""
+
+
+@pytest.mark.parametrize("version", ["4.0.1", "4.1.0"])
+def test_catalog_lake_replicates_in_a_supplied_session(version: str, tmp_path: Path) -> None:
+    """Like a cluster, the environment has Spark and Delta in the same version, and no delta-rs."""
+    python = tmp_path / "venv" / "bin" / "python"
+    env = {name: value for name, value in os.environ.items() if not re.match("PFSPARK|PYSPARK|PYTHON|SPARK", name)}
+    env |= {"PYSPARK_PYTHON": str(python), "SPARK_LOCAL_IP": "127.0.0.1"}
+    for command in (
+        [sys.executable, "-m", "venv", python.parents[1]],
+        [python, "-m", "pip", "install", "-q", "--no-compile", ROOT, f"pyspark=={version}", f"delta-spark=={version}"],
+        [python, "-c", REPLICATE],
+    ):
+        done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stdout.splitlines()[-1] == f"{version}, PFS1:1, offer, Ten units"
