@@ -15,7 +15,7 @@ from functools import reduce
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark.aliases import accepts_released_keywords
+from pfspark import aliases
 
 KEYS = ("origin",)
 """Default key columns: one set per origin."""
@@ -86,7 +86,7 @@ line = coverage
 """Alias of `coverage`, kept for compatibility."""
 
 
-@accepts_released_keywords
+@aliases.accepts_released_keywords
 def join_up(ranges: DataFrame, keys: Sequence[str], attributes: Sequence[str]) -> DataFrame:
     """Merge adjacent ranges that have equal attributes.
 
@@ -282,7 +282,7 @@ def within(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame
     return rows.join(bounds, list(keys)).where("cn between _min and _max").drop("_min", "_max")
 
 
-@accepts_released_keywords
+@aliases.accepts_released_keywords
 def meet(rows: DataFrame, ranges: DataFrame, keys: Sequence[str]) -> DataFrame:
     """Clip ranges to the ranges they overlap.
 
@@ -384,7 +384,7 @@ def life_of(label: str | Column) -> Column:
     return F.coalesce(F.try_element_at(F.split(_column(label), "~"), F.lit(2)).cast("bigint"), F.lit(1))
 
 
-@accepts_released_keywords
+@aliases.accepts_released_keywords
 def label_of(store: str | Column, incarnation: str | Column) -> Column:
     """Build an origin label.
 
