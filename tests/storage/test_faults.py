@@ -6,6 +6,7 @@ import shutil
 import subprocess
 from collections import Counter
 from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +52,7 @@ import sys, time
 from pfspark.errors import OtherWriterError
 from pfspark.lake import Lake
 from tests.support.shared_jvm import attach
-where, me = sys.argv[1:]
+where, me, now = sys.argv[1:]
 
 def report(*args):
     print(*args, flush=True)
@@ -65,18 +66,18 @@ lake = Lake.open(where, attach(), hook=first_commit)
 lake.status()
 report("ready")
 try:
-    lake.run(until_quiet=True)
+    lake.round(now)
 except OtherWriterError as error:
     report("refused", error.exit_code)
 lake._context.tables.hook = lambda point: None
 lake.close()
 refused = 0
 for nth in range(2):
-    lake.post("PFS1", "/Sales", f"{me} {nth}".encode(), name=f"{me} {nth}", at="2026-01-05T00:20:00Z", edit_id=f"{me} {nth}")
+    lake.post("PFS1", "/Sales", f"{me} {nth}".encode(), name=f"{me} {nth}", at=now, edit_id=f"{me} {nth}")
     waits = True
     while waits:
         try:
-            lake.run(until_quiet=True)
+            lake.round(now)
             waits = False
         except OtherWriterError:
             refused += 1
@@ -93,7 +94,7 @@ def test_only_one_of_many_writers_runs_at_a_time(
     """`--writers` processes start together. Then each one posts and retries until it gets the lock."""
     path = copy_busy_lake("lake")
     names = [f"writer {nth}" for nth in range(request.config.getoption("--writers"))]
-    children = [start_attached(spark, CONTENDING, str(path), name) for name in names]
+    children = [start_attached(spark, CONTENDING, str(path), name, f"{DAY}00:20:00Z") for name in names]
     try:
         assert {read_line(child) for child in children} == {"ready"}
         resume(children)
@@ -107,7 +108,8 @@ def test_only_one_of_many_writers_runs_at_a_time(
         for child in children:
             kill(child)
     with Lake.open(path, spark) as lake:
-        lake.run(until_quiet=True)
+        lake.run(f"{DAY}00:30:00Z")
+        lake.run(timedelta(minutes=5))  # the writers' rounds may have advanced the clock further
     assert failed_checks(lake) == set()
     rows = ledger_rows(lake)
     assert [number for number, _, _ in rows] == list(range(1, len(rows) + 1))
@@ -147,26 +149,32 @@ def overtaking(other: Lake, at: str) -> Callable[[], None]:
     return overtake
 
 
+STALLS: dict[str, CommitPoint] = {
+    "00:20": ("before changes", 1),  # between history tables
+    "00:25": ("before in_flight", 1),  # before a state table
+    "00:30": ("before rounds", 1),  # before the claim
+    "00:35": ("before rounds", 2),  # before the commit
+}
+"""The point at which the writer of each round stalls."""
+
+
 @pytest.mark.data_loss
-@pytest.mark.parametrize(
-    "point",
-    [("before rounds", 1), ("before changes", 1), ("before in_flight", 1), ("before rounds", 2)],
-    ids=["before claim", "between history tables", "before a state table", "before commit"],
-)
-def test_stalled_writer_commits_nothing(
-    point: CommitPoint, copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession
-) -> None:
+def test_stalled_writer_commits_nothing(copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession) -> None:
     """The writer can start again afterwards."""
     path = copy_busy_lake("lake")
     slow, other = Lake.open(path, spark), Lake.open(path, spark)
-    slow._context.tables.hook = run_at(point, overtaking(other, f"{DAY}00:20:00Z"))
-    with pytest.raises(OtherWriterError, match=r"has claimed round \d+") as refused:
-        slow.round(f"{DAY}00:20:00Z")
-    assert refused.value.exit_code == 4
-    assert history_rows(slow) == history_rows(reference_lake, f"{DAY}00:20:00Z")
-    with slow:
-        slow.run(until=f"{DAY}00:25:00Z")
-    assert history_rows(slow) == history_rows(reference_lake, f"{DAY}00:25:00Z")
+    for clock, point in STALLS.items():
+        now = f"{DAY}{clock}:00Z"
+        slow._context.tables.hook = run_at(point, overtaking(other, now))
+        with pytest.raises(OtherWriterError, match=r"has claimed round \d+") as refused:
+            slow.round(now)
+        assert refused.value.exit_code == 4
+        assert history_rows(slow) == history_rows(reference_lake, now), point
+    with slow, Lake.open(shutil.copytree(reference_lake.where, path.with_name("undisturbed")), spark) as undisturbed:
+        for lake in (slow, undisturbed):
+            lake.run(f"{DAY}00:45:00Z")
+            assert lake.round(f"{DAY}02:00:00Z").round  # status messages are due
+    assert history_rows(slow) == history_rows(undisturbed)
     numbers = [number for number, _, _ in ledger_rows(slow)]
     assert numbers == list(range(1, len(numbers) + 1))
     assert_state_is_consistent(slow)
@@ -198,10 +206,16 @@ ITEMS_OF_PFS1_AT_PFS2 = "store = 'PFS2' AND folder != '1-1' AND entry = 'applied
 
 
 @pytest.fixture(scope="module")
-def converged_lake_path(busy_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def converged_lake_path(reference_lake: Lake, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """`busy_lake_path` after all replicas have converged."""
     path = tmp_path_factory.mktemp("quiet") / "lake"
-    return copy_and_run(busy_lake_path, path, spark, lambda lake: lake.run(until_quiet=True))
+    return copy_and_run(Path(reference_lake.where), path, spark, lambda lake: lake.run(until_quiet=True))
+
+
+@pytest.fixture(scope="module")
+def certified_tables(converged_lake_path: Path, spark: SparkSession) -> dict[str, Any]:
+    """The entries of the certificate of `converged_lake_path`."""
+    return list(Lake.open(converged_lake_path, spark).audit())[-1]["tables"]
 
 
 @pytest.mark.data_loss
@@ -220,15 +234,21 @@ def converged_lake_path(busy_lake_path: Path, spark: SparkSession, tmp_path_fact
     ids=["body", "no body", "ledger", "no ledger row", "change twice", "no change", "no state", "more state"],
 )
 def test_audit_detects_tampering(
-    table: str, alter: str, where: str, expected_checks: set[str], converged_lake_path: Path, spark: SparkSession, tmp_path: Path
+    table: str,
+    alter: str,
+    where: str,
+    expected_checks: set[str],
+    converged_lake_path: Path,
+    certified_tables: dict[str, Any],
+    spark: SparkSession,
+    tmp_path: Path,
 ) -> None:
     """Exactly the expected checks fail, and the certificate entries of all other tables are unchanged."""
     lake = Lake.open(shutil.copytree(converged_lake_path, tmp_path / "lake"), spark)
-    before = list(lake.audit())[-1]["tables"]
     spark.sql(f"{alter.format(lake._context.tables.name(table))} WHERE {where}")
     *checks, certificate = Lake.open(lake.where, spark).audit()
     assert {line["id"] for line in checks if line["rows"]} == expected_checks
-    assert {name for name, entry in certificate["tables"].items() if entry != before[name]} <= {table}
+    assert {name for name, entry in certificate["tables"].items() if entry != certified_tables[name]} <= {table}
 
 
 # Read-only locations and other format versions
