@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cache, cached_property, partial
 from typing import NamedTuple
 
 from pyspark.sql import DataFrame
@@ -34,6 +34,7 @@ class AuditInputs:
     def __init__(self, snapshot: Snapshot, materializer: Materializer) -> None:
         """Defer all reads, so that a damaged table affects only the checks that need it."""
         self.snapshot, self.evaluator = snapshot, Evaluator(snapshot.tables.session, materializer)
+        self._scan = cache(partial(scan, snapshot))
 
     @cached_property
     def state(self) -> ReplicationState:
@@ -61,10 +62,10 @@ class AuditInputs:
             return organizations(org for org, (_, policy) in self.policies.items() if policy.status_again).node
         if name == "receipts after recovery":
             has_recovered = not self.state.relation("floors").is_empty
-            return (scan(self.snapshot, "receipts") if has_recovered else Relation.empty(schema_of("receipts"))).node
+            return (self._scan("receipts") if has_recovered else Relation.empty(schema_of("receipts"))).node
         if name == "undone":
             return undone(self.snapshot).node
-        return self.state.node(name) if name in SCHEMAS else scan(self.snapshot, name.removeprefix("all ")).node
+        return self.state.node(name) if name in SCHEMAS else self._scan(name.removeprefix("all ")).node
 
 
 class Invariant(NamedTuple):

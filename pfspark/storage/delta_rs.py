@@ -181,7 +181,7 @@ def read(
             has_columns = any(field.name in schema.names for field in table.schema().fields)
             return _read(lambda path: read_file(path, schema), _paths(table_dir, table), schema) if has_columns else None
         return None
-    source = dataset(table_dir, version)
+    source = dataset(table_dir, version, row_filter)
     return None if source is None else scan(source, schema, row_filter)
 
 
@@ -196,13 +196,19 @@ def _paths(table_dir: Path, table: DeltaTable) -> list[Path]:
     return [table_dir / name for name in pa.table(table.get_add_actions(flatten=True))["path"].to_pylist()]
 
 
-def dataset(table_dir: Path, version: int | None = None) -> ds.Dataset | None:
-    """Open a table as a lazy Arrow dataset, reading only its log. Return None if it cannot be opened."""
+def dataset(table_dir: Path, version: int | None = None, row_filter: pc.Expression | None = None) -> ds.Dataset | None:
+    """Open a table as a lazy Arrow dataset, reading only its log. Return None if it cannot be opened.
+
+    With a `row_filter`, the dataset has only the columns that it references: converting the statistics of all columns takes as
+    long as reading a small file.
+    """
     import pyarrow.fs as fs
 
     with attempt("open", table_dir), open_plain(table_dir, version) as table:
         # delta-rs opens files as Python objects. An Arrow thread that releases one during shutdown aborts the process.
-        return table.to_pyarrow_dataset(filesystem=fs.SubTreeFileSystem(str(table_dir), fs.LocalFileSystem()))
+        files = fs.SubTreeFileSystem(str(table_dir), fs.LocalFileSystem())
+        columns = None if row_filter is None else pa.schema(_referenced(pa.schema(table.schema().to_arrow()), row_filter))
+        return table.to_pyarrow_dataset(filesystem=files, schema=columns)
     return None
 
 
@@ -214,15 +220,13 @@ def scan(source: ds.Dataset, schema: pa.Schema, row_filter: pc.Expression | None
     read by Python threads instead, which use a different wait mechanism.
     """
     with attempt("scan", source.filesystem.base_path):
-        needed = pa.schema(
-            [field for field in source.schema if field.name in schema.names or _is_referenced(field.name, row_filter)]
-        )
+        needed = pa.schema([*schema, *(each for each in _referenced(source.schema, row_filter) if each.name not in schema.names)])
         fragments = [*source.get_fragments(filter=row_filter)]
 
         def read_one(fragment: ds.ParquetFileFragment) -> pa.Table:
-            return _conform(_filter(read_file(fragment.filesystem.base_path + fragment.path, needed), row_filter), schema)
+            return _filter(read_file(fragment.filesystem.base_path + fragment.path, needed), row_filter).select(schema.names)
 
-        return _read(read_one, fragments, schema) if needed.names else None
+        return _read(read_one, fragments, schema)
     return None
 
 
@@ -245,9 +249,10 @@ def _filter(rows: pa.Table, row_filter: pc.Expression | None) -> pa.Table:
     return acero.Declaration.from_sequence(steps).to_table(use_threads=False)
 
 
-def _is_referenced(name: str, row_filter: pc.Expression | None) -> bool:
-    """Return whether the filter may reference a column. A false positive only costs reading that column."""
-    return row_filter is not None and re.search(rf"\b{name}\b", str(row_filter)) is not None
+def _referenced(columns: pa.Schema, row_filter: pc.Expression | None) -> list[pa.Field]:
+    """Return the columns that the filter may reference. A false positive only costs reading that column."""
+    words = set() if row_filter is None else {*re.findall(r"\w+", str(row_filter))}
+    return [field for field in columns if field.name in words]
 
 
 def read_file(path: Path | str, schema: pa.Schema) -> pa.Table:
