@@ -67,8 +67,8 @@ class Query:
     order: tuple[str, ...] = _BY_PATH
 
     def dataframe(self) -> DataFrame:
-        """Return the query as a lazy plan."""
-        rows = self.evaluator.dataframe(self.evaluator.plan(self.node))
+        """Return the query as a DataFrame for API users."""
+        rows = self.evaluator.query(self.node)
         ordered = rows.orderBy(*self.order) if self.order else rows
         return ordered.select(*(F.col(source).alias(name) for name, source in self.columns.items()))
 

@@ -27,6 +27,9 @@ PUSHED_KEYS = 1_000
 PAGE_ROWS = 20_000
 """Average rows per page of a streamed result."""
 
+EAGER_ROWS = 2_000
+"""Maximum rows of each input of a query that is computed at once. Its result then fits into the cache."""
+
 
 _PINNED_SCRATCH: set[object] = set()
 """Scratch data that a user's DataFrame may read. It is never released, because derived plans cannot be tracked."""
@@ -76,13 +79,17 @@ class Evaluator:
             return built[node(output)].select(*schema.names)
 
         schema = schema_of(node(output))
-        inputs = (_relation(step) for step in steps([output]) if step.rule is None)
-        return Relation(build, schema=schema, scratch=[item for each in inputs for item in each.scratch])
+        return Relation(build, schema=schema, scratch=[item for each in _inputs(output) for item in each.scratch])
 
     def dataframe(self, relation: Relation) -> DataFrame:
         """Return a DataFrame for API users. It, and those derived from it, stay valid until the process ends."""
         _PINNED_SCRATCH.update(relation.scratch)
         return relation.frame(self.spark)
+
+    def query(self, output: DataFrame) -> DataFrame:
+        """Return a node as a `dataframe`. It is a lazy plan, unless the inputs are so small that planning it would cost more."""
+        is_tiny = all(each.is_cached and each.estimated_rows <= EAGER_ROWS for each in _inputs(output))
+        return self.dataframe(self.run(output) if is_tiny else self.plan(output))
 
     def frame(self, relation: Relation) -> DataFrame:
         """Return a relation as a DataFrame to be written, in the session that suits its size."""
@@ -94,8 +101,7 @@ class Evaluator:
 
     def view(self, output: DataFrame) -> Relation:
         """Materialize a node if all its inputs are cached. Otherwise return its plan, into which filters can be pushed."""
-        is_small = all(_relation(step).is_cached for step in steps([output]) if step.rule is None)
-        return self.run(output) if is_small else self.plan(output)
+        return self.run(output) if all(each.is_cached for each in _inputs(output)) else self.plan(output)
 
     def spilled(self, relation: Relation) -> Relation:
         """Move rows from the driver to the executors."""
@@ -164,6 +170,10 @@ class Evaluator:
         for page in self.pages(result, order):
             for batch in page.to_batches(PAGE_ROWS):
                 yield from batch.to_pylist()
+
+
+def _inputs(output: DataFrame) -> Iterator[Relation]:
+    return (_relation(step) for step in steps([output]) if step.rule is None)
 
 
 def _relation(leaf: Node) -> Relation:
