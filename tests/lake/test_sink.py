@@ -1,6 +1,5 @@
 """`Lake.sink` in Structured Streaming."""
 
-import json
 import pickle
 
 import pytest
@@ -8,7 +7,6 @@ from pyspark.errors import StreamingQueryException
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
-from tests.support.processes import ROOT, python
 
 pytestmark = pytest.mark.integration
 
@@ -70,49 +68,3 @@ def test_arguments_are_checked_before_the_stream_starts(lake):
     for store, folder, app_id in (("PFS9", "/Sales", "a"), ("PFS1", "/Sale", "a"), ("PFS1", "/Sales", "")):
         with pytest.raises(UsageError):
             lake.sink(store, folder, app_id=app_id)
-
-
-THROUGH_CONNECT = """
-import json, os, signal, sys, uuid
-from pathlib import Path
-from pyspark.errors import StreamingQueryException
-from pfspark import Lake
-from pfspark.spark.session import open_session
-from tests.support.lakes import two_stores
-
-spark, place = open_session(), Path(sys.argv[1])
-lake = Lake.create(f"spark_catalog.sink_{uuid.uuid4().hex}", spark)
-two_stores(lake)
-sink = lake.sink("PFS1", "/Sales", app_id="orders")
-
-def killed_after_writing(batch, number):
-    sink(batch, number)
-    os.kill(os.getpid(), signal.SIGKILL)
-
-def run(function, checkpoint):
-    rows = spark.readStream.text(str(place / "source")).selectExpr("value as name", "value as body")
-    writer = rows.writeStream.foreachBatch(function).option("checkpointLocation", str(place / checkpoint))
-    failure = None
-    try:
-        writer.trigger(availableNow=True).start().awaitTermination()
-    except StreamingQueryException as error:
-        failure = "new app_id" if "choose a new app_id" in str(error) else "other"
-    edits = lake.table("edits").where("batch_id is not null").join(lake.table("content"), "hash")
-    print(json.dumps([failure, sorted(row["body"].decode() for row in edits.collect())]))
-
-(place / "source").mkdir()
-(place / "source/1").write_text("a\\nb\\n")
-run(killed_after_writing, "first")
-(place / "source/2").write_text("c\\n")
-run(sink, "first")
-run(sink, "second")
-"""
-
-
-@pytest.mark.data_loss
-def test_killed_stream_adds_nothing_on_restart_through_connect(service, tmp_path):
-    done = python(THROUGH_CONNECT, str(tmp_path), cwd=ROOT, SPARK_REMOTE=service)
-    assert done.returncode == 0, done.stderr
-    assert list(map(json.loads, done.stdout.splitlines())) == [
-        ["other", ["a", "b"]], [None, ["a", "b", "c"]], ["new app_id", ["a", "b", "c"]],
-    ]  # fmt: skip

@@ -153,9 +153,12 @@ def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path
 
 
 def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spark, tmp_path, no_result_cache):
-    """The first backup goes into a catalog, and the second from there into a directory, as in a restore."""
+    """The first backup goes into a catalog, and the second from there into a directory, as in a restore.
+
+    Verifying a catalog lake is slow, and the verification of the completed backup covers the rows of the first one too.
+    """
     schema = "spark_catalog.pfspark_backup"
-    source.backup(schema)
+    source.backup(schema, verify=False)
     source.round(NOW)
     source.maintain(NOW)
     source.post("PFS1", "/Sales", b"pending", name="pending", at=LATER)
