@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
-from collections import Counter
-from collections.abc import Iterator, Mapping
-from functools import cache, partial
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from pfspark.spark import prepared, small
-from pfspark.spark.session import open_session
+from pfspark.spark import prepared, session, small
 from pfspark.storage import delta_rs
 from tests.support.connect import server, service
 from tests.support.lake_fixtures import (
@@ -36,6 +34,8 @@ from tests.support.lake_fixtures import (
     two_hosts,
     two_hosts_template,
 )
+from tests.support.processes import HUGE_PAGES
+from tests.support.scheduling import FromBothEnds, position
 from tests.support.selection import COLLECTED, is_selected
 from tests.support.shared_run import scenario_records, scenario_rows, scenario_run, scoped_records, scoped_run
 from tests.support.step_results import no_result_cache, remember_results
@@ -44,7 +44,6 @@ from tests.support.timeline import Timeline
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
     from xdist.remote import Producer
-    from xdist.scheduler import LoadScopeScheduling
 
 __all__ = [
     "busy_lake_path",
@@ -74,17 +73,6 @@ __all__ = [
     "two_hosts_template",
 ]  # fmt: skip
 """The shared fixtures, which are defined in `tests/support`."""
-
-LONG = (
-    "test_connect_features", "test_restore", "test_lost_lakes", "test_crash_recovery", "test_catalog", "test_submit",
-    "test_random_organizations", "test_mixed_writers", "test_two_commands", "test_processes", "test_faults", "test_maintenance",
-    "test_class_archive", "test_round_writer", "test_whatif", "test_lost_executors", "test_locations", "test_loading",
-    "test_new_store", "test_repair", "test_mailbox_through_an_outage", "test_unnoticed_rollback", "test_rounds_run_on_spark",
-    "test_demo", "test_sites", "test_random_failures", "test_sink",
-)  # fmt: skip
-"""Files with few but slow tests. They start early, in this order, so the first two go to different xdist workers."""
-INDEPENDENT = ("test_notebooks", "test_formats")
-"""Files whose slow tests share no module fixture. They run last and are distributed test by test, to balance the workers."""
 
 # The duration of an example depends on the machine's load, so there is no deadline.
 settings.register_profile("reproducible", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -139,43 +127,27 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect the test sets that were not requested, and order the remaining tests for xdist."""
     config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
-    selected = [item for item in items if is_selected(item)]
-    items[:] = sorted(selected, key=partial(_order, tests=Counter(item.path for item in selected)))
-
-
-def _order(item: pytest.Item, tests: Mapping[Path, int]) -> tuple[object, ...]:
-    """Return the sort key: files of the shared run, then `LONG`, then the others by test count, then `INDEPENDENT`."""
-    shared = hasattr(getattr(item, "module", None), "shared_run_scenarios")
-    name = item.path.stem
-    return not shared, LONG.index(name) if name in LONG else len(LONG), name in INDEPENDENT, -tests[item.path], item.path
+    items[:] = sorted(filter(is_selected, items), key=position)
+    gc.freeze()  # every full collection would otherwise visit all modules and tests
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadScopeScheduling:
-    """Send all tests of the shared run to one worker, and distribute the others file by file."""
-    from xdist.scheduler import LoadScopeScheduling
-
-    config.option.loadscopereorder = False  # `_order` has sorted them
-
-    @cache
-    def scope(file: str) -> str:
-        return scenario_run.__name__ if "def shared_run_scenarios(" in (config.rootpath / file).read_text() else file
-
-    class ByFile(LoadScopeScheduling):
-        def _split_scope(self, nodeid: str) -> str:
-            file = nodeid.partition("::")[0]
-            return nodeid if Path(file).stem in INDEPENDENT else scope(file)
-
-    return ByFile(config, log)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FromBothEnds:
+    return FromBothEnds(config, log)
 
 
 @pytest.fixture(scope="session")
 def spark() -> Iterator[SparkSession]:
     """A session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
+    memory = os.environ.get("PFSPARK_MEMORY") or "5g"
+    # The plans fill the old generation, and a heap or metaspace that starts small is collected in full whenever it grows.
+    options = f"{session.JIT_OPTIONS} {HUGE_PAGES} -Xms{memory} -XX:NewRatio=3 -XX:MetaspaceSize=1g"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(session, "JIT_OPTIONS", options)
+        started = session.open_session(lasting=True, memory=memory)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
-        session = open_session(lasting=True, memory=os.environ.get("PFSPARK_MEMORY") or "5g")
-        small.enable_plan_cache(session)  # so that no test counts the jobs of the self-check
-        remember_results(patch, session)
-        yield session
-        session.stop()
+        small.enable_plan_cache(started)  # so that no test counts the jobs of the self-check
+        remember_results(patch, started)
+        yield started
+        started.stop()

@@ -28,7 +28,9 @@ DELTA = {
 }
 """The settings that pfspark requires of an external session."""
 SMALL = DELTA | {"spark.sql.shuffle.partitions": "2", "spark.ui.enabled": "false"}
-QUICK_JVM = "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=512m -XX:+UseParallelGC"
+HUGE_PAGES = "-XX:+UseTransparentHugePages" if sys.platform == "linux" else ""
+"""The JVM option that avoids most page faults, which are slow in a virtual machine."""
+QUICK_JVM = f"-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=512m -XX:+UseParallelGC {HUGE_PAGES}"
 SHORT_LIVED = SMALL | {
     "spark.driver.extraJavaOptions": QUICK_JVM,
     "spark.executor.extraJavaOptions": QUICK_JVM,
