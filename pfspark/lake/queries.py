@@ -219,7 +219,8 @@ class DataFrameQueries:
     ) -> DataFrame:
         """List the items at each store. Delete-pending replicas are excluded (R146).
 
-        The result is lazy and keeps reading the same round. Its key is `org`, `store`, `folder` (the ID) and `item`.
+        The result keeps reading the same round, and is lazy unless the lake is very small. Its key is `org`, `store`, `folder`
+        (the ID) and `item`.
 
         To keep a table current, choose the round first, and pass it as `since` the next time:
 
