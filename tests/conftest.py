@@ -15,6 +15,8 @@ from hypothesis import HealthCheck, settings
 from pfspark.spark import prepared, session, small
 from pfspark.storage import delta_rs
 from tests.support.connect import server, service
+from tests.support.decoded_files import remember_decoded_files
+from tests.support.job_history import stop_recording_queries
 from tests.support.lake_fixtures import (
     busy_lake_path,
     copy_busy_lake,
@@ -128,7 +130,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Deselect the test sets that were not requested, and order the remaining tests for xdist."""
     config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
     items[:] = sorted(filter(is_selected, items), key=position)
-    gc.freeze()  # every full collection would otherwise visit all modules and tests
+    # The garbage collector would otherwise run after every 700 allocations, and keep visiting all modules and tests.
+    gc.set_threshold(20_000)
+    gc.freeze()
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -149,5 +153,7 @@ def spark() -> Iterator[SparkSession]:
         patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
         small.enable_plan_cache(started)  # so that no test counts the jobs of the self-check
         remember_results(patch, started)
+        remember_decoded_files(patch)
+        stop_recording_queries(started)
         yield started
         started.stop()

@@ -15,22 +15,32 @@ class Query(NamedTuple):
     stages: int
 
 
+def stop_recording_queries(spark):
+    """Keep no record outside `executed_queries`, because recording takes a few percent of the time of small jobs."""
+    spark.sparkContext._jsc.sc().removeSparkListener(spark._jsparkSession.sharedState().statusStore().listener().get())
+
+
 @contextmanager
 def executed_queries(spark):
     """Yield a list that holds the queries of the block once the block has ended."""
-    store = spark._jsparkSession.sharedState().statusStore()
+    context, store = spark.sparkContext._jsc.sc(), spark._jsparkSession.sharedState().statusStore()
 
     def newest_first():
-        spark.sparkContext._jsc.sc().listenerBus().waitUntilEmpty()
+        context.listenerBus().waitUntilEmpty()
         records = store.executionsList().reverseIterator()
         while records.hasNext():
             yield records.next()
 
     last = next((record.executionId() for record in newest_first()), -1)
     queries = []
-    with pytest.MonkeyPatch.context() as patch:
-        compute_every_step(patch)
-        yield queries
+    context.addSparkListener(store.listener().get())
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            compute_every_step(patch)
+            yield queries
+        context.listenerBus().waitUntilEmpty()
+    finally:
+        stop_recording_queries(spark)
     for record in newest_first():
         if record.executionId() <= last:
             break
