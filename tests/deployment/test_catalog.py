@@ -29,7 +29,7 @@ from pfspark.storage.ledger import HISTORY_TABLES, LedgerRow
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from tests.support import mail_generator
-from tests.support.lakes import LakeCopier, assert_same_state, vacuum_history
+from tests.support.lakes import LakeCopier, assert_same_state, vacuum_history, vacuum_local_history
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -43,16 +43,12 @@ MINUTES = count(10, 5)
 COMMANDS = f"""
 post --store PFS1 --folder /Sales --name after --text hello --now {MONDAY}0:01:00Z
 round --now {MONDAY}0:05:00Z
-gaps --json
 why --all --json
-state --json
 state --json --as-of 3
 items --store PFS2 --folder /Sales
-diff 3 --json
-show
 export OUT --store PFS2 --folder /Sales
 """
-"""Commands that continue `one_round_lake_path`."""
+"""Commands that continue `one_round_lake_path`. Each loads the lake again, which is slow in a catalog."""
 ALL_COMMANDS = f"""
 init --profile modern --start {MONDAY}0:00:00Z
 store add PFS1 --site Redmond
@@ -198,8 +194,11 @@ def test_compacted_files_are_read_after_external_vacuum(
     """Long after the last round, external maintenance may have replaced the files of the pinned versions."""
     with Lake.open(catalog_lake, spark) as lake:
         counts = {name: lake.table(name).count() for name in HISTORY_TABLES}
-    for name in HISTORY_TABLES:
-        vacuum_history(spark, lake, name)
+    vacuum_history(spark, lake, "state")
+    location = spark.sql(f"DESCRIBE DETAIL {catalog_lake}.state").first()["location"].removeprefix("file:")
+    with Lake.open(Path(location).parent, spark) as files:
+        for name in {*HISTORY_TABLES} - {"state"}:
+            vacuum_local_history(files, name)
     with Lake.open(catalog_lake, spark) as lake, pytest.raises(DamageError, match=r"its file .*\.parquet is missing"):
         [*lake.lines("state")]
     monkeypatch.setattr(delta_tables, "MIN_FILE_RETENTION", timedelta(0))

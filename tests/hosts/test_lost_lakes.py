@@ -21,7 +21,7 @@ from pfspark.errors import RefusedError
 from pfspark.lake import Lake
 from pfspark.model.constants import HIERARCHY, MessageType, RoundKind
 from tests.support.host_mail import import_mail, write_mailbox
-from tests.support.hosts import FEW_ROUNDS, THREE, TWO, Sites, ambiguous_numbers, declaration, named
+from tests.support.hosts import FEW_ROUNDS, THREE, TWO, ambiguous_numbers, named
 from tests.support.lakes import SimulatedCrash, assert_same_state, crash_at, failed_checks, stored_state
 from tests.support.step_results import computing_every_step
 
@@ -352,18 +352,9 @@ def test_audit_passes_after_several_incarnations(superseded):
 # Short stories that need lakes of their own.
 
 
-@pytest.fixture(scope="module")
-def template(spark, tmp_path_factory):
-    with Sites.create(spark, declaration(tmp_path_factory.mktemp("hosts"), TWO, {"/Sales": ["PFS1", "PFS2"]})) as sites:
-        sites.post("PFS1", "/Sales", "old")
-        sites.settle()
-    return sites
-
-
 @pytest.fixture
-def sites(template, tmp_path):
-    with template.copy(tmp_path) as copy:
-        yield copy
+def sites(two_hosts):
+    return two_hosts
 
 
 def test_new_lake_under_a_known_name_is_refused(sites, caplog):

@@ -23,9 +23,10 @@ from tests.support.lakes import (
     history_rows,
     run_at,
     small_disk,
-    vacuum_history,
+    vacuum_local_history,
 )
 from tests.support.power import LOSSES, Disk
+from tests.support.selection import only
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
@@ -68,7 +69,8 @@ def test_backup_during_a_round_has_the_previous_round_and_the_pending_edits(sour
     assert "(0 new files, 0 bytes, not verified)" in run("backup", str(target), "--lake", source.where, "--no-verify")
 
 
-def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(source, spark, tmp_path, no_result_cache):
+@pytest.mark.parametrize("syncs_apart", only(15, among=[15, 5]))
+def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(syncs_apart, source, spark, tmp_path, no_result_cache):
     source.backup(target := tmp_path / "backup", verify=False)
     previous = rows_at(spark, target)
     source.round(NOW)
@@ -77,7 +79,7 @@ def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(source
     with disk.watching(lambda path: images.append(disk.image())):
         source.backup(target, verify=False)
     seen = []
-    for nth, image in enumerate([*images[::5], disk.image()]):
+    for nth, image in enumerate([*images[::syncs_apart], images[-1], disk.image()]):
         path = image(tmp_path / str(nth), LOSSES["emptied"])
         seen.append([previous, new].index(rows_at(spark, path)))
         source.backup(path, verify=False)
@@ -146,33 +148,38 @@ def test_damage_is_neither_copied_nor_overlooked(source, spark, tmp_path):
 
 def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path):
     source.backup(target := tmp_path / "backup", verify=False)
-    vacuum_history(spark, source, "changes")
+    vacuum_local_history(source, "changes")
     source.backup(target, verify=False)
     assert len([*target.glob("changes/*.parquet")]) == 1
     assert rows_at(spark, target) == rows_at(spark, source.where)
 
 
 def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spark, tmp_path, no_result_cache):
-    """The first backup goes into a catalog, and the second from there into a directory, as in a restore.
+    """The backup goes into a catalog. test_connect_features.py has the opposite direction.
 
-    Verifying a catalog lake is slow, and the verification of the completed backup covers the rows of the first one too.
+    Reading a catalog lake is slow, so the backup is examined in copies of its files, and verified only when it is complete.
     """
     schema = "spark_catalog.pfspark_backup"
+
+    def copy_of_backup(name):
+        return Lake.open(shutil.copytree(tmp_path / "catalog", tmp_path / name), spark)
+
+    spark.sql(f"CREATE SCHEMA {schema} LOCATION '{tmp_path}/catalog'")
     source.backup(schema, verify=False)
+    previous = history_rows(copy_of_backup("first"))
+    assert previous == history_rows(source)
     source.round(NOW)
     source.maintain(NOW)
     source.post("PFS1", "/Sales", b"pending", name="pending", at=LATER)
-    previous = history_rows(Lake.open(schema, spark))
     with pytest.raises(SimulatedCrash):
         crashing = Tables(spark, schema, crash_at(("before rounds", 1)))
         back_up(source._context.tables, crashing, source._context.runner.materializer, verify=False)
-    assert history_rows(Lake.open(schema, spark)) == previous
+    assert history_rows(copy_of_backup("interrupted")) == previous
     assert source.backup(schema)["files"] is None
     versions = Tables(spark, schema).versions(["changes", "content", "edits"])
     source.backup(schema, verify=False)
     assert Tables(spark, schema).versions(versions) == versions
-    Lake.open(schema, spark).backup(tmp_path / "restored")
-    with Lake.open(tmp_path / "restored", spark) as restored:
+    with copy_of_backup("restored") as restored:
         with pytest.raises(LakeError, match="has no history before round"):
             restored.state(3)
         assert failed_checks(restored) == set()

@@ -34,6 +34,7 @@ from tests.support.lakes import (
     history_rows,
     stored_state,
     vacuum_history,
+    vacuum_local_history,
 )
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
@@ -75,8 +76,9 @@ def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Pat
         state = [*lake.lines("state")]
     with Lake.open(idle_lake_path, spark) as lake:
         files = {*idle_lake_path.glob("state/*.parquet")}
-        for name in HISTORY_TABLES:
-            vacuum_history(spark, lake, name)
+        vacuum_history(spark, lake, "state")
+        for name in {*HISTORY_TABLES} - {"state"}:
+            vacuum_local_history(lake, name)
         assert files.isdisjoint(idle_lake_path.glob("state/*.parquet"))
     with Lake.open(idle_lake_path, spark) as lake:
         assert {name: lake.table(name).count() for name in HISTORY_TABLES} == counts

@@ -15,7 +15,7 @@ from pfspark.errors import LakeError, UsageError
 from pfspark.lake import Lake
 from pfspark.spark.conversion import rows_of
 from pfspark.storage.failures import SPARK_ERRORS
-from tests.support.lakes import DAY, vacuum_history
+from tests.support.lakes import DAY, vacuum_local_history
 
 pytestmark = pytest.mark.integration
 
@@ -170,6 +170,6 @@ def test_folder_that_is_unknown_at_both_rounds_is_an_error(history: History) -> 
 def test_since_beyond_the_retained_history_says_how_to_start_over(lake: Lake, spark: SparkSession, table: str) -> None:
     lake.folder_create("PFS1", "/Other", ["PFS1"], at=f"{DAY}01:06:00Z")
     lake.round(f"{DAY}01:06:00Z")
-    vacuum_history(spark, lake, table)
+    vacuum_local_history(lake, table)
     with Lake.open(lake._context.where, spark) as reopened, pytest.raises(LakeError, match=r"round 4.*since=0"):
         reopened.items("PFS1", "/Sales", since=4).collect()
