@@ -56,7 +56,7 @@ class ExecutorLoss:
         return len(self.spilled)
 
 
-@pytest.mark.parametrize("points", only("two points", among=("two points", "all points")))
+@pytest.mark.parametrize("points", only("one point", among=("one point", "all points")))
 def test_round_with_lost_executor_is_not_committed(
     copy_one_round_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, points: str
 ) -> None:
@@ -68,13 +68,11 @@ def test_round_with_lost_executor_is_not_committed(
     with Lake.open(undisturbed, spark) as reference:
         spills = executors.during(lambda: reference.round(AT))
     assert spills > 3, "results should have been spilled"
-    first, *others = range(1, spills // 2 + 1)
-    if points == "two points":
-        others = [others[len(others) // 2]] if others else []
+    moments = range(1, spills // 2 + 1) if points == "all points" else [spills // 4 + 1]
     lake = Lake.open(path, spark)
     last, _, _ = ledger_rows(lake)[-1]
     before = history_rows(lake)
-    for nth, moment in enumerate((first, *others), 1):
+    for nth, moment in enumerate(moments, 1):
         print(f"lost when {moment} of {spills} frames lay there")
         lake._context.runner.due()  # scheduling precedes the round, and materializes its result too
         with pytest.raises(LakeError, match=r"The round failed: .+ It was not committed"):

@@ -292,8 +292,8 @@ def test_missing_linked_and_special_paths_are_rejected(tmp_path):
 
 
 @pytest.fixture(scope="module")
-def samples() -> list[mail_generator.SampleMail]:
-    return list(mail_generator.sample_mails(3000))
+def samples(pytestconfig) -> list[mail_generator.SampleMail]:
+    return list(mail_generator.sample_mails(3000 if pytestconfig.getoption("--exhaustive") else 600))
 
 
 @pytest.fixture(scope="module")
@@ -361,9 +361,9 @@ def test_each_mbox_message_is_a_row_with_its_bytes(mbox_rows, mbox_path, samples
 
 @pytest.mark.data_loss
 @pytest.mark.integration
-def test_mbox_round_trips(mbox_rows, mbox_path, tmp_path):
+def test_mbox_round_trips(mbox_rows, mbox_path, samples, tmp_path):
     written = write_mbox((("any", row.envelope, row.raw) for row in mbox_rows), tmp_path / "out.mbox")
-    assert written == 3000
+    assert written == len(samples)
     assert (tmp_path / "out.mbox").read_bytes() == mbox_path.read_bytes()
 
 

@@ -49,6 +49,8 @@ INNER_POINTS = [
 ]
 DISTINCT_POINTS = [point for point in INNER_POINTS if point[0].removeprefix("before ") not in ROUND_TABLES]
 """Tables commit concurrently, so stopping before one is stopping after some others."""
+SOME_POINTS = [*DISTINCT_POINTS[:-1:3], DISTINCT_POINTS[-1]]
+"""After the claim, after every third table, and with all tables written. Each costs a whole round."""
 
 
 @pytest.fixture(scope="module")
@@ -89,7 +91,7 @@ def assert_finishes_like(reference: Lake, lake: Lake) -> None:
 
 
 @pytest.mark.data_loss
-@pytest.mark.parametrize("inner", only(DISTINCT_POINTS, among=[DISTINCT_POINTS, INNER_POINTS]), ids=["after", "before and after"])
+@pytest.mark.parametrize("inner", only(SOME_POINTS, among=[SOME_POINTS, INNER_POINTS]), ids=["some points", "all points"])
 def test_writer_recovers_from_interruption_at_any_commit(
     inner: list[CommitPoint], busy: Path, reference: Lake, spark: SparkSession, tmp_path: Path
 ) -> None:

@@ -21,8 +21,12 @@ pytestmark = pytest.mark.integration
 @pytest.mark.data_loss
 @pytest.mark.parametrize(
     "caps",
-    [(limits.MAX_ROWS, limits.MAX_ROWS), (0, 12), pytest.param((12, 0), marks=pytest.mark.exhaustive)],
-    ids=["cached", "uncached, then partly cached", "partly cached, then uncached"],
+    [
+        (limits.MAX_ROWS, limits.MAX_ROWS),
+        (0, limits.MAX_ROWS),
+        *(pytest.param(each, marks=pytest.mark.exhaustive) for each in ((0, 12), (12, 0))),
+    ],
+    ids=["cached", "uncached, then cached", "uncached, then partly cached", "partly cached, then uncached"],
 )
 def test_reloading_before_each_round_gives_the_same_tables(
     caps: tuple[int, int], copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession, monkeypatch: pytest.MonkeyPatch

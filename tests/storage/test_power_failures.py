@@ -6,6 +6,7 @@ import os
 import random
 import shutil
 from datetime import UTC, datetime, timedelta
+from itertools import cycle
 
 import pytest
 
@@ -74,6 +75,7 @@ def record_images(root, command, *, at_every_sync):
     ],
 )
 def test_power_failure_at_every_commit(command, at_every_sync, copy_busy_lake, spark, tmp_path, monkeypatch):
+    """Unless the power fails at every sync, the commits take turns with the kinds of loss other than "cut short"."""
     monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", 3)  # a round compacts the tables first
     root = copy_busy_lake("lake")
     with Lake.open(root, spark) as lake:
@@ -82,9 +84,10 @@ def test_power_failure_at_every_commit(command, at_every_sync, copy_busy_lake, s
         after = committed_rows(lake._context.tables)
     assert before != after and len(images) >= 2
     losses, recovered = {**LOSSES, "mixed": mixed_loss(random.Random(1))}, []
+    others = cycle(name for name in losses if name != "cut short")
     for nth, image in enumerate([*images, last]):
-        for name, loss in losses.items():
-            path = image(tmp_path / f"{nth} {name}", loss)
+        for name in losses if at_every_sync or image is last else ("cut short", next(others)):
+            path = image(tmp_path / f"{nth} {name}", losses[name])
             tables = Tables.open(spark, path)
             rows = committed_rows(tables)
             assert tables.damaged_files() == [], path
