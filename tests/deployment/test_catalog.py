@@ -43,12 +43,16 @@ MINUTES = count(10, 5)
 COMMANDS = f"""
 post --store PFS1 --folder /Sales --name after --text hello --now {MONDAY}0:01:00Z
 round --now {MONDAY}0:05:00Z
+gaps --json
 why --all --json
+state --json
 state --json --as-of 3
 items --store PFS2 --folder /Sales
+diff 3 --json
+show
 export OUT --store PFS2 --folder /Sales
 """
-"""Commands that continue `one_round_lake_path`. Each loads the lake again, which is slow in a catalog."""
+"""Commands that continue `one_round_lake_path`."""
 ALL_COMMANDS = f"""
 init --profile modern --start {MONDAY}0:00:00Z
 store add PFS1 --site Redmond
