@@ -28,7 +28,7 @@ PAGE_ROWS = 20_000
 """Average rows per page of a streamed result."""
 
 EAGER_ROWS = 2_000
-"""Maximum rows of each input of a query that is computed at once. Its result then fits into the cache."""
+"""Maximum rows of each input of a query that is computed at once, rather than returned as a lazy plan."""
 
 
 _PINNED_SCRATCH: set[object] = set()

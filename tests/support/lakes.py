@@ -71,7 +71,7 @@ def vacuum_history(spark: SparkSession, lake: Lake, table: str) -> None:
 
 
 def vacuum_local_history(lake: Lake, table: str) -> None:
-    """Do the same as `vacuum_history` with delta-rs, which takes a hundredth of the time."""
+    """Do the same as `vacuum_history` with delta-rs, which needs no Spark job."""
     from deltalake import DeltaTable
 
     opened = DeltaTable(Path(lake.where, table))
