@@ -272,5 +272,5 @@ def test_configuration_changes_take_effect_in_a_quiet_organization(
             assert stores_that_see_trade(lake) == {"PFS1", "PFS2", "PFS3"}, lake
             assert_state_is_consistent(lake)
             assert [row["name"] for row in lake.items("PFS1").collect()] == ["first"], lake
-            lake.run("2026-01-09T12:00:00Z")
+            lake.round("2026-01-09T12:00:00Z")
             assert lake.items().count() == 0, lake
