@@ -217,6 +217,7 @@ def test_distribution_list_members(convert, as_stream):
     )
     card = convert(item("IPM.DistList", {address(0x8053): "Team", **properties}), "no address for 1 of the members").card
     assert (card.version.value, card.kind.value, card.fn.value) == ("4.0", "group", "Team")
+    assert (values(card, "class"), values(card, "x-class")) == ([], ["PUBLIC"])
     assert [(member.cn_param, member.value) for member in card.member_list] == [
         ("Berg, Ida: Оптом", "mailto:ida@example.org"),
         ("Jörg", "mailto:j@example.org"),
@@ -528,9 +529,16 @@ def weekly_task(properties=None, **options):
 def test_task_fields_are_read_back(convert):
     properties = {task(0x8101): 1, task(0x8102): 0.25, common(0x8503): True, common(0x8502): utc(2009, 3, 16, 7)}
     todo = convert(weekly_task(properties)).calendar.vtodo
-    assert (todo.status.value, todo.percent_complete.value, todo.due.value) == ("IN-PROCESS", "25", date(2009, 3, 16))
+    assert (todo.status.value, todo.percent_complete.value, todo.dtstart.value) == ("IN-PROCESS", "25", date(2009, 3, 16))
+    assert values(todo, "due") == []  # it would have to be later than the start, which a rule requires
     assert [moment.day for moment in todo.getrruleset()] == [16, 23, 30]
     assert todo.valarm.trigger.value == utc(2009, 3, 16, 7)
+
+
+@pytest.mark.parametrize(("start", "written"), [(15, ["dtstart", "due"]), (16, ["due"])])
+def test_task_is_due_after_its_start(convert, start, written):
+    todo = convert(item("IPM.Task", {task(0x8104): utc(2009, 3, start), task(0x8105): utc(2009, 3, 16)})).calendar.vtodo
+    assert [name for name in ("dtstart", "due") if values(todo, name)] == written
 
 
 def test_completed_and_regenerating_tasks_do_not_recur(convert):
@@ -545,7 +553,7 @@ def test_task_request_has_the_attached_task(convert, kind, method, attendee):
     result = convert(item(f"IPM.TaskRequest{kind}", IDA, [person("Tom", "tom@example.org")], [weekly_task()]))
     (part,) = (part for part in result.parts("text/calendar") if part.get_param("method") == method)
     todo = vobject.readOne(part.get_content()).vtodo
-    assert (todo.due.value, todo.attendee.value) == (date(2009, 3, 16), f"mailto:{attendee}@example.org")
+    assert (todo.dtstart.value, todo.attendee.value) == (date(2009, 3, 16), f"mailto:{attendee}@example.org")
     convert(item(f"IPM.TaskRequest{kind}", IDA), "the task is not attached")
 
 

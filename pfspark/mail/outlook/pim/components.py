@@ -56,10 +56,10 @@ def add_body(component: Component, name: str, properties: Properties) -> None:
         add_text(component, name, text)
 
 
-def add_labels(component: Component, properties: Properties) -> None:
+def add_labels(component: Component, properties: Properties, class_name: str = "CLASS") -> None:
     """Add the sensitivity, the categories and the other fields that every Outlook form has."""
     sensitivity = properties.integer(Tag.SENSITIVITY) or (2 if properties.boolean(_PRIVATE) else 0)
-    add_text(component, "CLASS", _CLASSES.get(sensitivity, "PRIVATE"))
+    add_text(component, class_name, _CLASSES.get(sensitivity, "PRIVATE"))
     for key, name in _LISTS.items():
         add_text(component, name, *filter(None, properties.texts(key)), separator=",")
     for key, name in _TEXTS.items():

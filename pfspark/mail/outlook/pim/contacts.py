@@ -58,7 +58,7 @@ def new_card(properties: Properties, version: str, name: str) -> Component:
     add_text(card, "UID", derived_uid(properties, Tag.DISPLAY_NAME, *_NAME, _COMPANY, _EMAILS[0][0]))
     add_text(card, "FN", name.strip() or "Unnamed")
     add_body(card, "NOTE", properties)
-    add_labels(card, properties)
+    add_labels(card, properties, "X-CLASS" if version == "4.0" else "CLASS")  # RFC 6350 removed CLASS
     if changed := properties.time(LAST_MODIFIED):
         add_encoded(card, "REV", f"{changed.year:04}{changed:%m%dT%H%M%S}Z")
     return card

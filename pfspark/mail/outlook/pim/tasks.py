@@ -80,6 +80,8 @@ def _add_todo(calendar: Calendar, properties: Properties) -> Component:
         with optional(properties, "recurrence"):
             todo.add("RRULE", _rule(properties, start or due))
             start = start or due  # a rule requires DTSTART
+    if start == due:  # DUE must be later than DTSTART (RFC 5545, 3.8.2.3)
+        start, due = (start, None) if "RRULE" in todo else (None, due)
     for name, day in ("DTSTART", start), ("DUE", due):
         if day:
             calendar.add_local(todo, name, day)
