@@ -106,8 +106,8 @@ def _copy_rows(source: Tables, target: Tables, writer: LedgerWriter) -> _Copy:
         [(number, digest)] = ledger_digests(previous, [previous.row.round - 1]).items()
         if not _has_round(snapshot, number, digest) or backup_rows.has_other_edits(snapshot, target):
             raise _diverged(source, target)
-    backup_rows.copy(snapshot, target, writer, previous.row if previous else None)
-    return _Copy(snapshot.row.round, None, partial(backup_rows.prune, snapshot, target))
+    replaced = backup_rows.copy(snapshot, target, writer, previous.row if previous else None)
+    return _Copy(snapshot.row.round, None, partial(backup_rows.prune, snapshot, target, replaced))
 
 
 def _has_round(snapshot: Snapshot, number: int, digest: str) -> bool:

@@ -37,7 +37,7 @@ from pfspark.spark.relation import Relation
 from pfspark.storage import cleanup, scratch, table_creation
 from pfspark.storage.digests import table_digests
 from pfspark.storage.failures import is_write_conflict
-from pfspark.storage.ledger import LEDGER, ROUND_TABLES
+from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import MAX_ROWS_PER_FILE, TableIO
 
@@ -65,6 +65,9 @@ def maintain(head: Head, now: datetime | None, progress: Progress) -> tuple[dict
     bodies = _delete_bodies(head, now or started, started - BODY_GRACE)
     optional = table_creation.optional_tables(tables)
     mapped = _compact_mapping(snapshot, evaluator, progress) if IMAP_MAPPING in optional else 0
+    if snapshot.first_round > 1:  # a former backup, which no longer needs the versions that its `copied` row pins
+        for name in USER_TABLES:
+            table_creation.reset_retention(tables, name)
     _compact_files(tables, [*TABLES, *optional], digests, progress)
     cleanup.clean_logs(snapshot, optional)
     cleanup.remove_old_snapshots(tables)

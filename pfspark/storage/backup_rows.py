@@ -6,6 +6,8 @@ only gain rows and the other tables are read at their old versions, so an interr
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -21,6 +23,8 @@ from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.sha256_digests import absent_rows
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
+
+logger = logging.getLogger(__name__)
 
 SOURCE_PROPERTY = "pfspark.backupOf"
 """The property of a backup's ledger that has the digest of the source's first round."""
@@ -45,8 +49,12 @@ def has_other_edits(source: Snapshot, target: Tables) -> bool:
     return _any(absent_rows("edits", target.read_raw("edits"), source.read("edits")))
 
 
-def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: LedgerRow | None) -> None:
-    """Copy the rows that are newer than the `previous` backup, and commit them with a `copied` row."""
+def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: LedgerRow | None) -> list[str]:
+    """Copy the rows that are newer than the `previous` backup, and commit them with a `copied` row.
+
+    Returns:
+        The tables in which rows of the previous backup were replaced.
+    """
     began, row, after = datetime.now(UTC), source.row, previous.round - 1 if previous else 0
     if previous:
         writer.undo_interrupted_backup(previous)
@@ -57,7 +65,8 @@ def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: Ledge
     names = sorted({*USER_TABLES} - {"content"}, key=lambda name: name == "edits")
     versions = {name: _copy_user_table(source, target, name, previous) for name in names}
     new_rounds = source.read(LEDGER).where(F.col("round") > after)
-    for name, is_rewritten in _written_tables(source, new_rounds, is_first=previous is None).items():
+    written = _written_tables(source, new_rounds, is_first=previous is None)
+    for name, is_rewritten in written.items():
         if is_rewritten:
             target.save(name, source.read(name), "overwrite", {})
         else:
@@ -69,15 +78,20 @@ def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: Ledge
     ).sealed(row.digest)  # fmt: skip
     rows = new_rounds.unionByName(target.to_dataframe(LEDGER, rows_of(LEDGER, [copied.to_dict()]), None))
     target.save(LEDGER, rows, "overwrite", {"replaceWhere": f"round > {after}"})
-    for name in OPTIONAL_TABLES:  # last, so that an interruption leaves no row that refers to an edit which the backup lacks
-        _copy_optional_table(source, target, name)
+    # These come last, so that an interruption leaves no row that refers to an edit which the backup lacks.
+    written |= {name: _copy_optional_table(source, target, name) for name in OPTIONAL_TABLES}
+    return [name for name, is_rewritten in written.items() if is_rewritten and previous]
 
 
-def prune(source: Snapshot, target: Tables) -> None:
-    """Delete the bodies that the source no longer has."""
+def prune(source: Snapshot, target: Tables, replaced: Sequence[str] = ()) -> None:
+    """Delete the bodies that the source no longer has, and vacuum `content` and the `replaced` tables."""
     deleted = target.read_raw("content").select(*BODY_KEY).join(_bodies(source.read("content")), _same_body(), "left_anti")
     if _any(deleted):
         target.delete_matching("content", deleted.distinct(), "true")
+    # Delta keeps the files of deleted and replaced rows until a VACUUM after their retention. A first write leaves none behind.
+    for name in [*["content"] * (target.version("content") > 1), *replaced, *[LEDGER] * bool(replaced)]:
+        if not target.optimize_and_vacuum(name, optimize=False):
+            logger.info("Table %s of the backup keeps its unused files until its catalog vacuums it.", name)
 
 
 def _copy_user_table(source: Snapshot, target: Tables, name: str, previous: LedgerRow | None) -> int:
@@ -98,20 +112,22 @@ def _copy_user_table(source: Snapshot, target: Tables, name: str, previous: Ledg
             latest = boundary = target.version(name)
     if boundary < latest or version < source.user_table_versions[name]:
         _append_absent(target, name, source.read(name))
+        table_creation.retain_versions(target, name)
     return boundary
 
 
-def _copy_optional_table(source: Snapshot, target: Tables, name: str) -> None:
-    """Give the target the rows of the source in one commit. They are all copied again if the source has removed any."""
+def _copy_optional_table(source: Snapshot, target: Tables, name: str) -> bool:
+    """Give the target the rows of the source in one commit. Return True if it replaced all, because the source removed some."""
     if name in source.user_table_versions:
         table_creation.add_tables(target, [name])
     elif not table_creation.has_optional(target, name):
-        return
+        return False
     rows = source.read(name)
-    if _any(absent_rows(name, target.read_raw(name), rows)):
+    if is_replaced := _any(absent_rows(name, target.read_raw(name), rows)):
         target.save(name, rows, "overwrite", {})
     else:
         _append_absent(target, name, rows)
+    return is_replaced
 
 
 def _append_absent(target: Tables, name: str, rows: DataFrame) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from pyspark.errors import PySparkException
 
 from pfspark.errors import LakeError
-from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
+from pfspark.model.schemas import ADDED_COLUMNS, OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark.conversion import arrow_schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, delta_rs_cache, durability, quoting, sidecar_files, torn_commits
@@ -27,6 +27,7 @@ logger = logging.getLogger(__name__)
 
 RETENTION = ("delta.logRetentionDuration", "delta.deletedFileRetentionDuration")
 """The table properties that limit time travel."""
+UNLIMITED = dict.fromkeys(RETENTION, "interval 5200 weeks")
 
 
 def create(tables: TableIO, name: str, history: timedelta) -> None:
@@ -41,6 +42,18 @@ def create(tables: TableIO, name: str, history: timedelta) -> None:
 def create_like(tables: TableIO, name: str, model: TableIO, extra_properties: Mapping[str, str]) -> None:
     """Create an empty table with the history retention of the ledger of `model`."""
     _create(tables, name, {**_retention(model), **extra_properties})
+
+
+def retain_versions(tables: TableIO, name: str) -> None:
+    """Keep all versions of a table readable. Serverless compute refuses one that is older than the table's retention."""
+    if not UNLIMITED.items() <= tables.properties(name).items():
+        tables.set_properties(name, UNLIMITED)
+
+
+def reset_retention(tables: TableIO, name: str) -> None:
+    """Undo `retain_versions`, so that maintenance frees the files that it replaces."""
+    if UNLIMITED.items() <= tables.properties(name).items():
+        tables.set_properties(name, _retention(tables))
 
 
 def _retention(tables: TableIO) -> dict[str, str]:
@@ -167,7 +180,8 @@ def _already_exists(tables: TableIO, name: str) -> bool:
         if not (table_dir / "_delta_log").is_dir():
             raise name_taken(tables, name)
     columns = existing_columns(tables, name)
-    if columns and columns != STORED_TABLES[name].names:
+    added = {*ADDED_COLUMNS.get(name, ())} - {*columns}  # an older release may have created the table
+    if columns and columns != tuple(each for each in STORED_TABLES[name].names if each not in added):
         raise name_taken(tables, name)
     return bool(columns)
 
