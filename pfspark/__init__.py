@@ -12,16 +12,16 @@ Create a lake with two stores and a replicated folder:
     lake.store("PFS2", "Redmond")
     lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"])
 
-Post an item and run rounds until no work is pending:
+Post an item and send it at once:
 
     lake.post("PFS1", "/Sales", "Subject: hello\r\n\r\nHello.", name="hello")
-    lake.run(until_quiet=True)
+    lake.run(flush=True)
     lake                                       # status summary; a table in a notebook
 
 Query the current state or an earlier round as DataFrames:
 
     lake.state().show()                        # change numbers of each replica
-    lake.gaps(as_of=3).show()                  # missing changes after round 3
+    lake.gaps(as_of=1).show()                  # missing changes after round 1
     lake.why("hello", folder="/Sales", store="PFS2").show(truncate=False)
     lake.trace("hello", folder="/Sales").show(truncate=False)
 

@@ -306,7 +306,7 @@ ALIASES: dict[str, str] = {
     "lake:Lake.where": "lake.context:LakeContext.where",
     "lake:Lake.why_lines": "lake.diagnostics:why_records",
     "maintenance.damage_repair": "maintenance.repair.damaged_files",
-    "maintenance.mapping_repair": "maintenance.repair.imap_mapping",
+    "maintenance.mapping_repair": "maintenance.repair.optional_tables",
     "maintenance.remedy": "maintenance.repair.remedy",
     "maintenance.repair.remedy:Remedy.line": "maintenance.repair.remedy:Remedy.to_record",
     "materializer": "spark.checkpoint",

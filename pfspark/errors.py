@@ -68,6 +68,10 @@ class NewerFormatError(LakeError):
     """The lake has a storage format that only a newer pfspark can read."""
 
 
+class BeforeFirstRoundError(LakeError):
+    """The requested time precedes all rounds of the lake."""
+
+
 class NoLakeError(LakeError):
     """The location contains no lake, or its initialization did not finish."""
 

@@ -25,7 +25,7 @@ COMMAND_MODULES = {
     "hosts": ("host",),
     "organizations": ("apply", "show", "suspend", "resume", "org"),
     "folders": ("folder", "replica"),
-    "items": ("post", "modify", "delete", "resolve", "import"),
+    "items": ("post", "modify", "delete", "undelete", "resolve", "import"),
     "export": ("export",),
     "sync": ("sync",),
     "rounds": ("round", "run", "wait"),

@@ -20,6 +20,7 @@ from pfspark.cli import completion
 from pfspark.cli.output import progress, screen
 from pfspark.cli.output.file_formats import Format
 from pfspark.errors import NameWarning, UsageError
+from pfspark.model.round_tokens import parse_round
 from pfspark.model.units import check_not_ahead, parse_duration, parse_time
 
 if TYPE_CHECKING:
@@ -173,8 +174,9 @@ def optional_time(text: str | None) -> datetime | None:
 
 
 def round_or_time(text: str | None) -> int | datetime | None:
-    """Parse a round number, or a time that selects the last round at or before it."""
-    return int(text) if text is not None and re.fullmatch("[0-9]{1,18}", text) else optional_time(text)
+    """Parse a round number, a round token, or a time that selects the last round at or before it."""
+    number = None if text is None or re.fullmatch("[0-9]{19,}", text) else parse_round(text)
+    return optional_time(text) if number is None else number
 
 
 def parse_since(text: str | None) -> datetime | timedelta | None:

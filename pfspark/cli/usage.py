@@ -27,6 +27,7 @@ EXAMPLES = {
     "post": "--store PFS1 --folder /Sales --name hello --text Hi",
     "modify": "hello --store PFS1 --folder /Sales --text Bye",
     "delete": "hello --store PFS1 --folder /Sales",
+    "undelete": "--since 12 --store PFS1 --folder /Sales --dry-run",
     "resolve": "hello --store PFS1 --folder /Sales --keep PFS2:4",
     "import": "mail.mbox --store PFS1 --folder /Sales",
     "export": "copy.mbox --store PFS2 --folder /Sales",

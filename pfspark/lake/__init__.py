@@ -8,7 +8,7 @@ Replicate an item between two stores:
     lake.store("PFS1", "Redmond"), lake.store("PFS2", "Paris")
     lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"])
     lake.post("PFS1", "/Sales", b"Hello", name="first")
-    lake.run(until_quiet=True)
+    lake.run(flush=True)
     lake.state().show()
 """
 
@@ -40,10 +40,12 @@ from pfspark.lake.record_queries import RecordQueries, status_records
 from pfspark.lake.replicas import Replicas
 from pfspark.lake.restores import Restores
 from pfspark.lake.rounds import Rounds
+from pfspark.lake.search import Search
 from pfspark.lake.sql import Sql
 from pfspark.lake.submission import Submission
 from pfspark.lake.sync import Sync
 from pfspark.lake.type_checks import type_checked
+from pfspark.lake.undeletion import Undeletion
 from pfspark.lake.whatif import WhatIf
 from pfspark.replication.loading import scan
 from pfspark.spark.conversion import Session
@@ -65,7 +67,8 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 @type_checked
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
-    HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, Sync, WithFormerMembers,
+    HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, Sync, Search, Undeletion,
+    WithFormerMembers,
 ):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 

@@ -15,8 +15,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pfspark.errors import RefusedError, UsageError
-from pfspark.model.constants import MAX_TIME, REPLICA_PREFIX, Action
+from pfspark.model.constants import MAX_TIME, REPLICA_PREFIX, REVISION_ACTIONS
 from pfspark.model.output_schemas import JsonRecord
+from pfspark.model.round_tokens import parse_round
 from pfspark.model.units import MAX_AHEAD, TICK, check_not_ahead, did_you_mean, parse_time, unknown_name
 from pfspark.query import folder_refs, pending
 from pfspark.query.lookup import Lookup
@@ -131,16 +132,17 @@ class LakeContext:
         parent: str | None = None,
         *,
         is_update: bool = False,
+        base: str | None = None,
     ) -> datetime:
         """Return the default time of an edit: the system time, or just after the pending edits on which it depends.
 
-        An edit depends on the pending edits that create its folder, parent or item, or add the store to the folder's replica
+        An edit depends on the pending edits that create its folder, parent, item or base, or add the store to the replica
         list. Set `is_update` if it modifies or deletes an existing item or folder. It is then also ordered after pending changes
         to that object, in case the system clock was set back. Changes that were explicitly dated ahead, or that are more than a
         day ahead, are ignored.
         """
         lookup, now = self.current(), datetime.now(UTC)
-        refs = [each for each in (folder, item, parent) if each]
+        refs = [each for each in (folder, item, parent, base) if each]
         creation_ids = [each[1:] for each in refs if each.startswith("@")]
         dependencies = list(lookup.records("edits", "at", org=org, store=store, edit_id=creation_ids))
         folder_edits = lookup.where(pending.hierarchy_edits(lookup, org), store=store, folder=refs)
@@ -150,9 +152,7 @@ class LakeContext:
         if is_update and folder:
             same_object = folder_edits
             if item is not None:
-                same_object = lookup.where(
-                    pending.edits(lookup, org, store=store, action=(Action.MODIFY, Action.DELETE)), item=item
-                )
+                same_object = lookup.where(pending.edits(lookup, org, store=store, action=REVISION_ACTIONS), item=item)
             rows = lookup.table(same_object, "at", "place", folder=folder)
             is_default_time = pc.less_equal(rows["at"].cast(pa.int64()), pc.divide(rows["place"], 1000))
             dependencies += (row for row in rows.filter(is_default_time).to_pylist() if row["at"] <= now + MAX_AHEAD)
@@ -264,7 +264,6 @@ def time_of(value: When) -> datetime | None:
 
 
 def round_or_time(value: When) -> AsOf:
-    """Parse an `as_of` argument as a round number or a time."""
-    if isinstance(value, int) or (isinstance(value, str) and value.isascii() and value.isdigit()):
-        return int(value)
-    return time_of(value)
+    """Parse an `as_of` argument as a round number, a round token or a time."""
+    number = parse_round(value) if isinstance(value, str) else value
+    return number if isinstance(number, int) else time_of(value)

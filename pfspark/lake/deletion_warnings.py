@@ -57,7 +57,7 @@ def _may_have_discarded(lookup: Lookup, outputs: Mapping[str, Relation]) -> bool
     """Return whether a round erased a replica while a hierarchy changed, or refused an edit because of a deletion."""
     if "hierarchy" in outputs and lookup.exists(outputs["replicas"], standing=ReplicaStatus.ERASED):
         return True
-    actions = Action.POST, Action.MODIFY, Action.CREATE_FOLDER
+    actions = Action.POST, Action.UPSERT, Action.MODIFY, Action.UNDELETE, Action.CREATE_FOLDER
     return lookup.exists(outputs["receipts"], reason=Reason.FOLDER_DELETED, type=actions)
 
 

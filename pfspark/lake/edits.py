@@ -33,6 +33,7 @@ from pfspark.query.store_view import StoreView
 from pfspark.replication import resubmission
 from pfspark.replication.loading import scan
 from pfspark.rules import rollback
+from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
@@ -65,6 +66,7 @@ def submit_edit(
     name: str | None = None,
     item: str | None = None,
     edit_id: str | None = None,
+    base: str | None = None,
 ) -> str:
     """Resolve the names in an edit, validate it, append it with its body, and return its ID."""
     with context.pinned():
@@ -73,7 +75,9 @@ def submit_edit(
         if edit_id:
             edit_ids.check_unreserved(edit_id)
         target = None if folder is None else context.resolve_folder(org, store, folder)
-        item_id = item and resolve_item(context, org, store, str(target), item, label=folder or "")
+        item_id = item and resolve_item(
+            context, org, store, str(target), item, label=folder or "", may_be_deleted=base is not None
+        )
         written = datetime.now(UTC)
         is_update = action not in (Action.POST, Action.CREATE_FOLDER)
         digest = None if body is None else hashlib.sha256(body).hexdigest()
@@ -82,7 +86,7 @@ def submit_edit(
             "edit_id": edit_id or f"{action}:{uuid.uuid4().hex}",
             "store": store,
             "at": context.checked_time(at)
-            or context.default_time(org, store, target, item_id, properties.get(PARENT), is_update=is_update),
+            or context.default_time(org, store, target, item_id, properties.get(PARENT), is_update=is_update, base=base),
             "place": time.time_ns(),
             "action": str(action),
             "folder": target,
@@ -92,13 +96,36 @@ def submit_edit(
             "size": len(body or b""),
             "hash": digest,
             "written": written,
+            "base": base,
         }
         check_edit(context, row, folder or "")
         if edit_id:
             row["edit_id"] = submission_id(context, org, edit_id)
+        # A retry would find its base superseded by its own first attempt.
+        if base is not None and not (
+            edit_id and any(each == edit_id and ok for each, _, ok in submissions(context, org, edit_id))
+        ):
+            _check_base(context.current(), row)
     bodies = None if body is None else [{"hash": digest, "body": body, "size": len(body), "at": written}]
     append_edits(context, [row], bodies=bodies)
     return str(row["edit_id"])
+
+
+def _check_base(lookup: Lookup, row: JsonRecord) -> None:
+    """Raise RefusedError if the next round would refuse an edit that has a base."""
+    from pfspark.query import pending_items  # imports rules that other edits do not need
+
+    store, item, base = row["store"], row["item"], row["base"]
+    new = Relation.of([row], schema_of("edits")).node
+    verdicts = lookup.evaluator.run(pending_items.verdicts(lookup, row["org"], store, new, folder=row["folder"]))
+    causes = {
+        Reason.UNKNOWN_BASE: f"Item {item} has no version {base!r} at the time of the edit. Use its version from `pfspark items`",
+        Reason.STALE_BASE: f"Item {item} was changed at {store} after version {base}. Read it again, and edit that version",
+        Reason.ITEM_DELETED: f"Version {base} of item {item} is its deletion. Run `pfspark undelete`, or post a new item",
+        Reason.UNKNOWN_ITEM: f"Item {item} does not exist at {store} at the time of the edit. Use a later time",
+    }
+    for reason in lookup.values(verdicts, "reason", edit_id=row["edit_id"]):
+        raise RefusedError(f"{causes[Reason(reason)]}. Nothing was submitted ({reason}).")
 
 
 def start_batch(context: LakeContext, org: str, store: str, roots: Sequence[str] = (ROOT,)) -> FolderBatch:
@@ -232,11 +259,13 @@ def _lost_at_all_hosts(context: LakeContext, org: str, changes: Relation, receip
     return lost_edits(head, org, ingested, changes, partial(context.runner.exchange.peers, head))
 
 
-def resolve_item(context: LakeContext, org: str, store: str, folder: str, item: str, *, label: str) -> str:
+def resolve_item(
+    context: LakeContext, org: str, store: str, folder: str, item: str, *, label: str, may_be_deleted: bool = False
+) -> str:
     """Resolve an item name or ID at a store to the item ID, or to `@EDIT_ID` if the post is pending.
 
     Raise RefusedError if the item is unknown, ambiguous or deleted, or the store has no replica of the folder. `label` is the
-    folder's name in error messages.
+    folder's name in error messages. With `may_be_deleted`, a deleted item is found too, but by its name only if no live one is.
     """
     lookup = context.current()
     items = ItemLookup(lookup, org, store, folder)
@@ -251,9 +280,12 @@ def resolve_item(context: LakeContext, org: str, store: str, folder: str, item: 
     visible, deletions = items.find(item), pending_edits(Action.DELETE)
     names = {row["object"]: row["name"] for row in visible} | _names_of_posts(lookup.table(posts, "edit_id", "name"))
     deleted = {row["object"] for row in visible if row["deleted"]} | lookup.values(deletions, "item", item=names)
-    if item in deleted and item in names:
-        raise RefusedError(f"Item {item} is deleted at {store} and cannot be changed. Post a new item instead.")
-    candidates = [item] if item in names else [ref for ref, name in names.items() if name == item and ref not in deleted]
+    if deleted:
+        deleted -= lookup.values(pending_edits(Action.UNDELETE), "item", item=deleted)
+    if item in deleted and item in names and not may_be_deleted:
+        raise RefusedError(f"Item {item} is deleted at {store} and cannot be changed. Undelete it, or post a new item.")
+    matches = [item] if item in names else [ref for ref, name in names.items() if name == item]
+    candidates = [ref for ref in matches if ref not in deleted] or (matches if may_be_deleted else [])
     if len(candidates) > 1:
         raise RefusedError(f"{len(candidates)} items are named {item!r}. Specify one by its ID ({_abbreviate(candidates)}).")
     if not candidates:

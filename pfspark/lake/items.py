@@ -121,6 +121,7 @@ class Items:
         org: str | None = None,
         at: When = None,
         edit_id: str | None = None,
+        base: str | None = None,
     ) -> str:
         """Replace the body of an item.
 
@@ -133,20 +134,35 @@ class Items:
             org: Organization name. Optional if the lake has only one.
             at: Time of the edit. Defaults to the system time.
             edit_id: Idempotency key. Retrying with the same ID does not apply the edit twice.
+            base: The `version` that the author saw, or `@EDIT_ID` of the edit that made it. A version from another store that the
+                base does not derive from then stays as a conflict. By default, the edit supersedes all versions at the store.
 
         Returns:
             The edit ID.
 
         Raises:
             UsageError: If the organization, store or folder is unknown, or a value is invalid.
-            RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
+            RefusedError: If the store is retired or has no replica, the item is unknown, ambiguous or deleted, or `base` is
+                unknown or older than the store's own last edit of the item.
         """
         raw = _body(body)
         return submit_edit(
-            self._context, org, store, Action.MODIFY, folder, properties or {}, at, body=raw, item=item, edit_id=edit_id
+            self._context,
+            org,
+            store,
+            Action.MODIFY,
+            folder,
+            properties or {},
+            at,
+            body=raw,
+            item=item,
+            edit_id=edit_id,
+            base=base,
         )
 
-    def delete(self, store: str, folder: str, item: str, *, org: str | None = None, at: When = None) -> str:
+    def delete(
+        self, store: str, folder: str, item: str, *, org: str | None = None, at: When = None, base: str | None = None
+    ) -> str:
         """Delete an item.
 
         Args:
@@ -155,15 +171,16 @@ class Items:
             item: Item name, item ID or `@EDIT_ID`.
             org: Organization name. Optional if the lake has only one.
             at: Time of the edit. Defaults to the system time.
+            base: As in `modify`. A modification that the author did not see survives the deletion.
 
         Returns:
             The edit ID.
 
         Raises:
             UsageError: If the organization, store or folder is unknown, or a value is invalid.
-            RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
+            RefusedError: In the same cases as `modify`.
         """
-        return submit_edit(self._context, org, store, Action.DELETE, folder, {}, at, item=item)
+        return submit_edit(self._context, org, store, Action.DELETE, folder, {}, at, item=item, base=base)
 
     def resolve(self, store: str, folder: str, item: str, keep: str, *, org: str | None = None, at: When = None) -> list[str]:
         """Resolve a conflict between versions of an item.

@@ -154,7 +154,7 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
         OtherWriterError: If another writer holds the lake.
     """
     from pfspark.maintenance import repair
-    from pfspark.maintenance.repair import imap_mapping
+    from pfspark.maintenance.repair import optional_tables
 
     def apply(head: Head) -> tuple[None, dict[str, str]]:
         return None, repair.apply(head, remedies, partial(context.runner.exchange.peers, head))
@@ -164,7 +164,7 @@ def apply_repairs(context: LakeContext, remedies: Sequence[Remedy], *, accept_lo
             raise RefusedError(f"{remedy.says} Nothing was changed. To accept the loss, run: {remedy.command}")
     context.runner.exchange.reset()
     _repair_files(context, remedies, accept_loss=accept_loss)
-    imap_mapping.apply(context.tables, context.runner.materializer, remedies)
+    optional_tables.apply(context.tables, context.runner.materializer, remedies)
     in_round = (repair.ROLL_BACK_TABLE, repair.REPLACE_BODY, repair.FETCH_BODY, repair.REBUILD_TABLE)
     if any(remedy.what in in_round for remedy in remedies):
         run_maintenance_round(context.runner, apply)

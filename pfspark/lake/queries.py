@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import islice
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.errors import UsageError
+from pfspark.errors import LakeError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.record_queries import query_records
 from pfspark.lake.snapshots import check_exists, check_queryable, open_reader, record_filter
+from pfspark.model import round_tokens
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.query import folder_refs, item_rows, mail_rows, records
 from pfspark.query.reader import SnapshotReader
@@ -215,16 +217,16 @@ class DataFrameQueries:
         *,
         org: str | None = None,
         bodies: bool = False,
-        since: int | None = None,
+        since: int | str | None = None,
     ) -> DataFrame:
         """List the items at each store. Delete-pending replicas are excluded (R146).
 
         The result keeps reading the same round, and is lazy unless the lake is very small. Its key is `org`, `store`, `folder`
         (the ID) and `item`.
 
-        To keep a table current, choose the round first, and pass it as `since` the next time:
+        To keep a table current, choose the round first, and pass its token as `since` the next time:
 
-            last = lake.rounds().selectExpr("max(round)").first()[0]
+            last = lake.rounds().selectExpr("max_by(token, round)").first()[0]
             changes = lake.items("PFS1", "/Sales", as_of=last, since=previous, bodies=True)
 
         With `since`, the result has one row for each item whose visible version differs between the two rounds:
@@ -243,14 +245,16 @@ class DataFrameQueries:
             org: Limit the result to this organization. Required with other filters if the lake has several.
             bodies: Add the column `body`, verified against `hash`. It is null for a deleted item, and for an item of a
                 scenario, which has no hash. If a body is missing or corrupt, the action that reads it fails and names the item.
-            since: Return only the items that changed after this round, up to and including `as_of`. 0 returns all items.
+            since: Return only the items that changed after this round, up to and including `as_of`. 0 returns all items. Prefer
+                a `token` of `rounds` to a number, which a lake that was restored from a backup uses again.
 
         Returns:
             A DataFrame with one row per store and item, including `item`, `version`, `path`, `deleted` and the columns of
             the winning change.
 
         Raises:
-            UsageError: If a name is unknown, an argument is invalid, or `since` is later than the queried round.
+            UsageError: If a name is unknown, an argument is invalid, `since` is later than the queried round, or a token
+                is not in this lake's history.
             LakeError: If the requested round or `since` is not available.
         """
         return query_items(self._context, store, folder, as_of, org=org, bodies=bodies, since=since)
@@ -270,8 +274,8 @@ class DataFrameQueries:
 
         Returns:
             A DataFrame with one row per undeleted item: `org`, `store`, `path`, `item`, `version`, `hash`, `size`, `message_id`,
-            `in_reply_to`, `references`, `subject`, `sender`, `sender_name`, `to`, `cc`, `bcc`, `sent_at`, `text`, `attachments`
-            and `unparsed`.
+            `in_reply_to`, `references`, `subject`, `sender`, `sender_name`, `to`, `cc`, `bcc`, `sent_at`, `text`, `attachments`,
+            `unparsed` and `recipient_names`.
 
         Raises:
             UsageError: If a name is unknown or an argument is invalid.
@@ -318,14 +322,16 @@ class DataFrameQueries:
             org: Limit the result to this organization.
 
         Returns:
-            A DataFrame with one row per committed round.
+            A DataFrame with one row per committed round. Its `token` identifies the round even across restores from a backup,
+            and is accepted wherever a round number is.
 
         Raises:
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
         name = None if org is None else self._context.resolve_org(org)
-        ledger = self.table("rounds", as_of, org=name)
+        token = F.format_string(round_tokens.TEMPLATE, "round", F.substring("digest", 1, round_tokens.DIGEST_CHARS))
+        ledger = self.table("rounds", as_of, org=name).withColumn("token", token)
         if name is None:
             return ledger
         return ledger.where(F.exists("turns", lambda turn: turn["org"] == name))
@@ -333,17 +339,23 @@ class DataFrameQueries:
 
 def query_items(
     context: LakeContext, store: str | None = None, folder: str | None = None, as_of: When = None, *, org: str | None = None,
-    bodies: bool = False, since: int | None = None,
+    bodies: bool = False, since: int | str | None = None,
 ) -> DataFrame:  # fmt: skip
     """Return the winning change of each item at each store; see `Lake.items`."""
     if {org, store, folder} != {None}:
         org = context.resolve_org(org, store)
     check_queryable(context, store, org)
     reader = open_reader(context, as_of, org)
-    if since is not None and not 0 <= since <= reader.snapshot.row.round:
-        raise UsageError(f"Invalid round since={since}. Use a round from 0 to {reader.snapshot.row.round}, the queried round.")
-    if since:
-        return item_rows.since_round(reader, since, lambda: context.state(since), store, folder, bodies=bodies)
+    number, last = round_tokens.parse_round(since) if isinstance(since, str) else since or 0, reader.snapshot.row.round
+    if number is None:
+        raise UsageError(f"Invalid round since={since!r}. Use a round number, or a `token` of Lake.rounds.")
+    if isinstance(number, round_tokens.RoundToken):
+        with suppress(LakeError):  # raises UsageError for the token of another history; other errors are reported below
+            context.tables.snapshot(number)
+    if not 0 <= number <= last:
+        raise UsageError(f"Invalid round since={since}. Use a round from 0 to {last}, the queried round.")
+    if number:
+        return item_rows.since_round(reader, number, lambda: context.state(number), store, folder, bodies=bodies)
     folder_ids = None if folder is None else folder_refs.resolve_query_folders(reader.replication, str(org), store, folder)
     return item_rows.visible(reader, store, folder_ids, bodies=bodies)
 

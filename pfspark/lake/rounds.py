@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When, time_of
@@ -12,13 +16,17 @@ from pfspark.lake.deletion_warnings import warn_about_lost_posts
 from pfspark.lake.display import progress_display
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import MAX_TIME
+from pfspark.model.keys import STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import NOW
-from pfspark.query import json_records, status
+from pfspark.model.units import NOW, counted
+from pfspark.query import json_records, status, store_state
 from pfspark.replication.loading import scan
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.round_times import last_round_times
 from pfspark.spark import round_progress
+from pfspark.spark.dag import rule
+
+logger = logging.getLogger(__name__)
 
 
 class Rounds:
@@ -80,10 +88,12 @@ class Rounds:
         progress: Callable[[RoundResult], object] | None = None,
         disconnected: Iterable[str] = (),
         on_idle: Callable[[Mapping[str, datetime]], object] = lambda due: None,
+        *,
+        flush: bool = False,
     ) -> int:
         """Run replication rounds.
 
-        With neither `until` nor `until_quiet`, runs in real time until interrupted. Long rounds show their progress as in
+        Without `until`, `until_quiet` or `flush`, runs in real time until interrupted. Long rounds show their progress as in
         `round`.
 
         Args:
@@ -94,25 +104,32 @@ class Rounds:
             progress: Called with the result of each round.
             disconnected: Stores that neither send nor receive.
             on_idle: Called with each organization's next due time when waiting in real time.
+            flush: Run at the system time: ingest the pending edits, send all unsent changes without waiting for their cycle,
+                hierarchy first, and deliver what links without a delay allow. A warning is logged if suspension or a closed
+                schedule holds changes back.
 
         Returns:
             The number of rounds run.
 
         Raises:
-            UsageError: If a time is invalid.
+            UsageError: If a time is invalid, or `flush` is combined with an option that advances the clock.
             OtherWriterError: If another writer holds the lake.
             ViolationError: If a round would violate an invariant.
         """
-        context = self._context
+        context, until_now = self._context, until == NOW
+        if flush and (until_quiet or not (until is None or until_now)):
+            raise UsageError("A flush runs at the system time. Omit --until and --until-quiet, or --flush.")
         context.runner.disconnected = frozenset(disconnected)
-        until_now = until == NOW
         end = _after_last_round(context, until) if isinstance(until, timedelta) else None if until_now else time_of(until)
         count = 0
-        results, display = context.runner.run(end, until_quiet, by_now=until_now, on_idle=on_idle), progress_display()
+        results = context.runner.flush() if flush else context.runner.run(end, until_quiet, by_now=until_now, on_idle=on_idle)
+        display = progress_display()
         while True:
-            with round_progress.reporting(display, may_wait=not (end or until_quiet or until_now)):
+            with round_progress.reporting(display, may_wait=not (end or until_quiet or until_now or flush)):
                 result = next(results, None)
             if result is None:
+                if flush:
+                    _warn_about_unsent(context)
                 return count
             count += 1
             warn_about_lost_posts(context, result)
@@ -148,6 +165,28 @@ class Rounds:
             "at": {name: json_records.format_time(at) for name, at in reader.at.items()}, "next_due": due,
             "converged": converged, "missing": missing, "edits": waiting, "in_flight": in_flight,
         }  # fmt: skip
+
+
+def _warn_about_unsent(context: LakeContext) -> None:
+    """Warn about the changes that a flush has left unsent."""
+    with context.pinned():
+        lookup, orgs, stores = context.current(), context.directory("organizations"), context.directory("stores")
+    may_hold_back = any(row["suspended"] for row in orgs.values()) or any(row["schedule"] is not None for row in stores.values())
+    if may_hold_back or lookup.exists("folder_properties", property="schedule"):  # otherwise Spark need not be started
+        for row in lookup.evaluator.records(_folders_per_store(store_state.unsent(lookup.state)), STORE_KEY):
+            cause = (
+                "content replication is suspended. Run `pfspark resume`"
+                if orgs[row["org"],]["suspended"]
+                else "the schedule is closed. Run `pfspark why` to see when they are sent"
+            )
+            logger.warning(
+                "Store %s has not sent its changes to %s, because %s.", row["store"], counted(row["folders"], "folder"), cause
+            )
+
+
+@rule("org string, store string, folders bigint")
+def _folders_per_store(ranges: DataFrame) -> DataFrame:
+    return ranges.groupBy(*STORE_KEY).agg(F.count_distinct("folder").alias("folders"))
 
 
 def _after_last_round(context: LakeContext, span: timedelta) -> datetime:

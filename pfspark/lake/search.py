@@ -2,32 +2,29 @@
 
 from __future__ import annotations
 
-import logging
 import operator
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import date, datetime
 from functools import reduce
 from typing import NamedTuple
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.errors import RefusedError, UsageError
+from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.snapshots import check_org_exists, open_reader
-from pfspark.model.constants import ReplicaStatus
+from pfspark.lake.snapshots import check_org_exists, open_reader, readable_folders
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
-from pfspark.model.units import counted
-from pfspark.query import folder_refs, item_rows, json_records, mail_rows, records
+from pfspark.model.units import parse_last_time, parse_time
+from pfspark.query import item_rows, json_records, mail_rows, records
 from pfspark.query.lookup import Lookup
-from pfspark.query.related_folders import RelatedFolders
-from pfspark.query.sql import usage_errors
-from pfspark.query.store_view import StoreView
+from pfspark.query.reader import SnapshotReader
+from pfspark.query.sql import in_session, usage_errors
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
-logger = logging.getLogger(__name__)
+Texts = Sequence[str | None]
 
 _KEYS = [key.name for key in RECORD_SCHEMAS["mail"].keys]
 _ORDER = ("age", "folder", "number", "item", "version")
@@ -35,12 +32,12 @@ _ORDER = ("age", "folder", "number", "item", "version")
 
 @dataclass(frozen=True)
 class Criteria:
-    """The conditions that a mail must all meet. Texts are literal, and their case is ignored.
+    """The conditions that a mail must all meet. Texts are literal, and compared by `mail.matching`.
 
     Attributes:
-        words: Texts that each occur in the subject or the text.
+        words: Texts that each occur in the subject, the text or the name of an attachment.
         sender: The sender's whole address. Any other text must occur in the address or the name.
-        recipient: A whole address in To or Cc. Any other text must occur in one of these addresses.
+        recipient: The same for the recipients in To and Cc.
         since: The earliest time of the Date header.
         until: Its latest time.
         has_attachment: Whether an attachment is required.
@@ -63,12 +60,10 @@ class Criteria:
     def condition(self) -> Column:
         """Return the filter for the rows of `mail_rows.parsed`."""
         conditions = [F.col("unparsed").isNull()]
-        conditions += [_contains(F.col("subject"), word) | _contains(F.col("text"), word) for word in self.words]
-        if (sender := self.sender) is not None:
-            in_name = F.lit(False) if _is_address(sender) else _contains(F.col("sender_name"), sender)
-            conditions.append(_matches(F.col("sender"), sender) | in_name)
-        if (recipient := self.recipient) is not None:
-            conditions.append(F.exists(F.concat("to", "cc"), lambda address: _matches(address, recipient)))
+        if self.words or self.sender is not None or self.recipient is not None:
+            people = F.array("sender"), F.array("sender_name"), F.concat("to", "cc"), F.col("recipient_names")
+            matches = F.udf(_matcher(self.words, self.sender, self.recipient), "boolean", useArrow=True)
+            conditions.append(matches(F.concat(F.array("subject", "text"), F.col("attachments.name")), *people))
         if self.since:
             conditions.append(F.col("sent_at") >= F.lit(self.since))
         if self.until:
@@ -78,17 +73,97 @@ class Criteria:
         return reduce(operator.and_, conditions)
 
 
-def _contains(text: Column, word: str) -> Column:
-    """Compare in upper case, in which ß equals ss and both Greek forms of sigma are one letter."""
-    return F.upper(text).contains(F.upper(F.lit(word)))
+def _matcher(words: Sequence[str], sender: str | None, recipient: str | None) -> Callable[..., bool]:
+    from pfspark.mail.matching import fold, has_person, has_words  # other queries need not load the mail modules
+
+    folded = [*map(fold, words)]
+
+    def matches(texts: Texts | None, senders: Texts, sender_names: Texts, recipients: Texts, recipient_names: Texts) -> bool:
+        if texts is None:  # the item is not mail
+            return False
+        return (
+            (sender is None or has_person(sender, senders, sender_names))
+            and (recipient is None or has_person(recipient, recipients, recipient_names))
+            and (not folded or has_words(folded, texts))
+        )
+
+    return matches
 
 
-def _is_address(text: str) -> bool:
-    return "@" in text.strip("@")
+class Search:
+    """The `Lake` method that searches mail."""
+
+    _context: LakeContext
+
+    def search(
+        self,
+        store: str,
+        words: str | Iterable[str] = (),
+        folder: str | None = None,
+        sender: str | None = None,
+        to: str | None = None,
+        *,
+        since: When | date = None,
+        until: When | date = None,
+        has_attachment: bool = False,
+        recursive: bool = False,
+        limit: int | None = None,
+        as_of: When = None,
+        org: str | None = None,
+    ) -> DataFrame:
+        """Find the mail at a store that meets all conditions. See `pfspark docs search`.
+
+        Texts are literal. Their case, accents, Unicode normalization, quotation marks and white space are ignored.
+
+        Args:
+            store: Store to read from.
+            words: Words or phrases that must all occur in the subject, the text or the name of an attachment. A single string is
+                one phrase.
+            folder: Limit the search to this folder path or ID.
+            sender: A whole address, bare or as `Name <address>`, or a part of the sender's address or name.
+            to: The same for a recipient in To or Cc.
+            since: The first day or time of the Date header.
+            until: Its last day or time.
+            has_attachment: Find only mail with an attachment.
+            recursive: Include the subfolders of `folder`.
+            limit: Return only this many of the newest matches.
+            as_of: Round number or time to query. Defaults to the current state.
+            org: Organization name. Optional if the lake has only one.
+
+        Returns:
+            A DataFrame with the columns of `mail`, newest first. Mail without a date comes last.
+
+        Raises:
+            UsageError: If a name is unknown or an argument is invalid.
+            RefusedError: If another host runs the store, or it has no active replica of any selected folder.
+            LakeError: If the requested round is not available.
+        """
+        if limit is not None and limit < 0:
+            raise UsageError(f"Invalid limit {limit}. Use 0 or more.")
+        first, last = None if since is None else parse_time(since), None if until is None else parse_last_time(until)
+        criteria = Criteria([words] if isinstance(words, str) else [*words], sender, to, first, last, has_attachment)
+        reader, mail = _mail(self._context, store, folder, recursive=recursive, as_of=as_of, org=org)
+        evaluator = reader.replication.evaluator
+        with usage_errors():  # a sort would otherwise parse all mail twice, once to sample it
+            found = evaluator.run(Relation.lazy(mail.where(criteria.condition())).node)
+        rows = in_session(evaluator.spark, evaluator.dataframe(found))
+        newest = rows.orderBy(*(each.asc_nulls_last() for each in (*_sort_keys().values(), F.col("item"), F.col("version"))))
+        return newest if limit is None else newest.limit(min(limit, found.estimated_rows))
 
 
-def _matches(address: Column, text: str) -> Column:
-    return F.upper(address) == F.upper(F.lit(text)) if _is_address(text) else _contains(address, text)
+def _sort_keys() -> dict[str, Column]:
+    number = F.substring_index("item", ":", -1).cast("bigint")
+    return {"age": -F.unix_seconds("sent_at"), "folder": F.col("path"), "number": number}
+
+
+def _mail(
+    context: LakeContext, store: str, folder: str | None, *, recursive: bool, as_of: When, org: str | None
+) -> tuple[SnapshotReader, DataFrame]:
+    org = context.resolve_org(org, store)
+    context.check_local(org, store)
+    reader = check_org_exists(open_reader(context, as_of, org), org)
+    folders = None if folder is None else readable_folders(Lookup(reader.replication), org, store, folder, recursive=recursive)
+    return reader, mail_rows.parsed(item_rows.visible(reader, store, folders, bodies=True, shallow=True))
 
 
 class Found(NamedTuple):
@@ -116,16 +191,10 @@ def search_mail(
         RefusedError: If another host runs the store, or it has no active replica of any selected folder (R146).
         LakeError: If the requested round is not available, or a body is missing or corrupt.
     """
-    org = context.resolve_org(org, store)
-    context.check_local(org, store)
-    reader = check_org_exists(open_reader(context, as_of, org), org)
-    evaluator, folders = reader.replication.evaluator, None
-    if folder is not None and not (recursive and folder_refs.normalize(folder) == "/"):
-        folders = _searchable_folders(Lookup(reader.replication), org, store, folder, recursive=recursive)
-    mail = mail_rows.parsed(item_rows.visible(reader, store, folders, bodies=True, shallow=True))
-    sort_keys = {"age": -F.unix_seconds("sent_at"), "number": F.substring_index("item", ":", -1).cast("bigint")}
-    labelled = mail.withColumns({"at": F.lit(reader.at[org]), "folder": F.col("path"), **sort_keys})
-    wanted = labelled.where(F.col("unparsed").isNotNull() | criteria.condition()).select(*_KEYS, *sort_keys, "unparsed")
+    reader, mail = _mail(context, store, folder, recursive=recursive, as_of=as_of, org=org)
+    evaluator, [at] = reader.replication.evaluator, (reader.at[name] for name in reader.folder_names)
+    labelled = mail.withColumns({"at": F.lit(at), **_sort_keys()})
+    wanted = labelled.where(F.col("unparsed").isNotNull() | criteria.condition()).select(*_KEYS, "age", "number", "unparsed")
     with usage_errors():
         rows = evaluator.run(Relation.lazy(wanted).node)
     unparsed = sum(evaluator.collect(_count_unparsed(rows.node))["items"].to_pylist())
@@ -143,23 +212,3 @@ def _count_unparsed(rows: DataFrame) -> DataFrame:
 @rule(like="rows")
 def _newest(rows: DataFrame, *, limit: int) -> DataFrame:
     return rows.where("unparsed is null").orderBy(*map(F.asc_nulls_last, _ORDER)).limit(limit)
-
-
-def _searchable_folders(lookup: Lookup, org: str, store: str, folder: str, *, recursive: bool) -> set[str]:
-    """Return the selected folders that have an active replica at the store, and warn about the others."""
-    [root] = folder_refs.resolve_folders(lookup, org, store, folder)
-    related = RelatedFolders(lookup, org, store)
-    hierarchy = related.of_subtrees([root]) if recursive else related.of_folders([root], ["replicas"])
-    selected = {root}
-    if recursive:
-        view = StoreView(hierarchy, store)
-        selected = view.descendants(root).keys() & {each for ids in view.paths().values() for each in ids}
-    active = selected & {row["folder"] for row in hierarchy["replicas"].to_pylist() if row["standing"] == ReplicaStatus.ACTIVE}
-    if root.startswith("@"):
-        raise RefusedError(f"Folder {folder!r} is pending at {store} and shows no items yet. Run `pfspark round` first.")
-    if not active:
-        scope = f"{folder!r} or its subfolders" if recursive else repr(folder)
-        raise RefusedError(f"Store {store} has no active replica of {scope}. Run `pfspark referrals` to find one.")
-    if skipped := len(selected - active):
-        logger.warning("Skipped %s without an active replica at %s. Run `pfspark referrals`.", counted(skipped, "folder"), store)
-    return active

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -9,16 +10,18 @@ from functools import partial
 from itertools import product
 
 from pfspark import cntext
-from pfspark.errors import LakeError, UsageError
+from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
-from pfspark.model.constants import HIERARCHY, Action
-from pfspark.model.units import unknown_name
+from pfspark.model.constants import HIERARCHY, Action, ReplicaStatus
+from pfspark.model.units import counted, unknown_name
 from pfspark.query import folder_refs
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.json_records import RecordFilter
 from pfspark.query.lookup import Lookup
 from pfspark.query.reader import SnapshotReader
+from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.remote_paths import local_viewers
+from pfspark.query.store_view import StoreView
 from pfspark.replication.directory import directory, policy_of
 from pfspark.replication.hosts import topology
 from pfspark.replication.hosts.peers import Peer
@@ -26,6 +29,8 @@ from pfspark.replication.loading import load_state
 from pfspark.replication.round_times import last_round_times
 from pfspark.replication.state import ReplicationState
 from pfspark.storage.snapshot import Snapshot
+
+logger = logging.getLogger(__name__)
 
 
 def check_exists(
@@ -175,3 +180,25 @@ def check_org_exists(reader: SnapshotReader, org: str) -> SnapshotReader:
     if org not in reader.folder_names:
         raise LakeError(f"Organization {org!r} did not exist at round {reader.snapshot.row.round}. Choose a later round.")
     return reader
+
+
+def readable_folders(lookup: Lookup, org: str, store: str, folder: str, *, recursive: bool) -> set[str] | None:
+    """Return the selected folders that have an active replica at the store, and warn about the others. None means all."""
+    if recursive and folder_refs.normalize(folder) == "/":
+        return None
+    [root] = folder_refs.resolve_folders(lookup, org, store, folder)
+    related = RelatedFolders(lookup, org, store)
+    hierarchy = related.of_subtrees([root]) if recursive else related.of_folders([root], ["replicas"])
+    selected = {root}
+    if recursive:
+        view = StoreView(hierarchy, store)
+        selected = view.descendants(root).keys() & {each for ids in view.paths().values() for each in ids}
+    active = selected & {row["folder"] for row in hierarchy["replicas"].to_pylist() if row["standing"] == ReplicaStatus.ACTIVE}
+    if root.startswith("@"):
+        raise RefusedError(f"Folder {folder!r} is pending at {store} and shows no items yet. Run `pfspark round` first.")
+    if not active:
+        scope = f"{folder!r} or its subfolders" if recursive else repr(folder)
+        raise RefusedError(f"Store {store} has no active replica of {scope}. Run `pfspark referrals` to find one.")
+    if skipped := len(selected - active):
+        logger.warning("Skipped %s without an active replica at %s. Run `pfspark referrals`.", counted(skipped, "folder"), store)
+    return active

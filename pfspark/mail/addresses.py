@@ -29,27 +29,27 @@ _OBSCURED = re.compile(r"^([\w.+=-]+) at ([\w-]+\.[\w.-]+)(?= \(|$)")
 _ESCAPE = re.compile(r"\\(.)")
 
 
-def addresses(value: bytes, charset: str) -> list[str]:
-    """Return the bare addresses of a header, as written.
-
-    >>> addresses(b'Doe, Jane <jane@example.com>, team: bob@example.com (Bob);', "")
-    ['jane@example.com', 'bob@example.com']
-    """
-    return [address for address, _ in _mailboxes(value, charset) if address]
-
-
 def sender(value: bytes, charset: str) -> tuple[str | None, str | None]:
     """Return the first address of a header and its decoded name. Either may be missing.
 
     >>> sender(b"=?utf-8?q?Doe,_Ren=C3=A9?= <rene@example.com>", "")
     ('rene@example.com', 'Doe, René')
     """
-    address, name = next(_mailboxes(value, charset), ("", ""))
-    return address or None, (name and header_text(name.encode(), charset)) or None
+    address, name = next(mailboxes(value, charset), ("", ""))
+    return address or None, decode_name(name, charset)
 
 
-def _mailboxes(value: bytes, charset: str) -> Iterator[tuple[str, str]]:
-    """Yield each address with its name. Names are not decoded yet, because their text may contain commas or addresses."""
+def decode_name(name: str, charset: str) -> str | None:
+    """Decode a name from `mailboxes`, or return None if it is empty."""
+    return (name and header_text(name.encode(), charset)) or None
+
+
+def mailboxes(value: bytes, charset: str) -> Iterator[tuple[str, str]]:
+    """Yield each address with its name. Names are not decoded yet, because their text may contain commas or addresses.
+
+    >>> [*mailboxes(b'Doe, Jane <jane@example.com>, team: bob@example.com (Bob);', "")]
+    [('jane@example.com', 'Doe, Jane'), ('bob@example.com', 'Bob')]
+    """
     text = _OBSCURED.sub(r"\1@\2", FOLD.sub(" ", decode_raw(value, charset)).strip())
     if _ALL_ENCODED.fullmatch(text):  # some senders encode the address too
         text = decode_words(text, charset)

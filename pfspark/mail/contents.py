@@ -13,7 +13,7 @@ from email.policy import compat32
 from typing import NamedTuple
 
 from pfspark.mail import mime
-from pfspark.mail.addresses import addresses, sender
+from pfspark.mail.addresses import decode_name, mailboxes, sender
 from pfspark.mail.charsets import decode_body, decode_raw
 from pfspark.mail.dates import parse_date
 from pfspark.mail.html_text import html_text
@@ -55,6 +55,7 @@ class Contents(NamedTuple):
     text: str | None = None
     attachments: list[Attachment] | None = None
     unparsed: str | None = None
+    recipient_names: list[str] | None = None
 
 
 def parse_contents(raw: bytes) -> Contents:
@@ -87,22 +88,28 @@ def _parse_contents(mail: Outline) -> Contents:
     if mail.reason:
         return Contents(unparsed=mail.reason.value)
 
-    def recipients(header: bytes) -> list[str]:
+    def recipients(header: bytes) -> list[tuple[str, str]]:
         values = [value for name, value in mail.fields if name == header] if header in headers else ()
-        return [address for value in values for address in addresses(value, charset)]
+        return [mailbox for value in values for mailbox in mailboxes(value, charset)]
 
+    to, cc, bcc = map(recipients, (b"to", b"cc", b"bcc"))
     return Contents(
         mime.header_id(headers.get(b"message-id")),
         mime.header_id(headers.get(b"in-reply-to")),
         mime.MESSAGE_ID.findall(decode_raw(headers.get(b"references", b""), charset)),
         mime.header_text(headers.get(b"subject"), charset),
         *sender(headers.get(b"from", b""), charset),
-        recipients(b"to"),
-        recipients(b"cc"),
-        recipients(b"bcc"),
+        _addresses(to),
+        _addresses(cc),
+        _addresses(bcc),
         parse_date(headers.get(b"date", b"")),
         *_text_and_attachments(mail),
+        recipient_names=[decoded for _, name in (*to, *cc) if (decoded := decode_name(name, charset))],
     )
+
+
+def _addresses(found: list[tuple[str, str]]) -> list[str]:
+    return [address for address, _ in found if address]
 
 
 class _Leaf:

@@ -91,17 +91,24 @@ class Listing(StrEnum):
 
 
 class Action(StrEnum):
-    """The operation that a change applies to an item or folder (R11-R25)."""
+    """The operation that an edit or a change applies to an item or folder (R11-R25)."""
 
     POST = "post"
     MODIFY = "modify"
     DELETE = "delete"
+    UNDELETE = "undelete"
+    """A new version of a deleted item."""
+    UPSERT = "upsert"
+    """An edit that posts or modifies the item of a name. Its change has one of those actions."""
     CREATE_FOLDER = "create_folder"
     SET_FOLDER = "set_folder"
     DELETE_FOLDER = "delete_folder"
 
 
 HIERARCHY_ACTIONS = (Action.CREATE_FOLDER, Action.SET_FOLDER, Action.DELETE_FOLDER)
+REVISION_ACTIONS = (Action.MODIFY, Action.DELETE, Action.UNDELETE)
+"""The actions that add a version to an existing item."""
+ITEM_ACTIONS = (Action.POST, Action.UPSERT, *REVISION_ACTIONS)
 
 
 class RoundKind(StrEnum):
@@ -147,6 +154,12 @@ class Reason(StrEnum):
     FOLDER_DELETED = "folder_deleted"
     UNKNOWN_ITEM = "unknown_item"
     ITEM_DELETED = "item_deleted"
+    UNKNOWN_BASE = "unknown_base"
+    """The item has no version that the edit's base names."""
+    STALE_BASE = "stale_base"
+    """The store has itself changed the item since the edit's base."""
+    UNCHANGED = "unchanged"
+    """The edit has nothing to do. Its receipt has the outcome `nothing_new`, and no reason."""
     LAST_REPLICA = "last_replica"
     NOT_LISTED = "not_listed"
     NOT_LEAVING = "not_leaving"

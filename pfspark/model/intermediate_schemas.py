@@ -46,6 +46,8 @@ caused_at | timestamp | for a store-generated edit, the time of the change that 
 action | string | {one_of(Action)}
 edit_id | string | edit ID
 item | string | item that the edit applies to
+base | string | version that the edit's author saw
+is_additional | boolean | whether an edit by name stands for this edit in addition to another, which gets the receipt
 object | string | ID of the item or, in the hierarchy, of the folder
 target | string | folder that the edit applies to; `@` plus the edit ID if it is created in this round
 parent | string | parent folder ID; empty for a top-level folder
@@ -145,8 +147,9 @@ _KEYS = "org store folder"
 _RANGES = f"{_KEYS} origin cn_min cn_max"
 _STATE = f"{_KEYS} entry about origin cn_min cn_max relayed"
 _MESSAGE = "org recipient store folder message_id lost type sender carries asks responders flags at now"
-_EDIT = "org store folder item edit_id at place action name properties size hash now"
+_EDIT = "org store folder item edit_id at place action name properties size hash base now"
 _FOLDER_EDIT = f"{_EDIT} position caused_at"
+_ITEM_EDIT = f"{_EDIT} reason is_additional"
 _EDIT_ORDER = "struct<at:timestamp,place:bigint,edit_id:string>"
 _RESOLVED_EDIT = f"{_FOLDER_EDIT} parent target"
 _NUMBERED_FOLDER = f"{_FOLDER_EDIT} parent object reason is_listed label cn"
@@ -220,7 +223,7 @@ INTERMEDIATE_SCHEMAS = by_name(
             "org edit_id folder_id deleted is_listed",
             "deleted | boolean | whether a preceding edit deleted the folder or an ancestor",
         ),
-        _schema("validated_items", "an item edit with its validation result", f"{_EDIT} reason predecessors current_name"),
+        _schema("validated_items", "an item edit with its validation result", f"{_ITEM_EDIT} predecessors current_name"),
         _schema(
             "edit_blocks",
             "consecutive item edits of a replica that one task numbers",
@@ -235,12 +238,12 @@ INTERMEDIATE_SCHEMAS = by_name(
         _schema(
             "numbered_items",
             "an item edit, accepted with its change number or refused",
-            f"{_EDIT} reason predecessors current_name label cn",
+            f"{_ITEM_EDIT} predecessors current_name label cn",
         ),
         _schema(
             "completed_items",
             "an accepted item edit with all fields of its change",
-            f"{_EDIT} reason label cn object predecessors",
+            f"{_ITEM_EDIT} label cn object predecessors",
         ),
         _schema("new_changes", "a change created in this round, with its store", f"{_VERSION} store", _VERSION_PROPERTIES),
         _schema("superseded", "a change for which the sender holds a later version", f"{_KEYS} origin cn"),

@@ -455,14 +455,26 @@ edit | string | edit ID; `@` plus this ID refers to the new item or folder until
 org? | string | organization name; only `log edits` prints this key and the following ones
 at? | time? | time of the edit; null if the timestamp is invalid
 store? | string | store at which the edit was made
-action? | string | post, modify, delete, create_folder, set_folder or delete_folder
+action? | string | post, modify, upsert, delete, undelete, create_folder, set_folder or delete_folder
 folder? | string? | folder path at the store; null if the folder does not exist yet
 item? | string? | item ID
 name? | string? | item name, or the name given to the folder
-outcome? | string | waiting, applied or refused
+outcome? | string | waiting, applied, nothing_new or refused
 reason? | string? | reason for the refusal
 round? | bigint? | round that applied or refused the edit
 number? | string? | change number assigned to the edit
+"""),
+        _record(
+            "undelete", "the result of an undeletion", "undelete", """
+undeleted | bigint | number of items that are brought back
+unkept | bigint | number of items that cannot be restored
+"""),
+        _record(
+            "undelete_item", "a deleted item that an undeletion has selected", "undelete", """
+folder | string | folder path at the store
+item | string | item ID, or `@` plus the ID of its pending post
+name | string? | item name
+problem | string? | why the item cannot be restored
 """),
         _record(
             "import", "the result of an import", "import, demo", """
@@ -549,7 +561,7 @@ tables | map<string,struct<rows:bigint,digest:string?>?> | row count and SHA-256
         _record(
             "remedy", "a suggested repair for a failed audit check", "audit", """
 what | string | repair type: `take back`, `set aside`, `fetch body`, `replace file`, `read anew`, `new life`, `discard rounds`, \
-`discard writes`, `discard mapping`, `delete mapping rows` or `restore files` (manual)
+`discard writes`, `discard mapping`, `delete mapping rows`, `discard micro-batches` or `restore files` (manual)
 target | string | table, file, body or store to repair, or the round to return to
 says | string | reason for the repair
 command | string | command that performs the repair

@@ -101,14 +101,15 @@ at | timestamp | time of the edit
 place | bigint | order among edits with the same timestamp
 action | string | {one_of(Action)}
 folder | string | folder ID, or `@` plus the ID of the edit that creates the folder; null when creating a folder
-item | string | item ID, or `@` plus the ID of the edit that posts the item; null when posting an item
-name | string | name of the posted item
+item | string | item ID, or `@` plus the ID of the edit that posts the item; null for a post and for an edit by name
+name | string | name of the item; without `item`, the key of an upsert or a deletion
 properties | map<string,string> | folder properties or item headers to set
 size | bigint | body size in bytes
 hash | string | SHA-256 of the body
 written | timestamp | when the row was written
 batch_id | string | the `batch_id` of `Lake.submit`, or `stream:APP_ID:NUMBER` for a micro-batch
 query_id | string | ID of the streaming query that submitted the micro-batch, if it is known
+base | string | version that the author of a modification or deletion saw, or `@` plus the ID of the edit that made it
 """),
             "any client, at any time",
         ),
@@ -135,14 +136,14 @@ folder | string | ID of the folder that the change number belongs to
 origin | string | label of the replica that assigned the change number
 cn | bigint | change number; consecutive for each folder and origin (R31)
 object | string | ID of the changed item or folder, which is the change number that created it
-action | string | {one_of(Action)}
+action | string | {one_of(each for each in Action if each != Action.UPSERT)}
 name | string | name of the item
 properties | array<{PROPERTY}> | all properties (R27, R28), each with the stamp of the change that set it
 predecessors | array<{PREDECESSOR}> | predecessor change list: the highest preceding change number for each origin
 size | bigint | size in bytes of the body or, for a hierarchy change, of the properties
 hash | string | SHA-256 of the body
 made_at | timestamp | time of the user's edit; for a hierarchy change, the time in its stamp
-edit_id | string | ID of the source edit; null if the store generated the change
+edit_id | string | ID of the source edit, which can make several changes if it is by name; null if the store generated the change
 {_ROUND_COLUMNS.strip()}
 """),
         ),
@@ -282,7 +283,8 @@ ADDED_COLUMNS = {
     "rounds": ("facts",),
     "receipts": ("counts",),
     "organizations": ("host", "hosts", "rejoined"),
-    "edits": ("batch_id", "query_id"),
+    "edits": ("batch_id", "query_id", "base"),
+    "deferred_edits": ("base",),
 }
 """The columns that the tables of an older release may lack.
 
@@ -303,7 +305,7 @@ _VERSIONING = columns("""
 deleted | boolean | whether the row is a tombstone, which has only its key and removes the earlier rows of that key
 round | bigint | round that wrote the row; the rows of the latest committed round are current for their key
 """)
-SUBMISSION_COLUMNS = ("written", *ADDED_COLUMNS["edits"])
+SUBMISSION_COLUMNS = ("written", "batch_id", "query_id")
 """The columns of `edits` that rounds do not read."""
 _DEFERRED = Table(
     "deferred_edits",
@@ -311,13 +313,17 @@ _DEFERRED = Table(
     EDIT_KEY,
     tuple(column for column in TABLES["edits"].columns if column.name not in SUBMISSION_COLUMNS),
 )
-TABLES |= by_name(
-    Table(view.name, view.row_description, REPLACEMENT_KEYS[view.name], view.columns + _VERSIONING)
-    for view in (*VIEWS.values(), _DEFERRED)
-    if view.name in STATE_TABLES
-)
 
-IMAP_MAPPING = "imap_mapping"
+
+def _stored(view: Table) -> Table:
+    """Return the table of a view. Added columns come last, as they do in a table that has gained them."""
+    stored = sorted(view.columns + _VERSIONING, key=lambda column: column.name in ADDED_COLUMNS.get(view.name, ()))
+    return Table(view.name, view.row_description, REPLACEMENT_KEYS[view.name], tuple(stored))
+
+
+TABLES |= by_name(_stored(view) for view in (*VIEWS.values(), _DEFERRED) if view.name in STATE_TABLES)
+
+IMAP_MAPPING, MICRO_BATCHES = "imap_mapping", "micro_batches"
 OPTIONAL_TABLES = by_name(
     [
         Table(
@@ -348,7 +354,23 @@ deleted | boolean | whether the row is a tombstone, which removes the earlier ro
 at | timestamp | when the row was written
 """),
             "`pfspark sync`",
-        )
+        ),
+        Table(
+            MICRO_BATCHES,
+            "a micro-batch that a sink has submitted, even an empty one",
+            ("org", "app_id", "number"),
+            columns("""
+org | string | organization name
+app_id | string | name of the stream
+number | bigint | number of the micro-batch
+batch_id | string | `stream:APP_ID:NUMBER`, as in `edits`
+rows | bigint | number of input rows
+digest | string | digest of the input rows, without their times and their order
+query_id | string | ID of the streaming query, if it is known
+at | timestamp | when the row was written
+"""),
+            "`Lake.sink`",
+        ),
     ]
 )
 """The tables that are created when they are first written. Rounds neither read nor pin them, so any format can have them."""

@@ -18,6 +18,7 @@ now | timestamp | current time on the organization's clock
 start | timestamp | time from which replication cycles are counted
 suspended | boolean | whether content replication is suspended
 night | boolean | whether this is the first round at or after a nightly maintenance time
+flush | boolean | whether unsent changes are sent without waiting for their cycle; null for false
 interval_s | bigint | replication interval in seconds
 size_limit | bigint | message size limit in bytes (R53)
 folders_per_hierarchy_message | bigint | maximum number of folders per message; null to limit only the size

@@ -11,6 +11,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 
 from pfspark.errors import UsageError
@@ -147,6 +148,14 @@ def show_size(size: int) -> str:
     """
     unit = next(unit for unit in ("GB", "MB", "KB", "B") if size % SIZES[unit] == 0)
     return f"{size // SIZES[unit]}{unit}" if size else "0KB"
+
+
+def parse_last_time(value: object) -> datetime:
+    """Convert the end of a period like `parse_time`. A date includes that whole day."""
+    with suppress(ValueError):
+        value = date.fromisoformat(value) if isinstance(value, str) else value
+    is_day = isinstance(value, date) and not isinstance(value, datetime)
+    return parse_time(value) + timedelta(days=1, seconds=-1) if is_day else parse_time(value)
 
 
 def counted(count: int, noun: str) -> str:

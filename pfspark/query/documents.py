@@ -12,7 +12,7 @@ from pfspark import cnset
 from pfspark.documents import MTIME
 from pfspark.documents.names import CONFLICT_PATTERN
 from pfspark.mail.posts import ENVELOPE, HEADERS
-from pfspark.model.constants import Action
+from pfspark.model.constants import REVISION_ACTIONS, Action
 from pfspark.query import pending, store_state
 from pfspark.query.lookup import Lookup
 from pfspark.rules import items as item_rules
@@ -50,7 +50,7 @@ def current_items(lookup: Lookup, org: str, store: str, folders: Collection[str]
     scope = Relation.of(({"org": org, "folder": each} for each in folders), "org string, folder string")
     state = lookup.state.restricted(scope).restricted(Relation.of([{"store": store}], "store string"))
     versions = store_state.item_versions(state)
-    edits = pending.edits(lookup, org, store=store, action=(Action.POST, Action.MODIFY, Action.DELETE))
+    edits = pending.edits(lookup, org, store=store, action=(Action.POST, *REVISION_ACTIONS))
     waiting = lookup.where(edits, folder=folders)
     return lookup.evaluator.run(_after_edits(versions, waiting.node, winners=item_rules.winning_versions(versions)))
 
@@ -73,23 +73,24 @@ def _after_edits(versions: DataFrame, edits: DataFrame, *, winners: DataFrame) -
     position, mtime = F.struct("stage", "at", "place", "edit_id"), F.col("properties")[MTIME]
     is_own = F.col("is_local") & mtime.isNotNull()
     is_deletion = F.col("action") == Action.DELETE
+    decides = is_deletion | (F.col("action") == Action.UNDELETE)  # a pending modification of a deleted item is refused
     merged = history.groupBy(*_ITEM).agg(
         F.max_by("name", F.when(F.col("name").isNotNull(), position)).alias("name"),
         F.max_by(F.struct("hash", "properties", is_own.alias("is_own")), position).alias("current"),
         F.collect_set(F.struct("hash", mtime.alias("mtime"))).alias("versions"),
         F.max("at").alias("pending_at"),
         F.bool_or(is_post | (F.col("stage") < 2)).alias("is_posted"),
-        F.bool_or(is_deletion & (F.col("stage") > 0)).alias("deleted"),
+        F.max_by(is_deletion, F.when(decides & (F.col("stage") > 0), position)).alias("deleted"),
     )
-    return merged.where("is_posted and not deleted").select(*_ITEM, "name", "current.*", "versions", "pending_at")
+    return merged.where("is_posted and deleted is not true").select(*_ITEM, "name", "current.*", "versions", "pending_at")
 
 
 @rule(
     "status string, directory int, folder string, path binary, name string, size bigint, item string, "
-    "properties map<string,string>, pending_at timestamp, problem string, is_inaccessible boolean"
+    "properties map<string,string>, pending_at timestamp, problem string, is_inaccessible boolean, is_reverted boolean"
 )
 def compare(files: DataFrame, items: DataFrame, *, directories: DataFrame) -> DataFrame:
-    """Return the `Status` of each file, and of each missing item.
+    """Return the `Status` of each file, and of each missing item. A file `is_reverted` if it has an earlier content of its item.
 
     Args:
         files: `reading.HASHED` rows.
@@ -110,7 +111,9 @@ def compare(files: DataFrame, items: DataFrame, *, directories: DataFrame) -> Da
         .when(is_old & ~F.col("is_own"), Status.OUTDATED)
         .otherwise(Status.CHANGED)
     )
-    compared = files.join(_best(candidates), "path", "left").join(stored, ["folder", "hash"], "left").withColumn("status", status)
+    is_reverted = (status == Status.CHANGED) & ~is_same & F.array_contains("versions.hash", F.col("hash"))
+    matched = files.join(_best(candidates), "path", "left").join(stored, ["folder", "hash"], "left")
+    compared = matched.withColumns({"status": status, "is_reverted": is_reverted})
     missing = (
         items.where(F.exists("versions", lambda version: version["mtime"].isNotNull()))
         .join(directories.where("is_complete"), "folder", "left_semi")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark.model.constants import HIERARCHY, NAME, Reason
+from pfspark.model.constants import HIERARCHY, NAME, Action, Reason
 from pfspark.model.keys import EDIT_KEY
 from pfspark.query import json_records
 from pfspark.rules import edit_refs, intake
@@ -37,7 +37,9 @@ def outcomes(edits: DataFrame, *, receipts: DataFrame, changes: DataFrame, names
     first = valid.withColumn("duplicate_rank", F.row_number().over(duplicates)).where("duplicate_rank = 1")
     decisive = receipts.where(~F.col("reason").eqNullSafe(Reason.ALREADY_TAKEN_IN))
     receipt = decisive.groupBy(*EDIT_KEY).agg(F.min(F.struct("round", "outcome", "reason")).alias("receipt"))
-    change = changes.groupBy(*EDIT_KEY).agg(F.min(F.struct("at", "origin", "cn", "folder", "object")).alias("change"))
+    # An upsert is listed with the item that it kept, not with one that it deleted.
+    made = F.struct("at", (F.col("action") == Action.DELETE).alias("is_deletion"), "origin", "cn", "folder", "object")
+    change = changes.groupBy(*EDIT_KEY).agg(F.min(made).alias("change"))
     resolved = edit_refs.resolve_ids("item", names, edit_refs.resolve_ids("folder", names, first))
     is_folder_edit = F.col("change.folder") == HIERARCHY
     tiebreaker = F.row_number().over(Window.partitionBy("org", "at", "place").orderBy("edit_id"))

@@ -13,7 +13,7 @@ from pfspark.query import store_state
 from pfspark.query.folder_refs import id_sort_key
 from pfspark.query.lookup import Lookup
 from pfspark.replication.state import ReplicationState
-from pfspark.rules import items
+from pfspark.rules import items, undeletions
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
@@ -58,4 +58,8 @@ class ItemLookup:
 @rule(like="versions", adds="rank int")
 def _ranked(versions: DataFrame) -> DataFrame:
     order = Window.partitionBy(*ITEM_KEY).orderBy(*items.winners_first())
-    return versions.where("not dominated").withColumn("rank", F.row_number().over(order))
+    version = F.struct("action", "hash")
+    ranked = versions.where("not dominated").withColumns(
+        {"rank": F.row_number().over(order), "winner": F.first(version).over(order)}
+    )
+    return ranked.where((F.col("rank") == 1) | ~undeletions.are_equal(version, F.col("winner")))

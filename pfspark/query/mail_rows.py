@@ -14,7 +14,8 @@ IDENTITY = ("org", "store", "path", "item", "version", "hash", "size")
 CONTENTS = (
     "message_id string, in_reply_to string, references array<string>, subject string, sender string, sender_name string, "
     "to array<string>, cc array<string>, bcc array<string>, sent_at bigint, text string, "
-    "attachments array<struct<name:string,media_type:string,size:bigint,sha256:string>>, unparsed string"
+    "attachments array<struct<name:string,media_type:string,size:bigint,sha256:string>>, unparsed string, "
+    "recipient_names array<string>"
 )
 """The fields of `mail.contents.Contents`. `sent_at` is in seconds, so that no time zone of a worker or session applies."""
 
@@ -51,8 +52,8 @@ def _parser() -> Callable[..., tuple[object, ...]]:
         if key not in results:
             if results and next(iter(results))[0] != digest:
                 results.clear()
-            *headers, sent_at, text, attachments, unparsed = parse_contents(message)
-            results[key] = (*headers, sent_at and int(sent_at.timestamp()), text, attachments, unparsed)
+            *headers, sent_at, text, attachments, unparsed, names = parse_contents(message)
+            results[key] = (*headers, sent_at and int(sent_at.timestamp()), text, attachments, unparsed, names)
         return results[key]
 
     return parse

@@ -51,9 +51,9 @@ def resolve(lookup: Lookup, org: str, reference: str) -> str:
 
 def _changes(lookup: Lookup, org: str, edit_ids: Collection[str]) -> Relation:
     if not edit_ids:
-        return Relation.of((), "org string, edit_id string, object string, at timestamp")
+        return Relation.of((), "org string, edit_id string, object string, at timestamp, action string")
     find = lookup.where if lookup.snapshot is None or lookup.state.table("changes").is_cached else lookup.history
-    return find("changes", *EDIT_KEY, "object", "at", org=org, edit_id=edit_ids)
+    return find("changes", *EDIT_KEY, "object", "at", "action", org=org, edit_id=edit_ids)
 
 
 def _referenced(rows: pa.Table) -> set[str]:

@@ -6,7 +6,7 @@ from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import HIERARCHY, MAX_FOLDER_DEPTH, PARENT, Action, Reason
+from pfspark.model.constants import HIERARCHY, ITEM_ACTIONS, MAX_FOLDER_DEPTH, PARENT, Action, Reason
 from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, ITEM_KEY, OBJECT_KEY, REPLICA_KEY
 from pfspark.model.table import PREDECESSOR
 from pfspark.replication.loading import scan
@@ -73,7 +73,7 @@ def _skip_refused_parents(parents: DataFrame) -> DataFrame:
 
 @rule(like="edits")
 def _in_created_folders(edits: DataFrame, *, parents: DataFrame) -> DataFrame:
-    return edit_refs.resolve_ids("folder", parents, edits.where(F.col("action").isin(Action.POST, Action.MODIFY, Action.DELETE)))
+    return edit_refs.resolve_ids("folder", parents, edits.where(F.col("action").isin(*ITEM_ACTIONS)))
 
 
 @rule("versions_held")
@@ -82,7 +82,11 @@ def as_versions(edits: DataFrame, *, changes: DataFrame) -> DataFrame:
 
     `changes` has the changes of the edits' folders, which give the ID and name of an existing item.
     """
-    item = F.when(F.col("action") == Action.POST, F.concat(F.lit("@"), "edit_id")).otherwise(F.col("item"))
+    item = (
+        F.when(F.col("action") == Action.POST, F.concat(F.lit("@"), "edit_id"))
+        .when(edit_refs.is_by_name(), F.concat(F.lit("name:"), "name"))
+        .otherwise(F.col("item"))
+    )
     resolved = edit_refs.resolve_ids("item", changes.where(F.col("action") == Action.POST), edits.withColumn("item", item))
     order = "at", "place", "edit_id"
     by_item = Window.partitionBy(*REPLICA_KEY, "item").orderBy(*order).rowsBetween(Window.unboundedPreceding, Window.currentRow)

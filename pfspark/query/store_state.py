@@ -15,7 +15,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, PARENT, Entry, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.replication.state import ReplicationState
-from pfspark.rules import edit_refs, hierarchy, intake, items, source_ranking, startup, status, transfer
+from pfspark.rules import edit_refs, hierarchy, intake, items, sending, source_ranking, startup, status, transfer
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import in_folders, union_all
 from pfspark.spark.dag import rule
@@ -106,9 +106,19 @@ def with_ids(edits: DataFrame, *, names: DataFrame) -> DataFrame:
 
 def item_versions(state: ReplicationState, only: DataFrame | None = None) -> DataFrame:
     """Return the item versions that clients can read (`rules.items.versions`), at all replicas or `only` at those keys."""
+    return items.versions(items.held_versions(state.node("changes"), applied=readable_content(state, only)))
+
+
+def readable_content(state: ReplicationState, only: DataFrame | None = None) -> DataFrame:
+    """Return the `content` of the replicas that clients can read, at all replicas or `only` at those keys."""
     readable = items.open_to_readers(state.node("replicas"))
-    applied = _content_of(state.node("state"), readable if only is None else in_folders(readable, only))
-    return items.versions(items.held_versions(state.node("changes"), applied=applied))
+    return _content_of(state.node("state"), readable if only is None else in_folders(readable, only))
+
+
+def unsent(state: ReplicationState) -> DataFrame:
+    """Return the ranges that each replica has yet to send."""
+    sent = held(state, Entry.SENT)
+    return sending.pending(held(state), sent=sent, returned=sent, replicas=state.node("replicas"))
 
 
 @rule("ranges", needs=("rows", "replicas"))

@@ -21,9 +21,9 @@ from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, error_text, 
 
 
 def execute_round(
-    head: Head, state: ReplicationState, round_times: Mapping[str, datetime], disconnected: Iterable[str]
+    head: Head, state: ReplicationState, round_times: Mapping[str, datetime], disconnected: Iterable[str], *, flush: bool = False
 ) -> dict[str, Relation]:
-    """Run a round on the head's state or on a copy of it, and return the outputs.
+    """Run a round on the head's state or on a copy of it, and return the outputs. `flush` is a column of `clock`.
 
     Raises:
         LakeError: If Spark fails. The state is then unusable.
@@ -33,7 +33,8 @@ def execute_round(
 
     with reporting_failures():
         admitted = prepare(head, state, round_times, disconnected)
-        outputs = stored_outputs(advance(state, head.clocks_at(round_times)))
+        clocks = {org: {**columns, "flush": flush} for org, columns in head.clocks_at(round_times).items()}
+        outputs = stored_outputs(advance(state, clocks))
         if not (violations := outputs["violations"]).is_empty:
             raise _violation_error(next(state.evaluator.records(violations, violations.columns.names)), violations.estimated_rows)
     state.replace("conditions", ())  # a disconnection lasts for one round

@@ -128,6 +128,11 @@ class Head:
         work = self._pending_work().get(org)
         return work is not None and work.erase is not None and work.erase <= now
 
+    def has_unsent(self, org: str) -> bool:
+        """Return whether changes wait for a cycle of the organization."""
+        work = self._pending_work().get(org)
+        return work is not None and work.send is not None
+
     def time_of(self, org: str) -> datetime:
         """Return the time of the organization's last round, or its start time if it has had none."""
         return self.last_round_at.get(org) or self.policies[org].row["start"]

@@ -98,15 +98,18 @@ def resubmitted(
     entries = F.array_sort(F.map_entries("properties"))
     order = Window.partitionBy("org").orderBy(
         ~matches, F.coalesce("at", "change.made_at"), F.coalesce("place", F.lit(0)), "edit_id",
-        "store", "action", "folder", "item", "name", "size", "hash", entries,
+        "store", "action", "folder", "item", "name", "size", "hash", "base", entries,
     )  # fmt: skip
     numbered = rows.withColumn("place", F.row_number().over(order).cast("long"))
     rows = numbered.withColumn("first", F.min("place").over(Window.partitionBy("org", "new_id"))).where("place = first")
 
-    recreated = changes.where(is_creation()).join(ids, list(EDIT_KEY))
+    repeated = changes.join(ids, list(EDIT_KEY))
+    recreated = repeated.where(is_creation())
     rows = rows.withColumn("parent", F.col("properties")[PARENT])
     for column, container in (("folder", F.lit(HIERARCHY)), ("parent", F.lit(HIERARCHY)), ("item", F.col("change.folder"))):
         rows = _redirect_references(rows, column, container, recreated)
+    versions = repeated.withColumn("object", cnset.number_of("origin", "cn"))
+    rows = _redirect_references(rows, "base", F.col("change.folder"), versions)
     properties = F.transform_values(
         F.coalesce(F.map_from_entries(entries), F.create_map().cast("map<string, string>")),
         lambda name, value: F.when(name == PARENT, F.col("parent")).otherwise(value),
@@ -122,7 +125,7 @@ def is_creation() -> Column:
 
 
 def _redirect_references(rows: DataFrame, column: str, container: Column, recreated: DataFrame) -> DataFrame:
-    """Point references to a lost folder or item at the edit that recreates it. An ID is unique only within its `container`."""
+    """Point references to a lost folder, item or version at the edit that recreates it. IDs are unique per `container`."""
     by_id = recreated.select("org", F.col("folder").alias("_container"), F.col("object").alias(column), "new_id")
     by_edit = recreated.select("org", F.lit("@").alias("_container"), F.concat(F.lit("@"), "edit_id").alias(column), "new_id")
     scoped = rows.withColumn("_container", F.when(F.col(column).startswith("@"), "@").otherwise(container))

@@ -19,7 +19,7 @@ from pfspark.replication.hosts import exchange
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.migration import migrate
 from pfspark.replication.round_result import RoundResult
-from pfspark.replication.scheduling import PeerWork, round_times_at, round_times_on_grid
+from pfspark.replication.scheduling import PeerWork, round_times_at, round_times_of_flush, round_times_on_grid
 from pfspark.replication.state import Clocks, ReplicationState
 from pfspark.spark import labels
 from pfspark.spark.checkpoint import Materializer
@@ -39,6 +39,9 @@ VERSION_REFRESH_INTERVAL = timedelta(hours=1)
 """The time between refreshes of all table versions in a lake that is not local."""
 VERSIONS_REFRESHED = "versions_refreshed"
 """The entry of the ledger's `cursors` with the system time of the last such refresh. A colon would mark the lake as a host."""
+
+MAX_FLUSH_ROUNDS = 10
+"""Ends a flush while edits or messages keep arriving. A new folder with a post takes four rounds."""
 
 LakeVersions = tuple[Snapshot, Mapping[str, int]]
 """The snapshot of a lake's last round, and the current versions of the tables that users write."""
@@ -131,6 +134,17 @@ class Runner:
                 last_reported = current
                 on_idle(due)
             time.sleep(self._seconds_to_next_check(due, checked_at))
+
+    def flush(self) -> Iterator[RoundResult]:
+        """Run rounds at the system time that send without waiting for a cycle, until nothing more is due. Yield their results."""
+        self.exchange.reset()
+        if self._writer is None and self._is_idle_until(MAX_TIME):
+            return
+        for count in range(MAX_FLUSH_ROUNDS):
+            result = self._run_selected(partial(round_times_of_flush, is_first=not count), flush=True)
+            if not result.turns:
+                return
+            yield result
 
     @contextmanager
     def exclusive(self) -> Iterator[tuple[Head, LedgerWriter]]:
@@ -254,7 +268,7 @@ class Runner:
             self.close()  # rows written under this round number stay uncommitted; the next writer uses a new number
             raise
 
-    def _run_selected(self, select: RoundSelector, prefetched: LakeVersions | None = None) -> RoundResult:
+    def _run_selected(self, select: RoundSelector, prefetched: LakeVersions | None = None, *, flush: bool = False) -> RoundResult:
         """Run and commit a round for the organizations that `select` returns, if any."""
         began = datetime.now(UTC)
         select = reporting_failures()(select)  # scheduling runs on Spark too
@@ -273,7 +287,7 @@ class Runner:
                     head = self._refresh()
                     peers = self.exchange.peers(head)
                     round_times = {org: max(at, head.time_of(org) + TICK) for org, at in round_times.items()}
-                return self._commit(head, writer, peers, round_times, began) if round_times else RoundResult()
+                return self._commit(head, writer, peers, round_times, began, flush) if round_times else RoundResult()
 
     def _recover(self, head: Head, writer: LedgerWriter, peers: Sequence[Peer], round_times: Mapping[str, datetime]) -> bool:
         """Commit a recovery round if a host has lost rounds or holds withdrawn changes. Return whether there was one."""
@@ -316,13 +330,14 @@ class Runner:
         return head
 
     def _commit(
-        self, head: Head, writer: LedgerWriter, peers: Sequence[Peer], round_times: Mapping[str, datetime], began: datetime
-    ) -> RoundResult:
+        self, head: Head, writer: LedgerWriter, peers: Sequence[Peer], round_times: Mapping[str, datetime], began: datetime,
+        flush: bool,
+    ) -> RoundResult:  # fmt: skip
         self._validate_session()
         self.tables.compact_small_files()
         with labels.in_round(head.snapshot.row.round + 1):
             incoming = self.exchange.pull(head, head.state, peers, round_times, dry_run=False)
-            outputs = execute_round(head, head.state, round_times, self.disconnected)
+            outputs = execute_round(head, head.state, round_times, self.disconnected, flush=flush)
             head.reconfigured = {org: stores for org, stores in head.reconfigured.items() if org not in round_times}
             with reporting_failures():
                 new_cursors = exchange.cursors_after(head, incoming, outputs["messages"], round_times)

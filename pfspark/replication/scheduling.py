@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
-from pfspark.model.constants import MAX_TIME
+from pfspark.model.constants import MAX_TIME, MIN_TIME
+from pfspark.model.units import TICK
 from pfspark.replication.head import Head
 
 QUIET_HORIZON = timedelta(days=90)
@@ -40,6 +41,26 @@ def round_times_at(head: Head, peers: PeerWork, now: datetime, advance_clock: bo
         elif is_due or (advance_clock and not head.is_quiet(org)):
             round_times[org] = head.next_cycle(org, due)
     return {org: at for org, at in round_times.items() if at <= MAX_TIME}
+
+
+def round_times_of_flush(head: Head, peers: PeerWork, *, is_first: bool) -> dict[str, datetime]:
+    """Return the system time for each organization that has work due, something to pull or, at first, unsent changes.
+
+    A clock that is already ahead of the system time advances by the smallest step.
+    """
+    now, due_times = datetime.now(UTC), head.due_times()
+    times = {org: max(now, head.last_round_at.get(org, MIN_TIME) + TICK) for org in head.policies}
+    return {
+        org: at
+        for org, at in times.items()
+        if at <= MAX_TIME
+        and (
+            due_times.get(org, MAX_TIME) <= at
+            or org in head.reconfigured
+            or org in peers.unread
+            or (is_first and head.has_unsent(org))
+        )
+    }
 
 
 def round_times_on_grid(

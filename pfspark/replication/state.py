@@ -68,6 +68,7 @@ class Work(NamedTuple):
     busy: bool
     prompt: datetime | None = None
     erase: datetime | None = None
+    send: datetime | None = None
 
 
 class ReplicationState(WithAliases):

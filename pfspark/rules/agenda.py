@@ -22,8 +22,9 @@ def runnable(agenda: DataFrame, *, conditions: DataFrame) -> DataFrame:
 
 @rule("due_tasks")
 def due(agenda: DataFrame, *, clock: DataFrame) -> DataFrame:
-    """Return the tasks that are due. An organization without a row in `clock` has none."""
-    return agenda.join(clock.select("org", "now"), "org").where("due <= now").select(*agenda.columns)
+    """Return the tasks that are due. An organization without a row in `clock` has none. In a flush, any send task is due."""
+    is_due = (F.col("due") <= F.col("now")) | (F.col("flush") & (F.col("why") == TaskKind.SEND))
+    return agenda.join(clock.select("org", "now", "flush"), "org").where(is_due).select(*agenda.columns)
 
 
 @rule(like="tasks", probed=True)

@@ -1,11 +1,11 @@
-"""Symbolic references: `@edit_id` for the object that an edit creates, and `replica:<store>` for a replica list entry."""
+"""Symbolic references: `@edit_id` for the object that an edit creates, item names, and `replica:<store>` for a list entry."""
 
 from __future__ import annotations
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.model.constants import REPLICA_PREFIX
+from pfspark.model.constants import REPLICA_PREFIX, Action
 
 
 def resolve_ids(column: str, ids: DataFrame, rows: DataFrame) -> DataFrame:
@@ -17,3 +17,8 @@ def resolve_ids(column: str, ids: DataFrame, rows: DataFrame) -> DataFrame:
 def peer_of(entry: Column) -> Column:
     """Return the store name in a replica list property such as `replica:PFS1`."""
     return F.substr(entry, F.lit(len(REPLICA_PREFIX) + 1))
+
+
+def is_by_name() -> Column:
+    """Whether an edit addresses items by their name (`item_names`)."""
+    return F.col("action").isin(Action.UPSERT, Action.DELETE) & F.col("item").isNull() & F.col("name").isNotNull()

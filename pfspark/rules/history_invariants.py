@@ -11,8 +11,9 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.model.constants import CHANGE_MESSAGE_TYPES, HIERARCHY, MessageType, Outcome
+from pfspark.model.constants import CHANGE_MESSAGE_TYPES, HIERARCHY, Action, MessageType, Outcome
 from pfspark.model.keys import CHANGE_KEY, ORIGIN_KEY, REPLICA_ORIGIN_KEY
+from pfspark.rules.edit_refs import is_by_name
 
 APPEND_ONLY_TABLES = ("changes", "messages", "receipts", "replicas")
 """The tables that keep every row as its round wrote it. Maintenance compacts the others."""
@@ -62,13 +63,19 @@ def ingested_locally(changes: DataFrame, *, own: DataFrame, receipts: DataFrame)
 
 
 def edit_mismatches(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
-    """Return the changes that match no edit with their `edit_id` in action, size, hash and item name (R28)."""
+    """Return the changes that match no edit with their `edit_id` in action, size, hash and item name (R28).
+
+    An upsert matches a post or a modification, and the deletions of other items of its name.
+    """
+    is_upsert = F.col("action") == Action.UPSERT
+    actions = F.when(is_upsert, F.array(*map(F.lit, (Action.POST, Action.MODIFY, Action.DELETE)))).otherwise(F.array("action"))
     submitted = edits.select(
-        "org", "edit_id", "action", F.col("name").alias("edit_name"), F.coalesce("size", F.lit(0)).alias("edit_size"),
-        F.coalesce("hash", F.lit("")).alias("edit_hash"),
+        "org", "edit_id", F.explode(actions).alias("action"), F.col("name").alias("edit_name"), is_by_name().alias("by_name"),
+        F.coalesce("size", F.lit(0)).alias("edit_size"), F.coalesce("hash", F.lit("")).alias("edit_hash"),
     )  # fmt: skip
     is_folder_change = F.col("folder") == HIERARCHY
     is_same_item = (F.col("edit_size") == F.col("size")) & (F.col("edit_hash") == F.coalesce("hash", F.lit("")))
+    is_same_item |= F.col("by_name") & (F.col("action") == Action.DELETE)
     is_same_item &= F.col("edit_name").isNull() | F.col("edit_name").eqNullSafe(F.col("name"))
     recorded = changes.where("edit_id is not null").select(*CHANGE_KEY, "edit_id", "action", "name", "size", "hash")
     matched = recorded.join(submitted, ["org", "edit_id", "action"]).where(is_folder_change | is_same_item)

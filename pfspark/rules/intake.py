@@ -53,11 +53,13 @@ def with_references(edits: DataFrame) -> DataFrame:
 def referenced_ids(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
     """Return the object ID for each `@edit_id` that `edits` use as their folder, parent or item.
 
-    Edit IDs are not remembered forever, so one can be ingested twice. It then resolves to the latest object.
+    Edit IDs are not remembered forever, so one can be ingested twice. It then resolves to the latest object. An upsert resolves
+    to the item that it kept.
     """
     references = edits.select("org", F.explode(_targets()).alias("_target")).where(F.startswith("_target", F.lit("@")))
     referenced = changes.join(references.selectExpr("org", "substring(_target, 2) as edit_id"), ["org", "edit_id"], "left_semi")
-    return referenced.groupBy("org", "edit_id").agg(F.max_by("object", F.struct("at", "object")).alias("object"))
+    latest = F.max_by("object", F.struct("at", F.col("action") != Action.DELETE, "object"))
+    return referenced.groupBy("org", "edit_id").agg(latest.alias("object"))
 
 
 @rule("edit_ids")
@@ -151,7 +153,7 @@ def _stale_resubmissions(edits: DataFrame, replicas: DataFrame) -> DataFrame:
 def _mark_duplicates(edits: DataFrame, duplicates: DataFrame) -> DataFrame:
     """Add `is_repeat`: whether an earlier edit has the same ID. To save work, only the edits in `duplicates` are sorted."""
     properties = F.array_sort(F.map_entries("properties"))
-    content = ("action", "folder", "item", "name", "size", "hash", properties)  # breaks ties between differing duplicates
+    content = ("action", "folder", "item", "name", "size", "hash", "base", properties)  # breaks ties between duplicates
     by_id = Window.partitionBy("org", "edit_id").orderBy("at", "place", "store", *content)
     unique, repeats = (edits.join(F.broadcast(duplicates), ["org", "edit_id"], how) for how in ("left_anti", "left_semi"))
     ranked = repeats.withColumn("is_repeat", F.row_number().over(by_id) > 1)
@@ -188,8 +190,9 @@ def _is_valid_time(at: Column) -> Column:
 def _is_invalid() -> Column:
     """Return whether an edit would break a rule or a reader. External writers can put any row in `edits`.
 
-    An edit is invalid if it has an unknown action or an out-of-range time or size, posts with an item ID, creates a folder
-    without a name or parent, or gives a folder property a malformed value. Item headers are not checked.
+    An edit is invalid if it has an unknown action or an out-of-range time or size, posts or upserts with an item ID, upserts
+    without a name, has a base but does not modify or delete an item by its ID, creates a folder without a name or parent, or
+    gives a folder property a malformed value. Item headers are not checked.
     """
     properties = _properties()
     valid_properties = F.forall(F.map_entries(properties), lambda each: _is_valid_property(each["key"], each["value"]))
@@ -201,7 +204,9 @@ def _is_invalid() -> Column:
         F.col("action").isin(*Action)
         & _is_valid_time(F.col("at"))
         & F.coalesce(F.col("size").between(0, BIGINT_LIMIT - 1), F.lit(True))
-        & ((F.col("action") != Action.POST) | F.col("item").isNull())
+        & (~F.col("action").isin(Action.POST, Action.UPSERT) | F.col("item").isNull())
+        & ((F.col("action") != Action.UPSERT) | F.col("name").isNotNull())
+        & (F.col("base").isNull() | (F.col("action").isin(Action.MODIFY, Action.DELETE) & F.col("item").isNotNull()))
         & (~_is_folder_edit() | valid_properties)
         & (~creates | has_name_and_parent)
     )
@@ -319,7 +324,10 @@ def receipts(edits: DataFrame, folder_edits: DataFrame, item_edits: DataFrame) -
     """
     refused_early = edits.where("reason is not null")
     user_edits = folder_edits.where("caused_at is null")
-    outcomes = refused_early.unionByName(user_edits, allowMissingColumns=True).unionByName(item_edits, allowMissingColumns=True)
+    first_edits = item_edits.where("is_additional is not true")
+    outcomes = refused_early.unionByName(user_edits, allowMissingColumns=True).unionByName(first_edits, allowMissingColumns=True)
+    reason, unchanged = F.col("reason"), F.lit(str(Reason.UNCHANGED))
+    outcome = F.when(reason.isNull(), Outcome.APPLIED).when(reason == unchanged, Outcome.NOTHING_NEW).otherwise(Outcome.REFUSED)
     return outcomes.select(
         "org",
         "store",
@@ -328,8 +336,8 @@ def receipts(edits: DataFrame, folder_edits: DataFrame, item_edits: DataFrame) -
         F.col("action").alias("type"),
         F.lit(None).cast("string").alias("sender"),
         "folder",
-        F.when(F.col("reason").isNull(), Outcome.APPLIED).otherwise(Outcome.REFUSED).alias("outcome"),
-        "reason",
+        outcome.alias("outcome"),
+        F.nullif(reason, unchanged).alias("reason"),
         "place",
         F.col("now").alias("at"),
         F.lit(None).cast(CHANGE_COUNTS).alias("counts"),

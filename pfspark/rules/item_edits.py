@@ -1,7 +1,7 @@
 """Validating and numbering item edits, and computing the predecessors of their changes (R22-R33).
 
-A revision is an edit that modifies or deletes an existing item. Within a folder, each replica incarnation assigns consecutive
-change numbers (R31).
+A revision is an edit that modifies, deletes or undeletes an existing item. Within a folder, each replica incarnation assigns
+consecutive change numbers (R31).
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ def posts(edits: DataFrame) -> DataFrame:
 
 @rule(like="edits", probed=True)
 def revisions(edits: DataFrame) -> DataFrame:
-    """Return the edits that modify or delete an existing item."""
-    return edits.where(F.col("action") != Action.POST)
+    """Return the edits that revise an item that they address by its ID."""
+    return edits.where((F.col("action") != Action.POST) & ~edit_refs.is_by_name())
 
 
 @rule("folder_effects", drives=("folder_edits",), needs=("edits",))
@@ -79,8 +79,7 @@ def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame
     """Add a `reason` to item edits whose store has no active replica of the folder when the edit is applied.
 
     `replicas` has the replicas before this round's folder edits, and `effects` the effect of the folder edits that precede each
-    item edit, including deletions of ancestors. The columns `predecessors` and `current_name` are added as nulls, for `validate`
-    to fill in.
+    item edit, including deletions of ancestors. The columns that later rules fill in are added as nulls.
 
     Source: R22-R25. Clients cannot use a delete-pending replica.
     """
@@ -104,8 +103,13 @@ def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame
         .when(F.col("dead").isNull(), Reason.UNKNOWN_FOLDER)
         .otherwise(Reason.NO_REPLICA_HERE)
     )
-    no_lineage = {"predecessors": F.lit(None).cast(f"array<{PREDECESSOR}>"), "current_name": F.lit(None).cast("string")}
-    return joined.withColumns({"reason": reason, **no_lineage}).drop("standing", "dead", "is_listed", "deleted")
+    return with_folder_verdict(joined, reason).drop("standing", "dead", "is_listed", "deleted")
+
+
+def with_folder_verdict(edits: DataFrame, reason: Column) -> DataFrame:
+    """Return the edits with the columns of `validated_items`."""
+    types = {"is_additional": "boolean", "predecessors": f"array<{PREDECESSOR}>", "current_name": "string"}
+    return edits.withColumns({"reason": reason, **{name: F.lit(None).cast(kind) for name, kind in types.items()}})
 
 
 @rule("validated_items", inline=True)
@@ -199,8 +203,8 @@ def number(validated: DataFrame, *, blocks: DataFrame, replicas: DataFrame, last
         .join(last_numbers.drop("label"), list(REPLICA_KEY), "left")
     )
     is_accepted = F.col("reason").isNull()
-    # `block` comes first, because Spark sorts fastest by the first column.
-    in_order = Window.partitionBy("block", *REPLICA_KEY).orderBy(*EDIT_ORDER)
+    # `block` comes first, because Spark sorts fastest by the first column. One edit by name can revise several items.
+    in_order = Window.partitionBy("block", *REPLICA_KEY).orderBy(*EDIT_ORDER, "item")
     accepted_so_far = F.count_if(is_accepted).over(in_order.rowsBetween(Window.unboundedPreceding, Window.currentRow))
     cn = F.coalesce("last_cn", F.lit(0)) + F.coalesce("accepted_before", F.lit(0)) + accepted_so_far
     return joined.withColumns({"label": F.when(is_accepted, F.col("_label")), "cn": F.when(is_accepted, cn)}).drop(
@@ -256,7 +260,7 @@ def _with_predecessors(changes: DataFrame) -> DataFrame:
     """Add `predecessors`: the versions that the store held before the round, and the item's previous change this round."""
     by_item = Window.partitionBy(*REPLICA_KEY, "object")
     previous_cn = F.lag("cn").over(by_item.orderBy(*EDIT_ORDER))
-    name = F.coalesce("name", "current_name", F.max("name").over(by_item), "object")
+    name = F.coalesce(F.last("name", ignorenulls=True).over(by_item.orderBy(*EDIT_ORDER)), "current_name", "object")
     chained = changes.withColumns({"previous_cn": previous_cn, "name": name})
     previous_change = F.when(F.col("previous_cn").isNull(), _no_predecessors()).otherwise(
         F.array(F.struct(F.col("label").alias("origin"), F.col("previous_cn").alias("cn")))

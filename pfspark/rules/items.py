@@ -13,6 +13,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, Action, ReplicaStatus
 from pfspark.model.keys import ITEM_KEY, ORIGIN_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
+from pfspark.rules import undeletions
 from pfspark.spark.dag import rule
 
 
@@ -60,7 +61,7 @@ def winning_versions(versions: DataFrame) -> DataFrame:
     """Return each item as readers at a store see it: the winning version with `deleted`, `conflict` and `losers`.
 
     `losers` lists the other undominated versions, written like `PFS2:21`, in change number order. Dominated versions are the
-    item's history and are not listed.
+    item's history and are not listed, nor are undeletions that repeat the winner.
 
     >>> item = {"org": "o", "store": "PFS1", "folder": "PFS1:1", "object": "PFS1:1", "action": "modify", "dominated": False}
     >>> edits = (("PFS1", 2, "2026-01-05T12:00Z"), ("PFS2", 5, "2026-01-05T12:01Z"))
@@ -77,14 +78,15 @@ def winning_versions(versions: DataFrame) -> DataFrame:
     version = cnset.number_of("origin", "cn").alias("version")
     by_item = Window.partitionBy(*ITEM_KEY).orderBy(*winners_first())
     whole_item = by_item.rowsBetween(Window.unboundedPreceding, Window.unboundedFollowing)
-    sortable_version = F.struct(cnset.order_of("origin").alias("order"), "cn", version)
+    sortable_version = F.struct(cnset.order_of("origin").alias("order"), "cn", version, "action", "hash")
+    losers = F.filter(F.slice("all", 2, F.size("all")), lambda each: ~undeletions.are_equal(each, F.get("all", 0)))
     # One window gives the winner and the losers. A join with an aggregate would evaluate the input twice in a lazy plan.
     ranked = versions.where("not dominated").select(
         "*", F.row_number().over(by_item).alias("rank"), version, F.collect_list(sortable_version).over(whole_item).alias("all")
     )
     return (
         ranked.where("rank = 1")
-        .withColumn("sorted_losers", F.array_sort(F.slice("all", 2, F.size("all"))))
+        .withColumn("sorted_losers", F.array_sort(losers))
         .withColumn("losers", F.col("sorted_losers.version"))
         .withColumn("conflict", F.size("losers") > 0)
         .withColumn("deleted", F.col("action") == Action.DELETE)
@@ -110,11 +112,6 @@ def lineage(versions: DataFrame) -> DataFrame:
         .agg(F.min(F.col("action") == Action.DELETE).alias("deleted"), F.max("name").alias("current_name"))
     )
     return predecessors.join(winners, list(ITEM_KEY))
-
-
-def held_lineage(edited: DataFrame, *, applied: DataFrame, empty: DataFrame) -> DataFrame:
-    """Return the `lineage` of the edited items at each store, ignoring versions whose numbers are `empty`."""
-    return lineage(versions(versions_with_content(edited, applied=applied, empty=empty)))
 
 
 @rule("versions_held")

@@ -14,13 +14,13 @@ PROMPT_TASKS = (TaskKind.SEND, TaskKind.ASK, TaskKind.NEWS)
 """The tasks that are not timeouts: no reply from a peer can make them unnecessary."""
 
 
-@rule("org string, due timestamp, busy boolean, prompt timestamp, erase timestamp")
+@rule("org string, due timestamp, busy boolean, prompt timestamp, erase timestamp, send timestamp")
 def next_work(in_flight: DataFrame, agenda: DataFrame, *, conditions: DataFrame, suspended: DataFrame) -> DataFrame:
     """Return when a message or task is next due, and whether anything but the nightly expiry is pending (`busy`).
 
     Tasks of a store that is down wait, and so does the content of a `suspended` organization. A backfill request to a
     store that is down or disconnected does not wait: it is lost when it is due. `prompt` is like `due`, but considers only
-    messages and `PROMPT_TASKS`. `erase` is when a replica is next due to be erased.
+    messages and `PROMPT_TASKS`. `erase` is when a replica is next due to be erased, and `send` when changes are.
     """
     deliveries = in_flight.select("org", F.col("recipient").alias("store"), "folder", "due", "type")
     work = (
@@ -37,6 +37,7 @@ def next_work(in_flight: DataFrame, agenda: DataFrame, *, conditions: DataFrame,
         "due": F.lit(True),
         "prompt": F.col("why").isNull() | F.col("why").isin(*PROMPT_TASKS),
         "erase": F.col("why") == TaskKind.ERASE,
+        "send": F.col("why") == TaskKind.SEND,
     }
     earliest = (F.min(F.when(~waits & is_kind, F.col("due"))).alias(name) for name, is_kind in kinds.items())
     return work.groupBy("org").agg(*earliest, F.max(busy).alias("busy"))

@@ -12,6 +12,7 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import DELETED, HIERARCHY, HIERARCHY_ACTIONS, PARENT, ROOT, Action, Flag, MessageType
 from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, REPLICA_KEY
+from pfspark.rules import agenda as tasks
 from pfspark.rules import ancestors, intake
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.dag import rule
@@ -43,7 +44,7 @@ def mentioned_folders(in_flight: DataFrame, agenda: DataFrame, edits: DataFrame,
     )
     parts = (
         _due(in_flight, clock).select("org", F.inline(F.array(_mention("folder"), _hierarchy_if(may_change_hierarchy)))),
-        _due(agenda, clock).select("org", F.inline(F.array(_mention("folder")))),
+        tasks.due(agenda, clock=clock).select("org", F.inline(F.array(_mention("folder")))),
         edits.join(clock.select("org", "now"), "org").where(intake.is_due()).select("org", F.inline(F.array(*edit_mentions))),
     )
     return parts[0].union(parts[1]).union(parts[2]).where("folder is not null").distinct()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
@@ -13,6 +13,7 @@ from pfspark.model.constants import (
     LIVE,
     MAX_DURATION_S,
     PRIORITIES,
+    REVISION_ACTIONS,
     SCHEDULE_PATTERN,
     Action,
     Listing,
@@ -68,6 +69,9 @@ def send_times(
     first one after it is used, so that changes do not wait forever. The hierarchy ignores schedules, including Never. A
     delete-pending replica ignores both schedules and suspension.
 
+    In a `flush`, changes are due at once if the schedule is open. Content waits for the next round while its organization sends
+    hierarchy changes, which may add recipients.
+
     >>> key = {"org": "o", "store": "PFS1", "folder": "PFS1:1"}
     >>> ranges = frame("ranges", {**key, "origin": "PFS1", "cn_min": 7, "cn_max": 8})
     >>> views = {name: frame(name) for name in ("agenda", "replicas", "limits")}
@@ -90,7 +94,7 @@ def send_times(
         .join(replicas.select(*REPLICA_KEY, "standing"), list(REPLICA_KEY), "left")
         .join(stores.select(*STORE_KEY, "interval_s", F.col("schedule").alias("store_schedule")), list(STORE_KEY))
         .join(limits.select(*REPLICA_KEY, F.col("schedule").alias("folder_schedule")), list(REPLICA_KEY), "left")
-        .join(clock.select("org", "now", "start", "suspended", F.col("interval_s").alias("policy_interval_s")), "org")
+        .join(clock.select("org", "now", "start", "suspended", "flush", F.col("interval_s").alias("policy_interval_s")), "org")
     )
     is_delete_pending = F.col("standing") == ReplicaStatus.DELETE_PENDING
     is_hierarchy = F.col("folder") == HIERARCHY
@@ -98,15 +102,32 @@ def send_times(
     schedule = F.when(is_delete_pending | is_hierarchy, F.lit(None)).otherwise(configured)
     pending_since = F.coalesce("since", "now")
     interval = F.when(F.col("interval_s").between(1, MAX_DURATION_S), F.col("interval_s"))
-    timed = joined.withColumns(
-        {
-            "since": pending_since,
-            "due": _next_cycle(pending_since, F.col("start"), F.coalesce(interval, "policy_interval_s"), schedule),
-        }
-    )
+    cycle = _next_cycle(pending_since, F.col("start"), F.coalesce(interval, "policy_interval_s"), schedule)
+    timed = joined.withColumns({"since": pending_since, "due": cycle})
     is_suspended = is_suspended_content() & ~is_delete_pending
-    send_now = ~is_suspended & (F.col("due") <= F.col("now"))
-    return timed.select(*REPLICA_KEY, "since", "due", F.coalesce(send_now, F.lit(False)).alias("send_now"))
+    is_open = schedule.isNull() | F.exists(_slots(schedule), lambda slot: _is_open(slot, F.unix_micros("now")))
+    is_flushed = F.col("flush") & is_open & ~is_suspended
+    waits_for_hierarchy = ~is_hierarchy & F.bool_or(is_hierarchy).over(Window.partitionBy("org"))
+    send_now = (~is_suspended & (F.col("due") <= F.col("now"))) | (is_flushed & ~waits_for_hierarchy)
+    due = F.when(is_flushed, F.least("due", "now")).otherwise(F.col("due"))
+    return timed.select(*REPLICA_KEY, "since", due.alias("due"), F.coalesce(send_now, F.lit(False)).alias("send_now"))
+
+
+def _slots(schedule: Column) -> Column:
+    return F.filter(F.split(schedule, ","), lambda slot: slot != "")
+
+
+def _bounds(slot: Column) -> tuple[Column, ...]:
+    return tuple(F.element_at(F.split(slot, "-"), part).cast("bigint") for part in (1, 2))
+
+
+def _minute_of_week(micros: Column) -> Column:
+    return F.pmod(F.floor(micros / 60_000_000).cast("bigint") + THURSDAY, F.lit(WEEK))
+
+
+def _is_open(slot: Column, micros: Column) -> Column:
+    opens, closes = _bounds(slot)
+    return (opens <= _minute_of_week(micros)) & (_minute_of_week(micros) < closes)
 
 
 def _next_cycle(since: Column, start: Column, interval_s: Column, schedule: Column) -> Column:
@@ -122,22 +143,18 @@ def _next_cycle(since: Column, start: Column, interval_s: Column, schedule: Colu
         return start_micros + F.ceil((micros - start_micros) / interval_micros).cast("bigint") * interval_micros
 
     first_cycle = round_up_to_cycle(F.unix_micros(since))
-    minute_of_week = F.pmod(F.floor(first_cycle / 60_000_000).cast("bigint") + THURSDAY, F.lit(WEEK))
 
     def cycle_for_slot(slot: Column) -> Column:
-        opens, closes = (F.element_at(F.split(slot, "-"), part).cast("bigint") for part in (1, 2))
-        is_open = (opens <= minute_of_week) & (minute_of_week < closes)
-        wait_minutes = F.pmod(opens - minute_of_week, F.lit(WEEK))
+        (opens, closes), is_open = _bounds(slot), _is_open(slot, first_cycle)
+        wait_minutes = F.pmod(opens - _minute_of_week(first_cycle), F.lit(WEEK))
         opens_at = F.floor(first_cycle / 60_000_000).cast("bigint") * 60_000_000 + wait_minutes * 60_000_000
         cycle = F.when(is_open, first_cycle).otherwise(round_up_to_cycle(opens_at))
         misses_slot = ~is_open & (cycle >= opens_at + (closes - opens) * 60_000_000)
         return F.struct(misses_slot.alias("misses_slot"), cycle.alias("cycle"))
 
     # False sorts first, so the minimum is the earliest cycle within a slot, or else the earliest that misses its slot.
-    slots = F.filter(F.split(schedule, ","), lambda slot: slot != "")
-    return F.timestamp_micros(
-        F.when(schedule.isNull(), first_cycle).otherwise(F.array_min(F.transform(slots, cycle_for_slot))["cycle"])
-    )
+    scheduled = F.array_min(F.transform(_slots(schedule), cycle_for_slot))["cycle"]
+    return F.timestamp_micros(F.when(schedule.isNull(), first_cycle).otherwise(scheduled))
 
 
 @rule("limits")
@@ -165,8 +182,8 @@ def limits(properties: DataFrame) -> DataFrame:
 
 @rule(like="changes", probed=True)
 def with_predecessors(changes: DataFrame) -> DataFrame:
-    """Return the changes that have predecessors: modifications and deletions."""
-    return changes.where(F.col("action").isin(Action.MODIFY, Action.DELETE))
+    """Return the changes that have predecessors."""
+    return changes.where(F.col("action").isin(*REVISION_ACTIONS))
 
 
 @rule(like="changes", needs=("changes", "items"))

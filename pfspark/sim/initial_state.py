@@ -24,7 +24,7 @@ from pfspark.model.constants import (
     TaskKind,
 )
 from pfspark.sim.scenario import Folder, Scenario, Store
-from pfspark.sim.steps import FolderRef, Step
+from pfspark.sim.steps import STEP_BASE, FolderRef, Step
 
 Row = dict[str, Any]
 
@@ -261,7 +261,9 @@ def _step_edits(scenario: Scenario, step: Step) -> Iterator[Row]:
         case "modify" | "delete":
             item = args["item_ref"]
             item_id = f"@{edit_id(scenario, item)}" if isinstance(item, int) else item
-            yield {**row, "place": edit_position(step.number), "item": item_id, "size": args.get("size", 0)}
+            made_by = STEP_BASE.fullmatch(args.get("base") or "")
+            base = f"@{edit_id(scenario, int(made_by[1]))}" if made_by else args.get("base")
+            yield {**row, "place": edit_position(step.number), "item": item_id, "size": args.get("size", 0), "base": base}
         case _:
             yield {**row, "place": edit_position(step.number)}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -16,6 +17,8 @@ from pfspark.model.units import invalid_value, show_duration, unknown_name
 
 FolderRef = tuple[str, int | str]
 """A folder reference: `("initial", index)` in the file's folders, `("step", number)` of its creation, or `("id", "PFS1:7")`."""
+STEP_BASE = re.compile("step ([0-9]{1,9})")
+"""The `base` of an edit that names the version which a step made."""
 
 
 @dataclass(frozen=True)
@@ -27,7 +30,7 @@ class Step:
     | command (`verb`) | args |
     |---|---|
     | post | store, folder, folder_ref, count, size, item (None: no name) |
-    | modify, delete | store, folder, folder_ref, item, item_ref (number of the post step, or an ID), modify also size |
+    | modify, delete | store, folder, folder_ref, item, item_ref (number of the post step, or an ID), base, modify also size |
     | create_folder | store, path, name, parent_ref (None: the root), replicas, properties |
     | rename_folder, delete_folder | store, folder, folder_ref, rename_folder also name |
     | move_folder | store, folder, folder_ref, to, to_ref (None: the root) |
@@ -185,6 +188,9 @@ def resolve(
                     args["item_ref"] = _item_ref(items.get(args["folder_ref"], {}), args["item"], args["folder"])
                 if args["item_ref"] == args["item"]:
                     _validate_origins(args, ("item",), stores)
+                if (base := args.get("base")) is not None and not (cntext.is_number(base) or STEP_BASE.fullmatch(base)):
+                    with values.error_context("base"):
+                        raise invalid_value(base, "a version such as PFS1:7, or the step that made it, such as 'step 3'")
             if step.verb == "restore" and args["to"] < start:
                 raise UsageError(f"to: Restore time {args['to']:%Y-%m-%dT%H:%M:%SZ} is before the start. Use a later time.")
             _apply_hierarchy_step(tree, step, args)

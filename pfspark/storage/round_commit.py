@@ -105,7 +105,7 @@ class LedgerWriter:
     def undo_interrupted_backup(self, row: LedgerRow) -> None:
         """Remove the rows of later rounds that a repeated backup has copied. They would appear when their numbers are used."""
         for name, version in self._tables.versions(row.versions.keys() & {*ROUND_TABLES}).items():
-            if version > row.versions[name]:
+            if version > row.versions[name] and version > self._tables.last_equivalent_version(name, row.versions[name]):
                 self._tables.restore_version(name, row.versions[name])
 
     def _require_intact(self, row: LedgerRow) -> None:

@@ -18,8 +18,9 @@ from typing import Any, cast
 from pyspark.errors import AnalysisException
 from pyspark.sql import DataFrame
 
-from pfspark.errors import LakeError, NewerFormatError, NoLakeError, NoPlaceError
+from pfspark.errors import BeforeFirstRoundError, LakeError, NewerFormatError, NoLakeError, NoPlaceError, UsageError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
+from pfspark.model.round_tokens import TEMPLATE, RoundToken
 from pfspark.model.schemas import OPTIONAL_TABLES, STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session, to_arrow
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
@@ -174,10 +175,13 @@ class Tables(TableIO):
 
         A time is compared with the round times of `org`, or of all organizations, so a lake that runs ahead of or behind the
         system time is queried by its own clock (`ledger.resolve_as_of`).
+
+        Raises:
+            UsageError: If `as_of` is a `RoundToken` of another history.
         """
         if isinstance(as_of, datetime):
             as_of = as_of if as_of.tzinfo else as_of.replace(tzinfo=UTC)
-        target = min(as_of, BIGINT_LIMIT - 1) if isinstance(as_of, int) else as_of
+        target = min(int(as_of), BIGINT_LIMIT - 1) if isinstance(as_of, int) else as_of
         resolved = self._resolve_from_cache(target, org) or self._resolve_with_spark(target, org)
         if resolved["last"] is None:
             raise NoLakeError(f"Initialization of the lake at {self.where} did not finish. Run `pfspark init` again.")
@@ -186,8 +190,13 @@ class Tables(TableIO):
                 f"The lake at {self.where} was created by a newer pfspark (format {resolved['format']}; this version supports "
                 f"{FORMAT}). Upgrade pfspark."
             )
+        if isinstance(as_of, RoundToken) and not (resolved["row"] and resolved["row"]["digest"].startswith(as_of.digest)):
+            raise UsageError(
+                f"The lake at {self.where} has no round {TEMPLATE % (as_of, as_of.digest)}: it was restored from a backup, or "
+                "the token is that of another lake. Empty the copy that you keep current, and load it again with since=0."
+            )
         if resolved["row"] is None and isinstance(as_of, datetime):
-            raise LakeError(
+            raise BeforeFirstRoundError(
                 f"The lake at {self.where} has no round at or before {as_of:%Y-%m-%dT%H:%M:%SZ}. Choose a later time."
             )
         if resolved["row"] is None or (isinstance(as_of, int) and not 1 <= as_of <= resolved["last"]):

@@ -141,6 +141,13 @@ def test_supplied_classic_session_reads_the_same(item_reads, spark, monkeypatch)
 
 
 @pytest.mark.data_loss
+def test_upserts_bases_undeletions_and_search_work(versions):
+    assert versions.undeleted == {"undeleted": 1, "unkept": 0}
+    assert versions.items == [("deleted", False, []), ("edited", False, ["PFS1:3"])]
+    assert versions.found == ["deleted"]
+
+
+@pytest.mark.data_loss
 def test_posts_in_a_deleted_folder_are_reported_and_recovered(deleted_folder):
     [warning] = deleted_folder.early_warnings + deleted_folder.warnings
     assert re.match(r"Folder /Deleted was deleted at PFS1, which had not seen 2 items .* such as 'ingested'\. ", warning)

@@ -105,7 +105,7 @@ def test_delete_removes_only_the_items_of_files_that_are_gone(sales, tmp_path, r
 
 @pytest.mark.data_loss
 @pytest.mark.parametrize("with_rounds", [False, True])
-def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds):
+def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds, caplog):
     """Each file has another history. The earlier imports are either ingested or still pending."""
     source, times = tmp_path / "source", (START + timedelta(minutes=minute) for minute in range(1, 60))
     sub, differences = source / "sub", {}
@@ -127,6 +127,7 @@ def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds):
     write_files(sub, {"reverted": b"one"})
     (sub / "recreated").unlink()
     assert again() == {"known": 3, "modified": 1, "missing": 1}
+    assert [message.partition(" has an earlier content")[0] for message in caplog.messages] == [f"Reverted: {sub}/reverted"]
     assert again(delete=True) == {"known": 4, "missing": 1, "deleted": 1}
     assert again(delete=True) == {"known": 4}
     write_files(sub, {"recreated": b"one"}, MTIME + 1)

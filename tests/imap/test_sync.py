@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import shlex
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -128,7 +130,7 @@ def test_faults_of_the_server_delete_nothing(lake, server):
 
 
 @pytest.mark.data_loss
-def test_moves_renames_and_deletions(lake, server, other):
+def test_moves_renames_and_deletions(lake, server, other, caplog):
     server.append("A", *map(mail, ["moved", "d1", "d2", "stays"]))
     server.append("B", mail("b"))
     server.append("B/C0", mail("c"))
@@ -157,6 +159,12 @@ def test_moves_renames_and_deletions(lake, server, other):
     assert sync(lake, other, delete=True) == {"known": 2, "pushed": 1, "unkept": 1}
     assert subjects(other) == {"A": ["moved", "stays"], "C": ["c"], "D": ["b", "moved"]}
     assert items(lake) == {"A": ["moved", "stays"], "C": ["c"]}
+
+    undo = re.search(r"Deleted 2 emails\. To undo that, run `pfspark (.+)`", caplog.text)[1]
+    assert cli.run([*shlex.split(undo), "--lake", lake.where]) == 0
+    lake.round()
+    assert sync(lake, server)["pushed"] == 1
+    assert subjects(server)["A"] == ["d1", "moved", "stays"]
 
 
 @pytest.mark.data_loss

@@ -6,7 +6,7 @@ import hashlib
 import json
 import shutil
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from pathlib import Path
 
 import pytest
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.integration
 OFFER = """\
 From: Jean Dupont <Jean@example.com>
 To: team@example.com
-Cc: boss@example.com
+Cc: =?utf-8?q?Zo=C3=AB_Martin?= <boss@example.com>
 Bcc: secret@example.com
 Subject: Offer
 Date: Mon, 5 Jan 2026 23:59:59 +0000
@@ -83,9 +83,9 @@ def test_mail_has_a_row_for_each_undeleted_item(mail_lake: Lake) -> None:
         "attachments": [
             {"name": "offer.pdf", "media_type": "application/pdf", "size": 3, "sha256": hashlib.sha256(b"PDF").hexdigest()}
         ],
-        "unparsed": None,
+        "unparsed": None, "recipient_names": ["Zoë Martin"],
     }.items())  # fmt: skip
-    assert list(document.values())[7:] == [None] * 12 + ["no_headers"]
+    assert list(document.values())[7:] == [None] * 12 + ["no_headers", None]
     assert (undated["subject"], undated["sent_at"], undated["text"]) == ("Undated offer", None, "")
 
 
@@ -112,16 +112,26 @@ def test_criteria_are_literal_and_ignore_case(mail_lake: Lake) -> None:
     cases = [
         (Criteria(["OFFER"]), ["Offer", "Re: Offer", "Undated offer"]), (Criteria(["offer", "units"]), reply),
         (Criteria(["strasse", "100%", "(it's ${true})"]), offer), (Criteria(["o%r"]), []), (Criteria(["o.*r"]), []),
-        (Criteria(["' OR ''='"]), []), (Criteria(["pdf"]), []), (Criteria(["<b>"]), []),
+        (Criteria(["' OR ''='"]), []), (Criteria(["offer.pdf"]), offer), (Criteria(["<b>"]), []),
         (Criteria(sender="jean@EXAMPLE.com"), offer), (Criteria(sender="dupont"), offer),
         (Criteria(sender="@example.com"), offer + reply), (Criteria(sender="_"), []),
         (Criteria(recipient="boss@example.com"), offer), (Criteria(recipient="secret@example.com"), []),
         (Criteria(recipient="jean"), reply), (Criteria(since=midnight), reply), (Criteria(until=midnight), offer + reply),
-        (Criteria(has_attachment=True), offer),
+        (Criteria(has_attachment=True), offer), (Criteria(["(it\u2019s  ${true}) from Páris"]), offer),
+        (Criteria(["offer 100%"]), []), (Criteria(recipient="zoe martin"), offer),
+        (Criteria(recipient="Boss <boss@example.com>"), offer), (Criteria(sender="Jean Dupont <jean@example.org>"), []),
     ]  # fmt: skip
     rows = mail_lake.mail("PFS1").select("subject", *(criteria.condition() for criteria, _ in cases)).collect()
     found = [(criteria, sorted(row[0] for row in rows if row[index])) for index, (criteria, _) in enumerate(cases, 1)]
     assert found == cases
+
+
+def test_search_returns_a_dataframe_of_the_newest_matches(mail_lake: Lake) -> None:
+    found = mail_lake.search("PFS1", "offer")
+    assert found.columns == mail_lake.mail("PFS1", "/Sales").columns
+    assert [row["subject"] for row in found.collect()] == ["Re: Offer", "Offer", "Undated offer"]
+    limited = mail_lake.search("PFS1", ["offer"], "/Sales", recursive=True, sender="jean", until=date(2026, 1, 5), limit=2)
+    assert [row["subject"] for row in limited.collect()] == ["Offer"]
 
 
 def test_search_prints_the_newest_matches_and_what_it_left_out(mail_lake: Lake, run: Callable[..., str]) -> None:

@@ -1,12 +1,14 @@
 """`Lake.sink` in Structured Streaming."""
 
 import pickle
+import shutil
 
 import pytest
 from pyspark.errors import StreamingQueryException
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
+from pfspark.lake.maintenance import apply_repairs, plan_repairs
 
 pytestmark = pytest.mark.integration
 
@@ -62,6 +64,32 @@ def test_pickled_sink_compares_the_rows_of_a_repeated_micro_batch(lake, spark, c
         with pytest.raises(RefusedError, match="choose a new app_id"):
             sink(other, 0)
     assert streamed(lake) == [("stream:orders:0", "a")]
+
+
+@pytest.mark.data_loss
+def test_restored_lake_reports_missing_micro_batches_until_they_are_replayed(lake, spark, tmp_path):
+    """The backup ends with an empty micro-batch. It has the edits of the next one, but not yet its record."""
+
+    def batch(*names):
+        return spark.createDataFrame([(name, "") for name in names], "name string, body string")
+
+    sink = lake.sink("PFS1", "/Sales", app_id="orders")
+    sink(batch(), 7)
+    lake.backup(tmp_path / "backup", verify=False)
+    sink(batch("a"), 8)
+    shutil.copytree(f"{lake.where}/edits", tmp_path / "backup" / "edits", dirs_exist_ok=True)
+    with Lake.open(tmp_path / "backup", spark) as restored:
+        sink = restored.sink("PFS1", "/Sales", app_id="orders")
+        with pytest.raises(RefusedError, match=r"lacks micro-batches 9 to 10 of app_id 'orders'.*files numbered 9 and higher"):
+            sink(batch("c"), 11)
+        for number, names in ((9, "b"), (10, ""), (11, "c")):
+            sink(batch(*names), number)
+        assert [name for _, name in streamed(restored)] == ["c", "a", "b"]
+    for file in (tmp_path / "backup" / "micro_batches").glob("*.parquet"):
+        file.unlink()
+    apply_repairs(restored._context, remedies := plan_repairs(restored._context, unreadable=True))
+    assert [each.what for each in remedies] == ["discard micro-batches"]
+    assert restored.table("micro_batches").count() == 0
 
 
 def test_arguments_are_checked_before_the_stream_starts(lake):

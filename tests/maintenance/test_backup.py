@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import random
 import shutil
 
 import pytest
+from pyarrow import parquet
 
 from pfspark.errors import DamageError, LakeError, RefusedError, UsageError, ViolationError
 from pfspark.lake import Lake
 from pfspark.maintenance.backup import back_up
-from pfspark.storage import backup_files
+from pfspark.storage import backup_files, backup_rows, table_creation
 from pfspark.storage.delta_log import Log
 from pfspark.storage.tables import Tables
 from tests.support.lakes import (
@@ -178,7 +180,9 @@ def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spa
     assert source.backup(schema)["files"] is None
     versions = Tables(spark, schema).versions(["changes", "content", "edits"])
     source.backup(schema, verify=False)
-    assert Tables(spark, schema).versions(versions) == versions
+    target = Tables(spark, schema)  # a VACUUM adds versions, but no rows
+    assert {name: target.last_equivalent_version(name, each) for name, each in versions.items()} == target.versions(versions)
+    assert table_creation.UNLIMITED.items() <= target.properties("edits").items()
     with copy_of_backup("restored") as restored:
         with pytest.raises(LakeError, match="has no history before round"):
             restored.state(3)
@@ -187,5 +191,41 @@ def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spa
             lake.round(LATER)
         assert history_rows(restored)["changes"] == history_rows(source)["changes"]
         assert history_rows(restored)["receipts"] == history_rows(source)["receipts"]
+        table_creation.reset_retention(tables := restored._context.tables, "edits")
+        assert {tables.properties("edits")[key] for key in table_creation.RETENTION} == {"interval 720 hours"}
     with pytest.raises(RefusedError, match="has been used as a lake"):
         Lake.open(schema, spark).backup(tmp_path / "restored")
+
+
+def test_token_of_a_round_that_the_backup_lacks_is_rejected(source, spark, tmp_path, run):
+    def last_token(lake):
+        return lake.rounds().selectExpr("max_by(token, round)").first()[0]
+
+    shared = last_token(source)
+    source.backup(tmp_path / "backup", verify=False)
+    number = source.round(NOW).round
+    lost = last_token(source)
+    with Lake.open(tmp_path / "backup", spark) as restored:
+        with pytest.raises(UsageError, match=rf"has no round {lost}: it was restored.*Empty the copy"):
+            restored.items("PFS2", "/Sales", since=lost)
+        assert restored.round(NOW).round == number
+        with pytest.raises(UsageError, match="Empty the copy"):
+            restored.items("PFS2", "/Sales", since=lost)
+        changed = restored.items("PFS2", "/Sales", last_token(restored), since=shared)
+        assert sorted(row["name"] for row in changed.collect()) == ["own"]
+    run("state", "--as-of", lost, "--lake", restored.where, code=2, stderr="Empty the copy")
+
+
+def test_backup_by_spark_frees_the_files_of_purged_bodies(source, spark, tmp_path):
+    target = Tables(spark, shutil.copytree(source.where, tmp_path / "backup"))
+    target.set_properties("content", {"delta.deletedFileRetentionDuration": "interval 0 hours"})
+    digest = hashlib.sha256(b"missed").hexdigest()
+    source._context.tables.delete("content", f"hash = '{digest}'")
+
+    def stored():
+        files = (tmp_path / "backup" / "content").glob("*.parquet")
+        return {each for file in files for each in parquet.read_table(file)["hash"].to_pylist()}
+
+    before = stored()
+    backup_rows.prune(source._context.tables.snapshot(), target)
+    assert before - stored() == {digest}

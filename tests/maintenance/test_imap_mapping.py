@@ -16,7 +16,7 @@ from pfspark.errors import DamageError, LakeError, RefusedError
 from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.maintenance import mapping_rows
-from pfspark.maintenance.repair import imap_mapping
+from pfspark.maintenance.repair import optional_tables
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.spark.checkpoint import CHECKPOINTS
 from pfspark.spark.conversion import rows_of
@@ -309,7 +309,7 @@ def test_catalog_table_without_its_log_is_dropped(spark):
     table_creation.create(tables, IMAP_MAPPING, timedelta(days=1))
     location = spark.sql(f"DESCRIBE DETAIL {tables.name(IMAP_MAPPING)}").first()["location"].removeprefix("file:")
     shutil.rmtree(Path(location) / LOG)
-    remedies = imap_mapping.plan(tables, CHECKPOINTS)
+    remedies = optional_tables.plan(tables, CHECKPOINTS)
     assert [each.what for each in remedies] == ["discard mapping"]
-    imap_mapping.apply(tables, CHECKPOINTS, remedies)
+    optional_tables.apply(tables, CHECKPOINTS, remedies)
     assert tables.list_tables(IMAP_MAPPING) == []

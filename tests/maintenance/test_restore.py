@@ -92,6 +92,23 @@ def assert_audit_passes(lake: Lake) -> None:
 
 
 @side_by_side
+def test_resubmitted_edits_keep_their_bases_and_names(org: Organization) -> Story:
+    """The second edit names a version that the restore loses, and must supersede the edit that replaces it."""
+    yield from partitioned(org)
+    org.modify("PFS1", "/Sales", "first", b"one", at=at("01:10"), base="PFS1:1")
+    yield "01:10"
+    org.modify("PFS1", "/Sales", "first", b"two", at=at("01:15"), base="PFS1:4")
+    rows = org.lake._context.tables.spark.sql("SELECT 'upsert' AS action, 'mine' AS name, 'upserted' AS body")
+    org.submit(rows, "PFS1", "/Sales", at=at("01:15"))
+    yield "01:35"
+    org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
+    yield "04:00"
+    bodies = {"first": b"two", "mine": b"upserted", "yours": b"yours"}
+    assert items(org) == [(store, "/Sales", *item) for store in ("PFS1", "PFS2") for item in bodies.items()]
+    assert not org.items().where("conflict").count()
+
+
+@side_by_side
 def test_restore(org: Organization) -> Story:
     yield from partitioned(org)
     yield "01:35"

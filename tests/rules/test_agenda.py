@@ -31,8 +31,8 @@ def make_tasks(spark: SparkSession, *rows: tuple[Any, ...]) -> DataFrame:
 @pytest.mark.parametrize(("later", "is_due"), [(-1, True), (0, True), (1, False)])
 def test_due_time_is_exact_to_the_microsecond(spark: SparkSession, later: int, is_due: bool) -> None:
     rows = make_tasks(spark, ("send", "", NOW + timedelta(microseconds=later), 0))
-    clock = frame_of(spark, [("o", NOW)], "org string, now timestamp")
-    other_clock = frame_of(spark, [("another", NOW)], "org string, now timestamp")
+    clock = frame_of(spark, [("o", NOW, False)], "org string, now timestamp, flush boolean")
+    other_clock = frame_of(spark, [("another", NOW, True)], clock.schema)
     assert_df_equality(agenda.due(rows, clock=clock), rows if is_due else rows.limit(0), ignore_nullable=True)
     assert agenda.due(rows, clock=other_clock).count() == 0
 
@@ -102,9 +102,9 @@ def test_tasks_are_due_by_the_clock_of_their_organization(spark: SparkSession) -
     """A task without a due time is never due."""
     early = datetime(1969, 12, 31, tzinfo=UTC)
     tasks = [(org, name, due) for org in "opq" for name, due in (("null", None), ("early", early), ("now", NOW))]
-    clock = frame_of(spark, [("o", NOW), ("p", early)], "org string, now timestamp")
-    found = agenda.due(frame_of(spark, tasks, "org string, folder string, due timestamp"), clock=clock).collect()
-    assert sorted((row["org"], row["folder"]) for row in found) == [("o", "early"), ("o", "now"), ("p", "early")]
+    clock = frame_of(spark, [("o", NOW, None), ("p", early, None)], "org string, now timestamp, flush boolean")
+    found = agenda.due(frame_of(spark, tasks, "org string, why string, due timestamp"), clock=clock).collect()
+    assert sorted((row["org"], row["why"]) for row in found) == [("o", "early"), ("o", "now"), ("p", "early")]
 
 
 def test_maintenance_is_scheduled_before_1970(spark: SparkSession) -> None:

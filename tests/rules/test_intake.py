@@ -163,7 +163,9 @@ def test_refused_edits_get_a_receipt_and_go_no_further(spark: SparkSession) -> N
     """This includes an edit without an action, which would otherwise trigger rounds forever."""
     found = ingest(spark, edits(spark, BAD))
     assert not intake.select_folder_edits(found).count() + intake.select_item_edits(found).count()
-    receipts = intake.receipts(found, intake.with_positions(found).limit(0), found.limit(0))
+    receipts = intake.receipts(
+        found, intake.with_positions(found).limit(0), found.limit(0).selectExpr("*", "false AS is_additional")
+    )
     outcomes = {row["edit_id"]: (row["outcome"], row["reason"]) for row in receipts.collect()}
     assert outcomes == dict.fromkeys(BAD, ("refused", "bad_value"))
 
@@ -178,7 +180,7 @@ def test_edit_references_resolve_to_object_ids(spark: SparkSession) -> None:
         "plain": {"action": "modify", "item": "other", "properties": None},
     }
     rows = [*((*row, 2) for row in created), ("o", None, "of a start", 2), ("o", "item", "what it became first", 1)]
-    changes = frame_of(spark, rows, "org string, edit_id string, object string, at bigint")
+    changes = frame_of(spark, rows, "org string, edit_id string, object string, at bigint").selectExpr("*", "'post' AS action")
     referring = intake.with_references(edits(spark, cases))
     assert {row["edit_id"] for row in referring.collect()} == {"post", "modify", "move"}
     found = intake.referenced_ids(changes, edits=referring).collect()

@@ -18,7 +18,7 @@ NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 RANGES = "org string, store string, folder string, origin string, cn_min bigint, cn_max bigint"
 CHANGES = (
     "org string, folder string, origin string, cn bigint, object string, action string, name string, "
-    "predecessors array<struct<origin:string,cn:bigint>>, made_at timestamp"
+    "predecessors array<struct<origin:string,cn:bigint>>, made_at timestamp, hash string"
 )
 Version = tuple[str, int, str, list[tuple[str, int]], int]
 """Origin, change number, action, predecessors, and minutes after `NOW`."""
@@ -27,7 +27,7 @@ Version = tuple[str, int, str, list[tuple[str, int]], int]
 def changes(spark: SparkSession, versions: Mapping[str, list[Version]]) -> DataFrame:
     """Build the changes of item A:1 in folder F, by organization."""
     rows = [
-        (org, "F", origin, cn, "A:1", action, f"{origin}{cn}", predecessors, NOW + timedelta(minutes=later))
+        (org, "F", origin, cn, "A:1", action, f"{origin}{cn}", predecessors, NOW + timedelta(minutes=later), f"{origin}{cn}")
         for org, of_org in versions.items()
         for origin, cn, action, predecessors, later in of_org
     ]
@@ -104,11 +104,12 @@ def test_lineage_has_the_highest_number_of_each_origin(spark: SparkSession) -> N
     concurrent: list[Version] = [FIRST, ("B", 1, "modify", [("A", 1), ("Z", 4)], 1), ("C", 3, "modify", [("A", 1)], 1)]
     deleted: list[Version] = [FIRST, ("B", 1, "delete", [("A", 1)], 1)]
     cases = {"all": concurrent, "C is empty": concurrent, "deleted": deleted}
-    lineage = items.held_lineage(
+    with_content = items.versions_with_content(
         changes(spark, cases),
         applied=held(spark, {case: {"A": 1, "B": 1, "C": 3} for case in cases}),
         empty=frame_of(spark, [("C is empty", "S", "F", "C", 3, 3)], RANGES),
     )
+    lineage = items.lineage(items.versions(with_content))
     found = {row["org"]: ([tuple(each) for each in row["predecessors"]], row["deleted"]) for row in lineage.collect()}
     assert found == {
         "all": ([("A", 1), ("B", 1), ("C", 3), ("Z", 4)], False),

@@ -55,4 +55,5 @@ def test_timeouts_are_not_prompt_work(spark):
     tasks = {"backfill": 0, "inquire": 1, "erase": 2, "send": 3}
     key = {"org": "o", "store": "A", "folder": "A:1"}
     state.append("agenda", [key | {"why": why, "due": NOW + timedelta(hours=hours)} for why, hours in tasks.items()])
-    assert state.next_work([]) == {"o": Work(NOW, busy=True, prompt=NOW + timedelta(hours=3), erase=NOW + timedelta(hours=2))}
+    erase, send = NOW + timedelta(hours=2), NOW + timedelta(hours=3)
+    assert state.next_work([]) == {"o": Work(NOW, busy=True, prompt=send, erase=erase, send=send)}

@@ -104,8 +104,8 @@ def cycles(spark: SparkSession, *cases: Case) -> list[dict[str, tuple[timedelta 
         ),
         clock=frame_of(
             spark,
-            [(org, NOW, START, case.suspended, 900) for org, case in by_org.items()],
-            "org string, now timestamp, start timestamp, suspended boolean, interval_s bigint",
+            [(org, NOW, START, case.suspended, 900, False) for org, case in by_org.items()],
+            "org string, now timestamp, start timestamp, suspended boolean, interval_s bigint, flush boolean",
         ),
     )
     rows = {(row["org"], row["folder"]): row for row in timed.collect()}

@@ -68,6 +68,7 @@ Items and properties:
 - Maintenance is the last phase of a round. A store that was down runs the missed maintenance when it comes up, for the folders
   that already had an age limit. A limit set in the maintenance round applies. A new replica's first maintenance is the next one
   after its creation.
+- An edit with a base derives only from that version. The base may be any version of the item, even one that the store lacks.
 - A conflict is more than one undominated version, including deletions. Under conflict method 1 the flag is not set, but the
   losers are still listed.
 - Properties are text: sizes in bytes, durations such as `2d`, `none`, and `deleted` = `true`. The root is the empty parent.
@@ -357,7 +358,7 @@ class Simulation:
         self.versions: dict[tuple[str, str], list[Change]] = defaultdict(list)
         self.trees: dict[Numbers, dict[str, FolderView]] = {}
         self.names: dict[tuple[str, str], str] = {}
-        self.created: dict[int, str] = {}  # step number -> ID of the folder or item that it created
+        self.created: dict[int, str] = {}  # step number -> ID of the folder, item or version that it created
         self.max_incarnation: dict[tuple[str, str], int] = {}  # by (store, folder)
         self.automatic: set[Stamp] = set()
         self.in_flight: list[tuple[datetime, str, Message]] = []
@@ -625,15 +626,31 @@ class Simulation:
         heads = self.heads(replica, folder, item)
         if not heads:
             raise Refused(Reason.UNKNOWN_ITEM)
+        if step.args.get("base") is not None:
+            heads = [self._base_of(step, replica, folder, item)]
         if heads[0].action == Action.DELETE:
             raise Refused(Reason.ITEM_DELETED)
         predecessors: dict[str, int] = {}
-        for head in heads:  # derived from all undominated versions, which resolves a conflict
+        for head in heads:  # without a base, derived from all undominated versions, which resolves a conflict
             for origin, cn in (*head.predecessors.items(), head.number):
                 predecessors[origin] = max(cn, predecessors.get(origin, 0))
         size = step.args.get("size", 0)
         action = Action(step.verb)
-        self._ingest(replica, Change(folder, self._next_number(replica), item, action, step.at, size, predecessors))
+        number = self._next_number(replica)
+        self._ingest(replica, Change(folder, number, item, action, step.at, size, predecessors))
+        self.created[step.number] = _id(number)
+
+    def _base_of(self, step: Step, replica: Replica, folder: str, item: str) -> Change:
+        """Return the version that an edit names as its base, unless the replica has itself made a version since."""
+        named = step.args["base"]
+        wanted = self.created.get(int(named.removeprefix("step "))) if named.startswith("step ") else named
+        base = next((each for each in self.versions[folder, item] if _id(each.number) == wanted), None)
+        if base is None:
+            raise Refused(Reason.UNKNOWN_BASE)
+        own = (each for each in self._held(replica, folder, item) if each.number[0] == replica.label)
+        if any(each is not base and not base.covers(each) for each in own):
+            raise Refused(Reason.STALE_BASE)
+        return base
 
     def _edit_folder(self, server: Server, step: Step) -> None:
         replica = server.replicas[HIERARCHY]

@@ -77,6 +77,42 @@ steps = [
 """
 
 
+def revision_scenario(seed: int) -> str:
+    """Return a scenario in which stores keep editing two items, mostly with a base, while they are disconnected or restored.
+
+    A base is a recent step on the same item, which may have been refused, or a change number, which may be of the other item.
+    """
+    rng = random.Random(f"{seed} revisions")
+    stores = rng.sample(rng.choice(NAMES), rng.randint(2, 4))
+    steps: list[str] = []
+    history: dict[str, list[int]] = {"a": [], "b": []}
+    for minute in [0, 0, *sorted(rng.randrange(0, 330, 10) for _ in range(40))]:
+        store, item = rng.choice(stores), next((name for name in history if not history[name]), rng.choice("aab"))
+        target, earlier = f'store = "{store}", folder = "/F", item = "{item}"', history[item]
+        kind = rng.choices(["modify", "delete", "cut", "heal", "restore"], [24, 4, 1, 3, 0.4])[0] if earlier else "post"
+        if kind in ("cut", "heal"):
+            command = f"{kind} = {_list([store])}"
+        elif kind == "restore":
+            command = f'restore = {{ store = "{store}", to = "{rng.randint(0, minute)}m" }}'
+        else:
+            bases = [f"step {number}" for number in earlier[-4:]] + [f"{rng.choice(stores)}:{rng.randint(1, 5)}", None, None]
+            base = rng.choice(bases) if earlier else None
+            command = f"{kind} = {{ {target}" + (f', base = "{base}" }}' if base else " }")
+            earlier.append(len(steps) + 1)
+        steps.append(f'{{ at = "{minute}m", {command} }}')
+    steps += (f'{{ at = "{minute}m", show = ["items"] }}' for minute in range(30, 391, 30))
+    return f"""
+name = "revisions {seed}"
+profile = "modern"
+start = 2026-01-05T00:00:00Z
+end = "390m"
+interval = "30m"
+stores = {{ {", ".join(f'"{store}" = {{ site = "S1" }}' for store in stores)} }}
+folders = {{ "/F" = {{ replicas = {_list(stores)} }} }}
+steps = [{", ".join(steps)}]
+"""
+
+
 def _lines(rng: random.Random, seed: int, restores: bool, minutes: int) -> Iterator[str]:
     profile = rng.choice(PROFILES)
     quiet = 24 * (4 if profile == "modern" else 8)

@@ -36,7 +36,7 @@ from pfspark.spark.spill import FILE_MATERIALIZER
 from tests.sim import oracle
 from tests.sim.mutations import MUTATIONS, Mutation, with_mutations
 from tests.sim.oracle_comparison import by_org, first_difference, without_org
-from tests.sim.random_scenarios import ACTIVE_MINUTES, conflict_scenario, expiry_scenario, random_scenario
+from tests.sim.random_scenarios import ACTIVE_MINUTES, conflict_scenario, expiry_scenario, random_scenario, revision_scenario
 from tests.sim.shrink import shrink
 from tests.sim.situations import count_situations
 from tests.support.selection import only
@@ -201,7 +201,12 @@ def shared_run_context(config: pytest.Config) -> Iterator[None]:
 
 
 def scoped_run_scenarios(config: pytest.Config) -> list[Scenario]:
-    return [organization(seed, config.getoption("--campaign-rounds")) for seed in seeds(config)]
+    return [organization(seed, config.getoption("--campaign-rounds")) for seed in seeds(config)] + revision_scenarios(config)
+
+
+def revision_scenarios(config: pytest.Config) -> list[Scenario]:
+    first, count = config.getoption("--seed"), max(20, config.getoption("--campaign-orgs") // 5)
+    return [parse(revision_scenario(seed), "revisions", conf_folder()) for seed in range(first, first + count)]
 
 
 @pytest.fixture(scope="module")
@@ -260,6 +265,18 @@ def test_scoped_rounds_match_oracle_and_keep_invariants(
         patch.setattr(advance, "UNSCOPED_ROWS", 0)  # for `--shrink`
         assert_matches_oracle(scoped_records, seeds(pytestconfig), pytestconfig, spark, tmp_path)
     assert not broken_invariants(scoped_records, seeds(pytestconfig))
+
+
+@pytest.mark.campaign
+@pytest.mark.data_loss
+def test_edits_with_a_base_match_oracle(pytestconfig: pytest.Config, scoped_records: Mapping[str, list[JsonRecord]]) -> None:
+    played = {scenario.name: scenario for scenario in revision_scenarios(pytestconfig)}
+    differences = {name: first_difference(scoped_records[name], list(oracle.play(each))) for name, each in played.items()}
+    assert {name: difference for name, difference in differences.items() if difference} == {}
+    assert [name for name in played if scoped_records[name][-1]["violations"]] == []
+    records = [record for name in played for record in scoped_records[name]]
+    assert {record.get("reason") for record in records} >= {"stale_base", "unknown_base", "item_deleted"}
+    assert any(record.get("conflict") for record in records)
 
 
 @pytest.mark.campaign

@@ -205,6 +205,23 @@ def test_upgrade_from_format_4_survives_kills(spark: SparkSession, tmp_path: Pat
         assert [*lake.audit(last)][-1]["tables"] == certificate["tables"]
 
 
+@pytest.mark.data_loss
+@pytest.mark.integration
+@pytest.mark.parametrize("use_delta_rs", [True, pytest.param(False, marks=pytest.mark.exhaustive)])
+def test_lake_of_format_5_gains_the_bases_of_pending_and_deferred_edits(
+    spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, use_delta_rs: bool
+) -> None:
+    path = golden_lake(5, tmp_path)
+    table_creation.add_tables(Tables(spark, path), TABLES)  # as a repeated backup does with its older target
+    monkeypatch.setattr(delta_rs, "IS_INSTALLED", use_delta_rs)
+    with Lake.open(path, spark) as lake:
+        lake.modify("PFS1", "/Sales", "first", b"later", at=f"{DAY}09:00:00Z", base="PFS1:1")
+        lake.round(f"{DAY}00:35:00Z")
+        assert lake._context.tables.snapshot().row.format == FORMAT
+    assert Lake.open(path, spark)._context.state().tables["edits"]["base"].to_pylist() == ["PFS1:1"]
+    assert all(tuple(each.name for each in DeltaTable(path / name).schema().fields) == TABLES[name].names for name in TABLES)
+
+
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("format", range(2, FORMAT))
 def test_older_rounds_pass_the_audit_after_each_kind_of_maintenance(spark: SparkSession, tmp_path: Path, format: int) -> None:

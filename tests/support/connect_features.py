@@ -152,6 +152,24 @@ def item_reads(story, seen):
     seen.module, seen.results = reads.read_items(story.lake, story.spark, seen.posted)
 
 
+@feature({"/Versions": BOTH})
+def versions(story, seen):
+    """PFS2 edits an item without having seen PFS1's upsert, and undeletes an item that PFS1 has deleted by name."""
+    lake = story.lake
+    for name in ("edited", "deleted"):
+        lake.post("PFS1", "/Versions", b"Subject: " + name.encode() + b"\n\nCaf\xc3\xa9\n", name=name, at=story.now)
+    yield After.ROUND_1
+    rows = story.spark.sql("VALUES ('upsert', 'edited', 'theirs'), ('delete', 'deleted', NULL) AS rows(action, name, body)")
+    lake.submit(rows, "PFS1", "/Versions", at=story.now)
+    yield After.ROUND_3
+    token = lake.rounds().where(f"round = {story.round - 1}").first()["token"]
+    lake.modify("PFS2", "/Versions", "PFS1:1", b"mine", base="PFS1:1", at=story.now)
+    seen.undeleted = lake.undelete("PFS2", "/Versions", since=token, at=story.now)
+    yield After.IDLE
+    seen.items = sorted((row["name"], row["deleted"], row["losers"]) for row in lake.items("PFS1", "/Versions").collect())
+    seen.found = [row["subject"] for row in lake.search("PFS1", "cafe", "/Versions").collect()]
+
+
 @feature({"/Deleted": BOTH})
 def deleted_folder(story, seen):
     """PFS1 deletes a folder in which PFS2 has ingested one post and has another pending."""
@@ -334,7 +352,7 @@ def imap_sync(story, seen):
 
 @feature({"/Public": BOTH})
 def public_api(story, seen):
-    """A client whose private API has changed opens the lake, runs a round and reads."""
+    """A client whose private API has changed opens the lake, flushes and reads."""
     story.lake.post("PFS1", "/Public", b"replicated", name="replicated", at=story.now)
     yield After.DAMAGE
     story.lake.close()
@@ -343,10 +361,9 @@ def public_api(story, seen):
         logged("pfspark.spark.connect", logging.INFO) as seen.messages,
         Lake.open(story.schema, SparkSession.builder.remote(story.url).create()) as lake,
     ):
-        lake.post("PFS2", "/Public", b"posted", name="posted", at=story.now)
-        lake.round(story.now)
-        seen.bodies = [lake.read("PFS2", "/Public", name) for name in ("replicated", "posted")]
-    story.now += INTERVAL
+        lake.post("PFS2", "/Public", b"posted", name="posted")
+        lake.run(flush=True)
+        seen.bodies = [lake.read("PFS1", "/Public", name) for name in ("replicated", "posted")]
 
 
 @feature()

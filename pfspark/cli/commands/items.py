@@ -1,10 +1,10 @@
-"""`pfspark post`, `modify`, `delete`, `resolve` and `import`: edit items at a store."""
+"""`pfspark post`, `modify`, `delete`, `undelete`, `resolve` and `import`: edit items at a store."""
 
 from __future__ import annotations
 
 import sys
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -24,6 +24,10 @@ File = Annotated[str | None, typer.Option(help="Read the body from this file, or
 BACKDATE_THRESHOLD = timedelta(days=1)
 """How far an edit may predate the last round without a warning. Equal to the one-day limit on future times."""
 Item = Annotated[str, typer.Argument(help="Item name or ID, such as PFS1:7.")]
+Base = Annotated[
+    str | None,
+    typer.Option(help="The version that you saw, or @EDIT_ID. Later versions are then not replaced unseen.", metavar="VERSION"),
+]
 
 
 @commands.command(rich_help_panel=PANEL)
@@ -43,7 +47,7 @@ def post(
 
 @commands.command(rich_help_panel=PANEL)
 def modify(
-    item: Item, store: options.Store, folder: options.Folder, text: Text = None, file: File = None,
+    item: Item, store: options.Store, folder: options.Folder, text: Text = None, file: File = None, base: Base = None,
     lake: options.LakeName = None, org: options.Org = None, now: options.Now = None,
     json: options.Json = False,
 ) -> None:  # fmt: skip
@@ -51,21 +55,61 @@ def modify(
     body, at = _read_body(text, file), options.parse_now(now)
     with options.open_lake(lake) as opened:
         _warn_if_backdated(opened, at, store, org)
-        edit = opened.modify(store, folder, item, body, org=org, at=at)
+        edit = opened.modify(store, folder, item, body, org=org, at=at, base=base)
     screen.print_edit_id(edit, json=json)
 
 
 @commands.command(rich_help_panel=PANEL)
 def delete(
-    item: Item, store: options.Store, folder: options.Folder, lake: options.LakeName = None, org: options.Org = None,
-    now: options.Now = None, json: options.Json = False,
+    item: Item, store: options.Store, folder: options.Folder, base: Base = None, lake: options.LakeName = None,
+    org: options.Org = None, now: options.Now = None, json: options.Json = False,
 ) -> None:  # fmt: skip
     """Delete an item."""
     at = options.parse_now(now)
     with options.open_lake(lake) as opened:
         _warn_if_backdated(opened, at, store, org)
-        edit = opened.delete(store, folder, item, org=org, at=at)
+        edit = opened.delete(store, folder, item, org=org, at=at, base=base)
     screen.print_edit_id(edit, json=json)
+
+
+@commands.command(rich_help_panel=PANEL)
+def undelete(
+    store: options.Store, folder: options.Folder,
+    item: Annotated[str | None, typer.Argument(help="Name or ID of a deleted item.")] = None,
+    recursive: Annotated[bool, typer.Option("--recursive", help="Include the subfolders.")] = False,
+    since: Annotated[
+        str | None, typer.Option(help="Select the deletions that the store applied after this point.", metavar="ROUND|TIME")
+    ] = None,
+    batch: Annotated[str | None, typer.Option(help="Select the deletions of one batch or sync.", metavar="ID")] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="List the items without undeleting them.")] = False,
+    lake: options.LakeName = None, org: options.Org = None, now: options.Now = None, json: options.Json = False,
+) -> None:  # fmt: skip
+    """Bring back deleted items with their IDs, names, bodies and properties.
+
+    Specify an item, --since or --batch. Exits with code 1 if any item cannot be restored.
+    """
+
+    def report(record: dict[str, Any]) -> None:
+        described = " ".join(filter(None, (record["folder"], record["item"], record["name"])))
+        if json:
+            screen.print_json(record)
+        elif record["problem"]:
+            screen.note(f"Not undeleted: {described} ({record['problem']})")
+        elif dry_run:
+            screen.print_line(described)
+
+    point, at = options.round_or_time(since), options.parse_now(now)
+    with options.open_lake(lake, "undeleting") as opened:
+        counts = opened.undelete(
+            store, folder, item, point, batch, recursive=recursive, dry_run=dry_run, org=org, at=at, per_item=report
+        )
+    if json:
+        screen.print_counts("undelete", counts, json=True)
+    else:
+        failed = f" Cannot restore {counted(counts['unkept'], 'item')} (listed above)." if counts["unkept"] else ""
+        screen.print_line(f"{'Would undelete' if dry_run else 'Undeleted'} {counted(counts['undeleted'], 'item')}.{failed}")
+    if counts["unkept"]:
+        raise typer.Exit(1)
 
 
 @commands.command(rich_help_panel=PANEL)

@@ -73,6 +73,9 @@ def run(
             help="Run without waiting until no work is pending. May advance the organization's clock past the system time.",
         ),
     ] = False,
+    flush: Annotated[
+        bool, typer.Option("--flush", help="Ingest, send and deliver now, without waiting for a cycle. Uses the system time.")
+    ] = False,
     metrics_port: Annotated[
         int | None,
         typer.Option("--metrics-port", help="Serve Prometheus metrics on this localhost port.", min=1, max=65535),
@@ -83,7 +86,7 @@ def run(
 ) -> None:
     """Run replication rounds.
 
-    Runs in real time until Ctrl-C unless --until or --until-quiet is set. Use `--until now` in scheduled jobs.
+    Runs in real time until Ctrl-C unless --flush, --until or --until-quiet is set. Use `--until now` in scheduled jobs.
     """
     first_time: datetime | None = None
     with ExitStack() as stack:
@@ -109,11 +112,11 @@ def run(
             _report_next_due(due)
             update_metrics(opened)  # a peer can fail while no round runs
 
-        if end is None and not until_quiet:
+        if end is None and not (until_quiet or flush):
             _warn_if_clock_ahead(opened)  # a real-time run ends only on Ctrl-C, so warn now
-        count = opened.run(end, until_quiet, on_round, on_idle=on_idle)
+        count = opened.run(end, until_quiet, on_round, on_idle=on_idle, flush=flush)
         screen.note(f"{counted(count, 'round')} completed")
-        if until_quiet:
+        if until_quiet or flush:
             _report_awaited(opened)
         printer.print_refusals()
         _warn_if_clock_ahead(opened)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from datetime import date, datetime, time
 from typing import Annotated
 
 import typer
@@ -11,7 +9,7 @@ import typer
 from pfspark.cli import options
 from pfspark.cli.commands.inspection import PANEL, FolderFilter
 from pfspark.cli.output import screen
-from pfspark.model.units import counted, parse_time
+from pfspark.model.units import counted, parse_last_time
 
 commands = typer.Typer()
 
@@ -21,7 +19,7 @@ commands = typer.Typer()
 def search(
     store: options.Store,
     words: Annotated[
-        list[str] | None, typer.Argument(help="Words that must all occur in the subject or text.", metavar="[WORD]…")
+        list[str] | None, typer.Argument(help="Words that must all occur in the subject, text or a file name.", metavar="[WORD]…")
     ] = None,
     folder: FolderFilter = None,
     recursive: Annotated[bool, typer.Option("--recursive", help="Include the subfolders of --folder.")] = False,
@@ -29,7 +27,7 @@ def search(
         str | None, typer.Option("--from", help="The sender's address, or a part of the address or name.", metavar="ADDRESS")
     ] = None,
     recipient: Annotated[
-        str | None, typer.Option("--to", help="An address in To or Cc, or a part of one.", metavar="ADDRESS")
+        str | None, typer.Option("--to", help="The same for a recipient in To or Cc.", metavar="ADDRESS")
     ] = None,
     since: Annotated[str | None, typer.Option("--since", help="The first day or time, in UTC.", metavar="DATE")] = None,
     until: Annotated[str | None, typer.Option("--until", help="The last day or time, in UTC.", metavar="DATE")] = None,
@@ -39,9 +37,10 @@ def search(
 ) -> None:  # fmt: skip
     """Search the mail at a store, newest first.
 
-    Words and addresses are literal text, and their case is ignored. Run `pfspark docs search` for details.
+    Words and addresses are literal text. Case, accents and white space are ignored. Run `pfspark docs search` for details.
     """
-    when, first, last = options.round_or_time(as_of), options.optional_time(since), _last_time(until)
+    when, first = options.round_or_time(as_of), options.optional_time(since)
+    last = None if until is None else parse_last_time(until)
     with options.open_lake(lake, "searching") as opened:
         from pfspark.lake.search import Criteria, search_mail
 
@@ -53,10 +52,3 @@ def search(
     if found.unparsed:
         hint = "The column `unparsed` of the SQL view `current_mail` has the reason."
         screen.note((f"Skipped {counted(found.unparsed, 'item')} that could not be parsed as mail. {hint}", "dim"))
-
-
-def _last_time(text: str | None) -> datetime | None:
-    """Parse the end of a period. A date includes that whole day."""
-    with suppress(ValueError):
-        return parse_time(datetime.combine(date.fromisoformat(text or ""), time(23, 59, 59)))
-    return options.optional_time(text)

@@ -234,12 +234,14 @@ class Modify(FolderCommand):
 
     item: Text
     size: Size = 1024
+    base: Text | None = None
 
 
 class Delete(FolderCommand):
     """The arguments of `delete`."""
 
     item: Text
+    base: Text | None = None
 
 
 class CreateFolder(FolderProperties, StoreCommand):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -33,6 +34,8 @@ from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.tuning import max_tasks
 
 ArrowFunction = Callable[[Iterable[pa.RecordBatch]], Iterator[pa.RecordBatch]]
+
+logger = logging.getLogger(__name__)
 
 TASK_FILES = 5_000
 """The number of files for one task, unless they exceed `limits.MAX_BYTES`."""
@@ -76,6 +79,12 @@ class DocumentImport:
                 label = self._view.path(target) or target
                 self._view.validate({**post, "folder": target}, label, lambda: ". Add one with `pfspark replica add`.")
         self._report_problems(self._compared)
+        if self._counts[Status.CHANGED]:  # an import has no base, so an old copy of a file would replace later edits unnoticed
+            for row in self._evaluator.records(_reverted(self._compared.node), ["path"]):
+                logger.warning(
+                    "Reverted: %s has an earlier content of item %s, and replaces its current version.",
+                    row["path"].decode(errors="backslashreplace"), row["item"],
+                )  # fmt: skip
 
     def counts(self, *, delete: bool) -> dict[str, int]:
         """Return the result of `Lake.import_files`."""
@@ -184,6 +193,11 @@ def _sizes(files: DataFrame) -> DataFrame:
 @rule("directory int, status string, files bigint")
 def _totals(compared: DataFrame) -> DataFrame:
     return compared.groupBy("directory", "status").agg(F.count("*").alias("files"))
+
+
+@rule("path binary, item string")
+def _reverted(compared: DataFrame) -> DataFrame:
+    return compared.where("is_reverted")
 
 
 @rule("path binary, status string, problem string, is_accessible boolean")

@@ -28,14 +28,15 @@ class Submission:
         org: str | None = None,
         at: When = None,
     ) -> SubmitResult:
-        """Post, modify and delete items in bulk, with one edit for each row.
+        """Post, modify, upsert and delete items in bulk, with one edit for each row.
 
         The DataFrame is evaluated once, on the executors. Its rows are validated together and committed all or none. They stay
         pending until a round ingests them. See `pfspark docs dataframes`.
 
         Args:
             df: Rows with a `body`, which is binary or a string and may be null for a deletion. The optional columns are `name`,
-                `properties`, `at`, `edit_id`, `folder`, `action` (`post`, `modify` or `delete`) and `item`.
+                `properties`, `at`, `edit_id`, `folder`, `action` (`post`, `modify`, `upsert` or `delete`), `item` and `base`.
+                An upsert, and a deletion without an `item`, address the items of a `name`.
             store: Store at which the edits are made.
             folder: Path or ID of the folder for the rows without a `folder`.
             batch_id: Idempotency key. If the organization has a batch with this ID, nothing is submitted.
@@ -49,7 +50,7 @@ class Submission:
             UsageError: If the organization or store is unknown, or a column or row is invalid. The message has the number of
                 invalid rows and three examples.
             RefusedError: If the store is retired or belongs to another host, or if rows are valid but name a folder without a
-                replica at the store, or an unknown or deleted item.
+                replica at the store, an unknown or deleted item, or an unknown or stale base.
         """
         return submit(self._context, df, store, folder, batch_id=batch_id, org=org, at=at)
 
@@ -58,7 +59,8 @@ class Submission:
     ) -> Callable[[DataFrame, int], None]:
         """Return a function for `foreachBatch` that submits each micro-batch of a stream exactly once.
 
-        The stream fails instead of dropping rows if a new checkpoint repeats a micro-batch number with other data.
+        The stream fails instead of dropping rows if a new checkpoint repeats a micro-batch number with other data, or if
+        the lake lacks an earlier micro-batch, as after a restore from a backup. Pass it every micro-batch, even an empty one.
 
         Args:
             store: Store at which the edits are made.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import time
 import uuid
@@ -18,7 +19,7 @@ from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.submission import columns, duplicates, validation
-from pfspark.model.constants import MAX_TIME, Action
+from pfspark.model.constants import MAX_TIME
 from pfspark.model.schemas import TABLES
 from pfspark.model.units import MAX_AHEAD, counted
 from pfspark.spark.dag import rule
@@ -80,24 +81,47 @@ def submit(
                 "submit new data, use a new batch_id.", batch_id, counted(different, "row"),
             )  # fmt: skip
 
-    return submit_rows(context, df, store, folder, Batch(batch_id, None, warn), org=org, at=at)
+    return submit_rows(context, stage(context, df, store, folder, org=org, at=at), Batch(batch_id, None, warn))
 
 
-def submit_rows(
-    context: LakeContext, df: DataFrame, store: str, folder: str | None, batch: Batch, *, org: str | None, at: When
-) -> SubmitResult:
-    """Evaluate a DataFrame once, validate its rows, and commit those that are new."""
+class Staged(NamedTuple):
+    """An evaluated DataFrame: its destination, its default time, its `columns.staged` rows and a summary of each partition."""
+
+    org: str
+    store: str
+    at: datetime | None
+    rows: Relation
+    partitions: list[dict[str, Any]]
+
+    @property
+    def total(self) -> int:
+        """The number of rows."""
+        return sum(each["rows"] for each in self.partitions)
+
+    @property
+    def digest(self) -> str:
+        """A digest of the rows that depends on neither their times nor their order."""
+        return hashlib.sha256(f"{self.total}:{sum(int(each['hash_sum']) for each in self.partitions)}".encode()).hexdigest()
+
+
+def stage(context: LakeContext, df: DataFrame, store: str, folder: str | None, *, org: str | None, at: When) -> Staged:
+    """Evaluate a DataFrame once."""
     with context.pinned():
         org, when, evaluator = writable_org(context, org, store), context.checked_time(at), context.current().evaluator
     _check_frame(context, df)
     latest = MAX_TIME if context.allow_ahead else datetime.now(UTC) + MAX_AHEAD
-    staged = evaluator.run(Relation.lazy(columns.staged(df, folder=folder, latest=latest)).node)
-    partitions = evaluator.collect(_partitions(staged.node)).sort_by("partition").to_pylist()
-    total = sum(each["rows"] for each in partitions)
+    rows = evaluator.run(Relation.lazy(columns.staged(df, folder=folder, latest=latest)).node)
+    return Staged(org, store, when, rows, evaluator.collect(_partitions(rows.node)).sort_by("partition").to_pylist())
+
+
+def submit_rows(context: LakeContext, rows: Staged, batch: Batch) -> SubmitResult:
+    """Validate the rows, and commit those that are new."""
+    (org, store, when, staged, partitions), total = rows, rows.total
     if not total:
         return SubmitResult(0, 0)
 
     lookup = context.current()  # evaluating the input may have taken long
+    evaluator = lookup.evaluator
     names = {each["folder"] for each in partitions} - {None}
     if any(each["has_other_folders"] for each in partitions):
         names = lookup.values(evaluator.run(_folder_names(staged.node)), "folder")
@@ -168,19 +192,21 @@ def commit(context: LakeContext, edits: Relation, bodies: Relation, *, keys: Dat
 
 @rule(
     "partition bigint, rows bigint, largest bigint, invalid bigint, with_id bigint, revisions bigint, folder string, "
-    "has_other_folders boolean"
+    "has_other_folders boolean, hash_sum string"
 )
 def _partitions(staged: DataFrame) -> DataFrame:
     """Summarize each partition of the input, to number the rows and to skip the checks that do not apply."""
-    folder = F.make_valid_utf8("folder")
+    folder, properties = F.make_valid_utf8("folder"), F.sort_array(F.map_entries("properties"))
+    row_hash = F.xxhash64("folder", "item", "action", "name", "hash", "base", properties, "edit_id")
     return staged.groupBy(F.shiftright("row", ROW_BITS).alias("partition")).agg(
         F.count("*").alias("rows"),
         F.max("size").alias("largest"),
         F.count("problem").alias("invalid"),
         F.count("edit_id").alias("with_id"),
-        F.count_if(F.col("action") != Action.POST).alias("revisions"),
+        F.count("item").alias("revisions"),
         F.min(folder).alias("folder"),
         (F.min(folder) != F.max(folder)).alias("has_other_folders"),
+        F.sum(row_hash.cast("decimal(38, 0)")).cast("string").alias("hash_sum"),
     )
 
 

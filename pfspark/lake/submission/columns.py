@@ -13,6 +13,7 @@ from pfspark.model.constants import MAX_BODY_BYTES, MAX_TIME, MIN_TIME, Action
 from pfspark.model.edit_ids import REINGESTED_PATTERN, RETRY_PATTERN
 from pfspark.model.units import counted, did_you_mean, short_repr
 from pfspark.rules import intake
+from pfspark.rules.edit_refs import is_by_name
 
 TYPES = {
     "body": ("binary", "string"),
@@ -23,9 +24,11 @@ TYPES = {
     "folder": ("string",),
     "action": ("string",),
     "item": ("string",),
+    "base": ("string",),
 }
 """The accepted types of each column. It is converted to the first."""
 
+ACTIONS = (Action.POST, Action.MODIFY, Action.UPSERT, Action.DELETE)
 EXAMPLES = 3
 EXAMPLE_CHARS = 60
 
@@ -55,7 +58,7 @@ def staged(df: DataFrame, *, folder: str | None, latest: datetime) -> DataFrame:
     action = F.coalesce(value("action"), F.lit(str(Action.POST)))
     typed = numbered.select(
         F.monotonically_increasing_id().alias("row"),
-        *(value(name).alias(name) for name in ("name", "properties", "at", "edit_id", "item")),
+        *(value(name).alias(name) for name in ("name", "properties", "at", "edit_id", "item", "base")),
         given.get("at", F.lit(None)).isNotNull().alias("has_time"),
         F.coalesce(value("folder"), F.lit(folder)).alias("folder"),
         action.alias("action"),
@@ -64,7 +67,7 @@ def staged(df: DataFrame, *, folder: str | None, latest: datetime) -> DataFrame:
     size = F.octet_length("body").cast("bigint")
     body = F.when(size <= MAX_BODY_BYTES, F.col("body"))
     return typed.select(
-        "row", "folder", "action", "item", "name", "properties", F.nullif("edit_id", F.lit("")).alias("edit_id"),
+        "row", "folder", "action", "item", "base", "name", "properties", F.nullif("edit_id", F.lit("")).alias("edit_id"),
         intake.valid_time("at").alias("at"), body.alias("body"), F.sha2(body, 256).alias("hash"),
         F.coalesce(size, F.lit(0)).alias("size"), _problem(size, latest).alias("problem"),
     )  # fmt: skip
@@ -97,14 +100,23 @@ def described(rows: int, problem: str, examples: list[str]) -> str:
 
 def _problem(size: Column, latest: datetime) -> Column:
     action, is_post, has_item = F.col("action"), F.col("action") == Action.POST, F.col("item").isNotNull()
-    texts = ("name", "edit_id", "folder", "item")
+    is_upsert, has_name = action == Action.UPSERT, F.col("name").isNotNull()
+    texts = ("name", "edit_id", "folder", "item", "base")
     all_text = F.concat_ws(" ", *texts, F.map_keys("properties"), F.map_values("properties"))
     return (
         F.when(~F.is_valid_utf8(all_text), "text that is not valid UTF-8. Convert it with `decode` or `make_valid_utf8`.")
-        .when(~action.isin(Action.POST, Action.MODIFY, Action.DELETE), "an unknown `action`. Use post, modify or delete.")
+        .when(~action.isin(*ACTIONS), "an unknown `action`. Use post, modify, upsert or delete.")
         .when(F.col("folder").isNull(), "no folder. Pass the `folder` argument or fill the `folder` column.")
         .when(is_post & has_item, "an `item`, but the action post. Set `action` to modify or delete, or drop `item`.")
-        .when(~is_post & ~has_item, "no `item` to modify or delete. Use the `item` column of Lake.items.")
+        .when(
+            is_upsert & has_item,
+            "an `item`, but the action upsert, which goes by `name`. Set `action` to modify, or drop `item`.",
+        )
+        .when(is_upsert & ~has_name, "no `name` to upsert. Use the row's key as its name.")
+        .when(~is_post & ~has_item & ~is_by_name(), "no `item` to modify or delete. Use the `item` column of Lake.items.")
+        .when(
+            F.col("base").isNotNull() & ~has_item, "a `base`, but no `item`. Modify or delete the item by its ID, or drop `base`."
+        )
         .when(size.isNull() & (action != Action.DELETE), "no `body`. Supply one, which may be empty, or filter out such rows.")
         .when(size > MAX_BODY_BYTES, f"a body of more than {MAX_BODY_BYTES >> 20} MiB. Split it into several items.")
         .when(

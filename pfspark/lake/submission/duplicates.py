@@ -101,7 +101,7 @@ def count_differences(lookup: Lookup, edits: DataFrame, earlier: Relation) -> in
 
 @rule("rows bigint")
 def _differences(edits: DataFrame, *, earlier: DataFrame) -> DataFrame:
-    name = F.when(F.col("action") == Action.POST, F.col("name"))
+    name = F.when(F.col("item").isNull(), F.col("name"))
     properties = F.array_sort(F.coalesce(F.map_entries("properties"), F.array()))
     new, old = (each.select("folder", "action", "item", "hash", name, properties) for each in (edits, earlier))
     return new.exceptAll(old).agg(F.count("*").alias("rows"))

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import logging
-from functools import partial
 from typing import Any
 
 from pyspark.sql import DataFrame
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.submission.bulk import Batch, submit_rows, writable_org
+from pfspark.lake.submission.bulk import Batch, stage, submit_rows, writable_org
+from pfspark.lake.submission.micro_batches import MicroBatch
 from pfspark.model.units import counted
 from pfspark.spark.conversion import Session
 from pfspark.spark.labels import streaming_query_id
@@ -40,20 +40,27 @@ class Sink:
         """Submit a micro-batch, unless it is a replay."""
         if self._context is None:
             self._context = LakeContext(Tables.open(self._session or batch.sparkSession, self._where), ahead=self._ahead)
-        identity = Batch(
-            f"stream:{self._app_id}:{number}", streaming_query_id(batch.sparkSession), partial(self._check_replay, number)
-        )
         try:
-            submit_rows(self._context, batch, self._store, self._folder, identity, org=self._org, at=self._at)
+            self._submit(self._context, batch, number)
         finally:
             self._context.runner.release_scratch()
 
-    def _check_replay(self, number: int, different: int, is_same_query: bool) -> None:
-        if different and not is_same_query:
-            raise RefusedError(
-                f"Micro-batch {number} of app_id {self._app_id!r} was submitted before, but it now has "
-                f"{counted(different, 'row')} that it did not have then. Nothing was submitted. If the checkpoint is new or "
-                "another stream uses this app_id, choose a new app_id. If the stream was restarted and its rows are not "
-                "deterministic, skip this micro-batch (see `pfspark docs dataframes`)."
-            )
-        logger.warning("Micro-batch %d of app_id %r is skipped because it was submitted before.", number, self._app_id)
+    def _submit(self, context: LakeContext, batch: DataFrame, number: int) -> None:
+        known, query_id = MicroBatch(context, self._org, self._app_id, number), streaming_query_id(batch.sparkSession)
+        rows = stage(context, batch, self._store, self._folder, org=self._org, at=self._at)
+
+        def skip_if_replay(different: int, is_same_query: bool) -> None:
+            # Only the last micro-batch of a checkpoint is replayed with the same input, even if its rows are not deterministic.
+            if different and (known.has_successor or not is_same_query):
+                raise RefusedError(
+                    f"Micro-batch {number} of app_id {self._app_id!r} was submitted before, but it now has "
+                    f"{counted(different, 'row')} that it did not have then. Nothing was submitted. If the checkpoint is new or "
+                    "another stream uses this app_id, choose a new app_id. If the stream was restarted and its rows are not "
+                    "deterministic, skip this micro-batch (see `pfspark docs dataframes`)."
+                )
+            logger.warning("Micro-batch %d of app_id %r is skipped because it was submitted before.", number, self._app_id)
+
+        if any(record["digest"] == rows.digest for record in known.records):
+            skip_if_replay(0, False)
+        elif submit_rows(context, rows, Batch(known.id, query_id, skip_if_replay)).submitted or not known.records:
+            known.record(rows.total, rows.digest, query_id)

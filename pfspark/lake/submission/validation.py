@@ -15,13 +15,13 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.submission.columns import EXAMPLE_CHARS, EXAMPLES, described
 from pfspark.model.constants import Action, Reason
-from pfspark.model.keys import ITEM_KEY, REPLICA_KEY
+from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, REPLICA_KEY
 from pfspark.model.units import did_you_mean, short_repr
 from pfspark.query import folder_refs, pending, store_state
 from pfspark.query.lookup import Lookup
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
-from pfspark.rules import intake, item_edits, items
+from pfspark.rules import intake
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
@@ -30,12 +30,19 @@ TARGETS = "folder_name string, folder string, default_at timestamp, folder_probl
 NO_REPLICA = "a folder without a replica at this store. Run `pfspark referrals` to find one, or `pfspark replica add`."
 AMBIGUOUS_FOLDER = "a path that matches several folders. Use an ID from Lake.folders."
 UNKNOWN_ITEM = "an `item` that this store does not have in that folder at that time. Use the `item` column of Lake.items."
-DELETED_ITEM = "an `item` that is deleted. Post a new item instead."
-REFUSALS = (NO_REPLICA, AMBIGUOUS_FOLDER, UNKNOWN_ITEM, DELETED_ITEM)
+DELETED_ITEM = "an `item` that is deleted. Undelete it, or post a new item."
+UNKNOWN_BASE = "a `base` that is no version of its item at that time (unknown_base). Use the `version` column of Lake.items."
+STALE_BASE = "a `base` after which this store has changed the item (stale_base). Read the item again, and edit that version."
+_REFUSED = {
+    Reason.UNKNOWN_ITEM: UNKNOWN_ITEM, Reason.ITEM_DELETED: DELETED_ITEM, Reason.UNKNOWN_BASE: UNKNOWN_BASE,
+    Reason.STALE_BASE: STALE_BASE,
+}  # fmt: skip
+REFUSALS = (NO_REPLICA, AMBIGUOUS_FOLDER, *_REFUSED.values())
 """The problems for which `Lake.post` and `Lake.modify` raise RefusedError."""
 SAME_TIME = "the same `item` and time as another row. Keep one edit per item, or order them with `at`."
+OTHER_NAME = "an `item` to delete, and a `name` that is not that item's. Delete by `item` or by `name`, and drop the other."
 
-_SHOWN = ("action", "folder_name", "item", "name", "edit_id")
+_SHOWN = ("action", "folder_name", "item", "base", "name", "edit_id")
 
 
 def targets(context: LakeContext, org: str, store: str, names: Collection[str], at: datetime | None) -> Relation:
@@ -77,29 +84,25 @@ def _unknown_folder(lookup: Lookup, org: str, store: str, example: str) -> str:
 
 
 def with_item_problems(lookup: Lookup, org: str, store: str, edits: DataFrame) -> DataFrame:
-    """Return the revisions among `edits` with the `problem` for which a round would refuse them, after the pending edits."""
-    changes = lookup.state.node("changes")
-    resolved = store_state.with_ids(edits, names=intake.referenced_ids(changes, edits=intake.with_references(edits)))
-    at_store = lookup.state.restricted(Relation.of([{"org": org, "store": store}], "org string, store string"))
-    history = item_edits.item_history(changes, item_edits.revisions(resolved))
-    lineage = items.lineage(items.versions(items.held_versions(history, applied=store_state.content(at_store))))
-    waiting = pending.edits(lookup, org, store=store, action=(Action.POST, Action.MODIFY, Action.DELETE))
-    return _item_problems(resolved, waiting=waiting.node, lineage=lineage)
+    """Return the `edits` that have an `item`, with the `problem` for which a round would refuse them after the pending edits."""
+    from pfspark.query import pending_items  # imports rules that short commands do not need
+
+    names = intake.referenced_ids(lookup.state.node("changes"), edits=intake.with_references(edits))
+    resolved = store_state.with_ids(edits, names=names)
+    return _item_problems(resolved, verdicts=pending_items.verdicts(lookup, org, store, resolved))
 
 
 @rule(like="edits", inline=True)
-def _item_problems(edits: DataFrame, *, waiting: DataFrame, lineage: DataFrame) -> DataFrame:
-    queue = edits.unionByName(waiting, allowMissingColumns=True).withColumn("reason", F.lit(None).cast("string"))
-    validated = item_edits.validate(
-        item_edits.revisions(queue), posts=item_edits.posts(queue), lineage=lineage.select(*ITEM_KEY, "deleted")
-    )
-    is_simultaneous = F.count("*").over(Window.partitionBy(*REPLICA_KEY, "item", "at")) > 1
-    problem = (
-        F.when(is_simultaneous, SAME_TIME)
-        .when(F.col("reason") == Reason.UNKNOWN_ITEM, UNKNOWN_ITEM)
-        .when(F.col("reason") == Reason.ITEM_DELETED, DELETED_ITEM)
-    )
-    return validated.where("row is not null").withColumn("problem", problem).select(*edits.columns)
+def _item_problems(edits: DataFrame, *, verdicts: DataFrame) -> DataFrame:
+    same_time = Window.partitionBy(*REPLICA_KEY, "item", "at")
+    earlier = Window.partitionBy(*REPLICA_KEY, "item").orderBy(*EDIT_ORDER).rowsBetween(Window.unboundedPreceding, -1)
+    name = F.coalesce(F.last("name", ignorenulls=True).over(earlier), "current_name")
+    problem = F.when(F.count("*").over(same_time) > 1, SAME_TIME)
+    for reason, text in _REFUSED.items():
+        problem = problem.when(F.col("reason") == reason, text)
+    problem = problem.when((F.col("action") == Action.DELETE) & (F.col("name") != name), OTHER_NAME)
+    problems = verdicts.where("item is not null").select(*EDIT_KEY, problem.alias("problem"))
+    return edits.where("item is not null").drop("problem").join(problems, list(EDIT_KEY)).select(*edits.columns)
 
 
 def require_valid(lookup: Lookup, edits: DataFrame) -> None:

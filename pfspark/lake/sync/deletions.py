@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import shlex
 import time
 import uuid
 from collections import Counter, defaultdict
@@ -87,8 +88,13 @@ class Deletions:
                     f"{counted(amount, 'deletion')} skipped, because the limit is {limit:,}. Check them, and raise --max-delete"
                 )
                 session.report(self._pairs[mapping].path, reason, amount)
+        batch = f"sync-{uuid.uuid4().hex[:12]}"
         for page in self._pages(steps, allowed & to_delete.keys()):
-            self._delete(page)
+            self._delete(page, batch)
+        if (deleted := sum(to_delete[mapping] for mapping in allowed)) and not options.dry_run:
+            where = ("--store", session.store, "--folder", session.root_path, "--org", session.org)
+            command = shlex.join(("pfspark", "undelete", "--batch", batch, "--recursive", *where))
+            logger.warning("Deleted %s. To undo that, run `%s`.", counted(deleted, "email"), command)
         for page in self._pages([Step.EXPUNGE], allowed & to_expunge.keys()):
             for mapping, rows in groupby(page, itemgetter("id")):
                 self._expunge(self._pairs[mapping], [*rows])
@@ -102,15 +108,15 @@ class Deletions:
                 session.renew()
                 yield page.to_pylist()
 
-    def _delete(self, rows: list[dict[str, Any]]) -> None:
+    def _delete(self, rows: list[dict[str, Any]], batch: str) -> None:
         session, now, edits = self._session, datetime.now(UTC), []
         for row in rows:
             session.count(self._pairs[row["id"]].path, "deleted")
             for item in row["items"]:
-                edit_id = DELETION_PREFIX + uuid.uuid4().hex
+                edit_id = f"{DELETION_PREFIX}{batch}#{uuid.uuid4().hex}"
                 at = max(now, item["pending_at"] + TICK) if item["pending_at"] else now
                 edit = edit_row(session.org, session.store, Action.DELETE, item["folder"], edit_id, at, time.time_ns())
-                edits.append({**edit, "item": item["item"], "written": now})
+                edits.append({**edit, "item": item["item"], "written": now, "batch_id": batch})
         if not session.options.dry_run:
             append_edits(session.context, edits)
         session.mapping.write(MappingKind.MESSAGE, (row for row in rows if row["uid"] is not None), deleted=True)

@@ -3,7 +3,7 @@
 A plan contains only the first kind of repair that is needed, in this order: undo changes by external writers and replace damaged
 bodies; rebuild state tables from the history; start new incarnations of the stores whose replication state is wrong. A host also
 fetches missing bodies from its peers. Damaged files come before anything else: see `damaged_files` and `remove_content_files`.
-The repairs of the IMAP mapping depend on no others, and are added to any plan.
+The repairs of the optional tables depend on no others, and are added to any plan.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from pfspark.maintenance.compaction import needed_bodies, rewrite
 from pfspark.maintenance.hosts.bodies import fetch
 from pfspark.maintenance.hosts.copies import PeerSource
 from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tables
-from pfspark.maintenance.repair import damaged_files, imap_mapping
+from pfspark.maintenance.repair import damaged_files, optional_tables
 from pfspark.maintenance.repair.remedy import Remedy, repair_command
 from pfspark.maintenance.retention import hashes_except
 from pfspark.maintenance.state_comparison import disagreements
@@ -84,7 +84,7 @@ def plan(tables: Tables, materializer: Materializer) -> list[Remedy]:
         or [*_new_incarnations(inputs)]
     )
     # A body that no peer has would otherwise block the later kinds of repair forever.
-    return [*remedies, *_missing_bodies(inputs), *imap_mapping.plan(tables, materializer)]
+    return [*remedies, *_missing_bodies(inputs), *optional_tables.plan(tables, materializer)]
 
 
 def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Remedy]:
@@ -94,7 +94,7 @@ def plan_for_unreadable(tables: Tables, materializer: Materializer) -> list[Reme
     remedies: list[Remedy] = []
     try:
         remedies += damaged_files.plan(tables) or _damaged_files(AuditInputs(tables.snapshot(), materializer))
-        remedies += imap_mapping.plan(tables, materializer)
+        remedies += optional_tables.plan(tables, materializer)
     except (LakeError, *SPARK_ERRORS) as error:
         logger.warning("No %srepair can be planned: %s", "further " if remedies else "", short_cause(error))
     return remedies

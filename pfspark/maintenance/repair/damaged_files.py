@@ -208,7 +208,7 @@ def _rebuilt_edits(changes: DataFrame, deferred: DataFrame, *, receipts: DataFra
         F.when(is_folder, 0).otherwise(F.col("size")).alias("size"), "hash",
     )  # fmt: skip
     return (
-        ingested.unionByName(deferred)
+        ingested.unionByName(deferred, allowMissingColumns=True)
         .unionByName(edits.limit(0), allowMissingColumns=True)
         .withColumn("written", F.col("at"))
         .join(edits, list(EDIT_KEY), "left_anti")

@@ -79,11 +79,11 @@ def hidden_versions(versions: DataFrame, *, winners: DataFrame, state_log: DataF
     preferred, then the earliest.
     """
     number = F.struct("origin", "cn")
-    visible = winners.select(*ITEM_KEY, "deleted", number.alias("winner"))
+    visible = winners.select(*ITEM_KEY, "deleted", number.alias("winner"), "losers")
     hidden = (
         versions.join(visible, list(ITEM_KEY))
         .where(F.col("deleted") | (number != F.col("winner")))
-        .select(*ITEM_KEY, "origin", "cn", "dominated", "deleted", "winner")
+        .select(*ITEM_KEY, "origin", "cn", "dominated", "deleted", "winner", "losers")
     )
     derived = versions.select(*ITEM_KEY, "made_at", number.alias("successor"), F.inline("predecessors")).withColumnRenamed(
         "cn", "predecessor_cn"
@@ -95,8 +95,9 @@ def hidden_versions(versions: DataFrame, *, winners: DataFrame, state_log: DataF
         .groupBy(*REPLICA_KEY, "origin", "cn")
         .agg(F.min_by("successor", order).alias("successor"))
     )
-    cause = F.when(F.col("deleted"), Cause.DELETED).when(F.col("dominated"), Cause.SUPERSEDED).otherwise(Cause.LOSER)
-    replacement = F.when(cause == Cause.SUPERSEDED, F.col("successor")).otherwise(F.col("winner"))
+    is_loser = F.array_contains("losers", cnset.number_of("origin", "cn"))
+    cause = F.when(F.col("deleted"), Cause.DELETED).when(is_loser, Cause.LOSER).otherwise(Cause.SUPERSEDED)
+    replacement = F.when(F.col("dominated") & ~F.col("deleted"), F.col("successor")).otherwise(F.col("winner"))
     classified = hidden.join(successors, [*REPLICA_KEY, "origin", "cn"], "left").select(
         *REPLICA_KEY, number.alias("number"), replacement.alias("replacement"), cause.alias("cause")
     )

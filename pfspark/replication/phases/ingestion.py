@@ -9,6 +9,7 @@ from pyspark.sql import DataFrame
 
 from pfspark.model.constants import TaskKind
 from pfspark.model.round_data import Hierarchy, RoundInputs
+from pfspark.replication.phases import item_validation
 from pfspark.replication.phases.delivery import Inbox, MergedHierarchy, Tasks
 from pfspark.replication.phases.replica_lifecycle import Lifecycle
 from pfspark.replication.phases.updates import merge_hierarchy, overlay_trees, replace_rows
@@ -205,24 +206,10 @@ def _validate_items(
     validate_folder = partial(
         item_edits.validate_folder, effects=effects, replicas=lifecycle.replicas, folders=merged.trees.hierarchy
     )
-    submitted_revisions = item_edits.revisions(edits)
-    lineage = items.held_lineage(
-        item_edits.item_history(inputs.changes, submitted_revisions), applied=inbox.held, empty=merged.empty
-    )
-    validated_posts = validate_folder(item_edits.posts(edits))
-    validated = union_all(
-        validated_posts, item_edits.validate(validate_folder(submitted_revisions), posts=validated_posts, lineage=lineage)
-    )
-    last_numbers = intake.last_numbers(replica_updates.replicas, applied=merged.applied)
-    numbered = item_edits.number(
-        validated, blocks=item_edits.numbering_blocks(validated), replicas=replica_updates.replicas, last_numbers=last_numbers
-    )
-    accepted = item_edits.accepted(numbered)
-    posts, revisions = item_edits.posts(accepted), item_edits.revisions(accepted)
-    completed = union_all(
-        item_edits.complete_posts(posts, revisions=revisions), item_edits.complete_revisions(revisions, posts=posts)
-    )
-    return numbered, item_edits.as_changes(completed)
+    held = partial(items.versions_with_content, applied=inbox.held, empty=merged.empty)
+    replicas = replica_updates.replicas
+    validated = item_validation.validated_items(edits, validate_folder, held, changes=inputs.changes, replicas=replicas)
+    return item_validation.numbered_items(validated, replicas=replicas, applied=merged.applied)
 
 
 def changes_in(inputs: RoundInputs, edits: Edits, ranges: DataFrame) -> DataFrame:
