@@ -29,7 +29,7 @@ def verdicts(lookup: Lookup, org: str, store: str, new: DataFrame | None = None,
 
 def changes(lookup: Lookup, org: str, store: str, **matches: Match) -> DataFrame:
     """Return the `new_changes` that the matching pending edits will make. Their numbers, and so new item IDs, are provisional."""
-    state, validated = _at_store(lookup, org, store), verdicts(lookup, org, store, **matches)
+    state, validated = _at_store(lookup, org, store), verdicts(lookup, org, store, None, **matches)
     return item_validation.numbered_items(validated, replicas=state.node("replicas"), applied=store_state.held(state))[1]
 
 
