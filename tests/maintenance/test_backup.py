@@ -212,7 +212,8 @@ def test_token_of_a_round_that_the_backup_lacks_is_rejected(source, spark, tmp_p
         with pytest.raises(UsageError, match="Empty the copy"):
             restored.items("PFS2", "/Sales", since=lost)
         changed = restored.items("PFS2", "/Sales", last_token(restored), since=shared)
-        assert sorted(row["name"] for row in changed.collect()) == ["own"]
+        assert sorted(row["name"] for row in changed.collect()) == ["heard", "own"]
+        assert restored.items("PFS2", "/Sales").count() == restored.items("PFS2", "/Sales", shared).count() + 2
     run("state", "--as-of", lost, "--lake", restored.where, code=2, stderr="Empty the copy")
 
 

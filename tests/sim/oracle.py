@@ -69,6 +69,7 @@ Items and properties:
   that already had an age limit. A limit set in the maintenance round applies. A new replica's first maintenance is the next one
   after its creation.
 - An edit with a base derives only from that version. The base may be any version of the item, even one that the store lacks.
+  A version of the same round can be named only at its own store, and only by its step.
 - A conflict is more than one undominated version, including deletions. Under conflict method 1 the flag is not set, but the
   losers are still listed.
 - Properties are text: sizes in bytes, durations such as `2d`, `none`, and `deleted` = `true`. The root is the empty parent.
@@ -359,6 +360,7 @@ class Simulation:
         self.trees: dict[Numbers, dict[str, FolderView]] = {}
         self.names: dict[tuple[str, str], str] = {}
         self.created: dict[int, str] = {}  # step number -> ID of the folder, item or version that it created
+        self.made_in: dict[tuple[str, Number], datetime] = {}  # the time of each change's round, by folder and number
         self.max_incarnation: dict[tuple[str, str], int] = {}  # by (store, folder)
         self.automatic: set[Stamp] = set()
         self.in_flight: list[tuple[datetime, str, Message]] = []
@@ -645,7 +647,8 @@ class Simulation:
         named = step.args["base"]
         wanted = self.created.get(int(named.removeprefix("step "))) if named.startswith("step ") else named
         base = next((each for each in self.versions[folder, item] if _id(each.number) == wanted), None)
-        if base is None:
+        is_own_edit = base is not None and base.number[0] == replica.label and named.startswith("step ")
+        if base is None or (self.made_in.get((folder, base.number)) == self.now and not is_own_edit):
             raise Refused(Reason.UNKNOWN_BASE)
         own = (each for each in self._held(replica, folder, item) if each.number[0] == replica.label)
         if any(each is not base and not base.covers(each) for each in own):
@@ -1321,6 +1324,7 @@ class Simulation:
 
     def _ingest(self, replica: Replica, change: Change) -> None:
         self._record(change)
+        self.made_in[change.folder, change.number] = self.now
         self._apply_own_number(replica, change.number)
 
     def _apply_own_number(self, replica: Replica, number: Number) -> None:
