@@ -24,6 +24,8 @@ class Submissions(NamedTuple):
 
 
 NOT_SUBMITTED = Submissions(0, False)
+SYNC_DELETION_PREFIX = "sync-delete:"
+"""Starts the ID of an edit with which a sync deletes an item."""
 
 
 def check_unreserved(edit_id: str) -> None:

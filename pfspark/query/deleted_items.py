@@ -7,17 +7,17 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.constants import Action
+from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
 from pfspark.model.keys import ITEM_KEY, OBJECT_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY
 from pfspark.model.schemas import TABLES
 from pfspark.model.table import PREDECESSOR
 from pfspark.model.units import TICK
-from pfspark.query.imap_items import DELETION_PREFIX
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items
 from pfspark.rules.transfer import INTACT
 from pfspark.spark.dag import rule
 
-BATCH_PATTERN = f"^(?:batch:[^:]+:|{DELETION_PREFIX})(.+)#[^#]*$"
+BATCH_PATTERN = f"^(?:batch:[^:]+:|{SYNC_DELETION_PREFIX})(.+)#[^#]*$"
 """Extracts the batch ID from a generated edit ID. Other hosts have only the changes of a batch, not its edits."""
 
 NO_VERSION = "the store has no earlier version: it has expired or never arrived"

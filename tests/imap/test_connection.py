@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 
 from pfspark import cli
 from pfspark.errors import ImapError, ImapRefusedError
-from pfspark.imap import connection
-from pfspark.imap.endpoint import Endpoint, Secret, tls_context
-from pfspark.imap.messages import Outgoing
-from pfspark.imap.names import Names
-from pfspark.lake.sync.exclusion import exclusive
 from pfspark.model.paths import escape_name
+from pfspark.sync.exclusion import exclusive
+from pfspark.sync.imap import connection
+from pfspark.sync.imap.endpoint import Endpoint, Secret, tls_context
+from pfspark.sync.imap.messages import Outgoing
+from pfspark.sync.imap.names import Names
 from tests.support import imap_server
 from tests.support.imap_sync import mail, subjects
 

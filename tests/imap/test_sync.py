@@ -11,9 +11,9 @@ import pytest
 
 from pfspark import cli
 from pfspark.errors import ImapError, UsageError
-from pfspark.lake.sync import contents, pull
-from pfspark.lake.sync.mapping import MappingTable
 from pfspark.model.constants import MappingKind
+from pfspark.sync.imap import contents, pull
+from pfspark.sync.mapping import MappingTable
 from tests.support import imap_server
 from tests.support.imap_sync import items, mail, subjects, sync
 
@@ -67,7 +67,7 @@ def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypat
     sent = [f"m{number:02}" for number in range(30)]
     server.append("A", *(mail(subject, b"a\rb\0\n" * 200) for subject in sent))
     monkeypatch.setattr(pull, "BATCH_MESSAGES", 12)
-    monkeypatch.setattr("pfspark.imap.connection.COMMAND_UIDS", 6)
+    monkeypatch.setattr("pfspark.sync.imap.connection.COMMAND_UIDS", 6)
     write = MappingTable.write
 
     def killed_before_mapping(self, kind, rows, **options):

@@ -33,7 +33,7 @@ def sync(
 
     Set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds. Exits with code 1 if anything is left out.
     """
-    from pfspark.imap.endpoint import Endpoint
+    from pfspark.sync.imap.endpoint import Endpoint
 
     Endpoint.parse(url)  # rejects an invalid URL before the lake is opened
     with options.open_lake(lake, "synchronizing") as opened:

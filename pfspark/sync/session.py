@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from pfspark.imap.names import Names, Path
 from pfspark.lake.context import LakeContext
-from pfspark.lake.sync.mapping import MappingTable
 from pfspark.model.constants import MappingKind
 from pfspark.spark.evaluator import Evaluator
+from pfspark.sync.imap.names import Names, Path
+from pfspark.sync.mapping import MappingTable
 
 if TYPE_CHECKING:
-    from pfspark.imap.connection import Connection
+    from pfspark.sync.imap.connection import Connection
 
 COUNTS = ("pulled", "pushed", "known", "deleted", "expunged", "unkept")
 

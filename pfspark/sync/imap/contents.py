@@ -11,16 +11,16 @@ from typing import Any
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
-from pfspark.lake.sync.session import Pair, Session
 from pfspark.mail import mime
 from pfspark.mail.identity import identify
 from pfspark.model.constants import MappingKind
-from pfspark.query import imap_items
 from pfspark.query.body_stream import stream_bodies
 from pfspark.query.lookup import Lookup
 from pfspark.spark import limits
 from pfspark.spark.evaluator import PAGE_ROWS
 from pfspark.spark.relation import Relation
+from pfspark.sync.imap import items as imap_items
+from pfspark.sync.session import Pair, Session
 
 UNREADABLE = "its body is missing or damaged. Run `pfspark audit`"
 

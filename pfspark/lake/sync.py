@@ -65,7 +65,7 @@ class Sync:
             OtherWriterError: If another sync of the same account is running in this lake.
             RefusedError: If the store is retired or belongs to another host.
         """
-        from pfspark.imap.endpoint import Endpoint
+        from pfspark.sync.imap.endpoint import Endpoint
 
         endpoint = Endpoint.parse(url)
         if direction not in DIRECTIONS:
@@ -74,8 +74,8 @@ class Sync:
             raise UsageError(f"Invalid limit of {max_delete} deletions. Use 0 or more.")
         if find_spec("imapclient") is None:
             raise ImapError("A sync requires the `imap` extra. Run `pip install '.[imap]'` in a clone of the repository.")
-        from pfspark.lake.sync.run import synchronize
-        from pfspark.lake.sync.session import Options
+        from pfspark.sync.run import synchronize
+        from pfspark.sync.session import Options
 
         return synchronize(
             self._context, endpoint, org, store, folder,

@@ -8,23 +8,23 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 
 from pfspark.errors import UsageError
-from pfspark.imap.connection import connect
-from pfspark.imap.endpoint import Endpoint, Secret, tls_context
 from pfspark.lake.context import LakeContext
 from pfspark.lake.edits import start_batch
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.submission.bulk import writable_org
-from pfspark.lake.sync.contents import read_copies
-from pfspark.lake.sync.deletions import Deletions
-from pfspark.lake.sync.exclusion import exclusive
-from pfspark.lake.sync.folders import FolderTree
-from pfspark.lake.sync.mailboxes import listing_of, survey
-from pfspark.lake.sync.mapping import MappingTable
-from pfspark.lake.sync.pairing import Pairing
-from pfspark.lake.sync.pull import Pull
-from pfspark.lake.sync.push import push
-from pfspark.lake.sync.session import COUNTS, Options, Session
-from pfspark.query import imap_plan
+from pfspark.sync.deletions import Deletions
+from pfspark.sync.exclusion import exclusive
+from pfspark.sync.folders import FolderTree
+from pfspark.sync.imap import plan as imap_plan
+from pfspark.sync.imap.connection import connect
+from pfspark.sync.imap.contents import read_copies
+from pfspark.sync.imap.endpoint import Endpoint, Secret, tls_context
+from pfspark.sync.imap.mailboxes import listing_of, survey
+from pfspark.sync.imap.pull import Pull
+from pfspark.sync.imap.push import push
+from pfspark.sync.mapping import MappingTable
+from pfspark.sync.pairing import Pairing
+from pfspark.sync.session import COUNTS, Options, Session
 
 
 def synchronize(

@@ -14,6 +14,7 @@ from pyspark.sql import functions as F
 from pfspark.mail import delivery, mail_ids
 from pfspark.mail.posts import ENVELOPE
 from pfspark.model.constants import Action
+from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
 from pfspark.query import pending, store_state
 from pfspark.query.lookup import Lookup
 from pfspark.replication.resubmission import original_id
@@ -21,8 +22,6 @@ from pfspark.rules import items as item_rules
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
-DELETION_PREFIX = "sync-delete:"
-"""Starts the ID of an edit with which a sync deletes an item."""
 COPY_KEY = ["id", "identity", "occurrence"]
 FOLDERS = "folder string, id string"
 PROPERTIES = (ENVELOPE, *delivery.PROPERTIES)
@@ -80,7 +79,7 @@ def _versions(held: DataFrame, edits: DataFrame, *, winners: DataFrame, folders:
     columns = ("folder", "item", "edit_id", "action", "name", "hash", "size", "properties", "made_at", "is_pending", "is_winner")
     rows = ingested.select(*columns).union(waiting.select(*columns)).withColumn("edit_id", original_id("edit_id"))
     item, is_winner = Window.partitionBy("folder", "item"), F.coalesce("is_winner", F.lit(False))
-    by_sync_at = F.when(F.col("edit_id").startswith(DELETION_PREFIX), F.col("made_at"))
+    by_sync_at = F.when(F.col("edit_id").startswith(SYNC_DELETION_PREFIX), F.col("made_at"))
     # `when` makes the field nullable. Arrow rejects a null struct that has a required field.
     deletion = F.struct(F.when(is_deletion, F.col("is_pending")).alias("is_pending"), by_sync_at.alias("by_sync_at"))
     return (

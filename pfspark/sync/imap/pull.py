@@ -17,15 +17,15 @@ import pyarrow as pa
 from pfspark import mail
 from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.submission import duplicates
-from pfspark.lake.sync.session import Pair, Session
 from pfspark.mail import delivery
 from pfspark.mail.identity import identify
 from pfspark.mail.mime import parse_headers
 from pfspark.mail.rows import MAIL_SCHEMA
 from pfspark.model.units import counted
-from pfspark.query import imap_plan
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
+from pfspark.sync.imap import plan as imap_plan
+from pfspark.sync.session import Pair, Session
 
 logger = logging.getLogger(__name__)
 

@@ -14,16 +14,16 @@ from operator import itemgetter
 from typing import Any
 
 from pfspark.errors import ImapRefusedError
-from pfspark.imap.connection import COMMAND_UIDS
 from pfspark.lake.copying import edit_row
 from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.sync.session import Pair, Session
 from pfspark.model.constants import MAX_SYNC_DELETIONS, Action, MappingKind
+from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
 from pfspark.model.units import TICK, counted
-from pfspark.query import imap_plan
-from pfspark.query.imap_items import DELETION_PREFIX
-from pfspark.query.imap_plan import Step
 from pfspark.spark.relation import Relation
+from pfspark.sync.imap import plan as imap_plan
+from pfspark.sync.imap.connection import COMMAND_UIDS
+from pfspark.sync.imap.plan import Step
+from pfspark.sync.session import Pair, Session
 
 logger = logging.getLogger(__name__)
 
@@ -113,7 +113,7 @@ class Deletions:
         for row in rows:
             session.count(self._pairs[row["id"]].path, "deleted")
             for item in row["items"]:
-                edit_id = f"{DELETION_PREFIX}{batch}#{uuid.uuid4().hex}"
+                edit_id = f"{SYNC_DELETION_PREFIX}{batch}#{uuid.uuid4().hex}"
                 at = max(now, item["pending_at"] + TICK) if item["pending_at"] else now
                 edit = edit_row(session.org, session.store, Action.DELETE, item["folder"], edit_id, at, time.time_ns())
                 edits.append({**edit, "item": item["item"], "written": now, "batch_id": batch})

@@ -9,15 +9,15 @@ from itertools import groupby
 from typing import Any
 
 from pfspark.errors import ImapRefusedError
-from pfspark.imap.connection import COMMAND_BYTES, COMMAND_UIDS
-from pfspark.imap.messages import Outgoing, outgoing
-from pfspark.lake.sync.contents import UNREADABLE, envelope_of, item_label, with_bodies
-from pfspark.lake.sync.pairing import Pairing
-from pfspark.lake.sync.session import Pair, Session
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.writing import Message
 from pfspark.model.constants import MappingKind
 from pfspark.spark.relation import Relation
+from pfspark.sync.imap.connection import COMMAND_BYTES, COMMAND_UIDS
+from pfspark.sync.imap.contents import UNREADABLE, envelope_of, item_label, with_bodies
+from pfspark.sync.imap.messages import Outgoing, outgoing
+from pfspark.sync.pairing import Pairing
+from pfspark.sync.session import Pair, Session
 
 logger = logging.getLogger(__name__)
 

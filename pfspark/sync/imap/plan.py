@@ -9,8 +9,8 @@ from pyspark.sql import functions as F
 
 from pfspark.mail import mail_ids
 from pfspark.model.constants import MappingKind
-from pfspark.query.imap_items import COPY_KEY, ITEMS, OUTGOING, Status
 from pfspark.spark.dag import rule
+from pfspark.sync.imap.items import COPY_KEY, ITEMS, OUTGOING, Status
 
 LISTING = "id string, uid bigint"
 FETCHED = "id string, uid bigint, identity string, is_new boolean, folder_name string"

@@ -8,18 +8,18 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from pfspark.errors import RefusedError
-from pfspark.imap.names import Path
 from pfspark.lake.copying import edit_row
 from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import check_edit
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import stable_names
-from pfspark.lake.sync.session import Session
 from pfspark.model.constants import NAME, PARENT, Action
 from pfspark.model.paths import unescape_name
 from pfspark.query import pending
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
+from pfspark.sync.imap.names import Path
+from pfspark.sync.session import Session
 
 
 class FolderTree:

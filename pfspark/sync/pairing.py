@@ -8,11 +8,11 @@ from collections.abc import Callable
 from typing import Any
 
 from pfspark.errors import ImapRefusedError, RefusedError
-from pfspark.imap.names import Path
-from pfspark.lake.sync.folders import FolderTree
-from pfspark.lake.sync.mailboxes import Mailboxes
-from pfspark.lake.sync.session import Pair, Session
 from pfspark.model.constants import MappingKind
+from pfspark.sync.folders import FolderTree
+from pfspark.sync.imap.mailboxes import Mailboxes
+from pfspark.sync.imap.names import Path
+from pfspark.sync.session import Pair, Session
 
 logger = logging.getLogger(__name__)
 

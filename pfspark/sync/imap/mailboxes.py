@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from pfspark.errors import ImapRefusedError
-from pfspark.lake.sync.session import Session
 from pfspark.model.constants import MappingKind
-from pfspark.query import imap_plan
 from pfspark.spark.relation import Relation
+from pfspark.sync.imap import plan as imap_plan
+from pfspark.sync.session import Session
 
 if TYPE_CHECKING:
-    from pfspark.imap.connection import Listing
+    from pfspark.sync.imap.connection import Listing
 
 logger = logging.getLogger(__name__)
 

@@ -17,10 +17,10 @@ from imapclient import IMAPClient
 from imapclient.exceptions import IMAPClientAbortError, IMAPClientError, IMAPClientReadOnlyError
 
 from pfspark.errors import ImapError, ImapRefusedError
-from pfspark.imap.endpoint import Endpoint, Secret
-from pfspark.imap.messages import Fetched, Outgoing, delivery_of, stamp_of
-from pfspark.imap.names import Names
 from pfspark.model.constants import MAX_BODY_BYTES
+from pfspark.sync.imap.endpoint import Endpoint, Secret
+from pfspark.sync.imap.messages import Fetched, Outgoing, delivery_of, stamp_of
+from pfspark.sync.imap.names import Names
 
 logger = logging.getLogger(__name__)
 
