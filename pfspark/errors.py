@@ -103,6 +103,10 @@ class ImapError(PfsparkError):
     """An IMAP server cannot be reached or trusted, or refused the login."""
 
 
+class ImapUnavailableError(ImapError):
+    """An IMAP server is down, silent or throttling, or the connection was lost. A later attempt may succeed."""
+
+
 class ImapRefusedError(ImapError):
     """An IMAP server refused a command. The `response` attribute has its reason."""
 

@@ -33,7 +33,7 @@ def hash_files(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
     """Convert `LISTED` rows to `HASHED` rows."""
 
     def hashed(row: dict[str, Any]) -> dict[str, Any]:
-        name, content = os.path.basename(row["path"]), {} if row["problem"] else _read(row["path"])
+        name, content = os.path.basename(row["path"]), {} if row["problem"] else read_file(row["path"])
         body = content.pop("body", None)
         digest = None if body is None else hashlib.sha256(body).hexdigest()
         return row | content | {"name": names.item_name(name), "keys": names.file_keys(name), "hash": digest}
@@ -47,7 +47,7 @@ def load_files(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
     for batch in batches:
         rows, size = [], 0
         for number, row in enumerate(batch.to_pylist(), 1):
-            rows.append(row | _read(row["path"]))
+            rows.append(row | read_file(row["path"]))
             size += len(rows[-1].get("body", b""))
             if size >= BATCH_BYTES or number == batch.num_rows:
                 yield from arrow(struct(LOADED), rows).to_batches()
@@ -62,7 +62,7 @@ def add_item_keys(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]
         yield batch.append_column("keys", pa.array(keys, pa.list_(pa.binary())))
 
 
-def _read(path: bytes) -> dict[str, Any]:
+def read_file(path: bytes) -> dict[str, Any]:
     """Return the `body` and `mtime` of a file that did not change while it was read, or else a `problem`."""
     try:
         with open_regular(path) as file:
@@ -77,4 +77,4 @@ def _read(path: bytes) -> dict[str, Any]:
                     return {"body": body, "mtime": str(after.st_mtime_ns)}
     except OSError as error:
         return {"problem": f"unreadable: {error.strerror}", "is_inaccessible": error.errno in (errno.ENOENT, errno.EACCES)}
-    return {"problem": "it changed while it was read. Import again when it is complete"}
+    return {"problem": "it changed while it was read. Try again when it is complete"}

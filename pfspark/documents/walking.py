@@ -14,11 +14,12 @@ _LAKE = "the lake itself"
 
 
 class File(NamedTuple):
-    """A regular file: the index of its directory, its absolute path and its size."""
+    """A regular file: the index of its directory, its absolute path, its size and its `stamp_of`."""
 
     directory: int
     path: bytes
     size: int
+    stamp: str
 
 
 class Directory(NamedTuple):
@@ -44,8 +45,16 @@ class Tree:
         skipped: The other entries that `files` has found.
     """
 
-    def __init__(self, root: str | os.PathLike[str], *, is_lake: Callable[[bytes], bool] = lambda path: False) -> None:
-        """Check that the root, which may be a link, is a readable directory. A directory that `is_lake` is skipped.
+    def __init__(
+        self,
+        root: str | os.PathLike[str],
+        *,
+        is_lake: Callable[[bytes], bool] = lambda path: False,
+        is_excluded: Callable[[bytes], bool] = lambda path: False,
+    ) -> None:
+        """Check that the root, which may be a link, is a readable directory.
+
+        A directory that `is_lake` is skipped, and an entry that `is_excluded` is ignored.
 
         Raises:
             UsageError: If it is not.
@@ -56,7 +65,7 @@ class Tree:
             raise _root_error(root, error.strerror) from error
         except ValueError as error:
             raise _root_error(root, str(error)) from error
-        self._is_lake = is_lake
+        self._is_lake, self._is_excluded = is_lake, is_excluded
         self.directories = [Directory(None, os.fsencode(os.path.realpath(root)))]
         self.skipped: list[Skipped] = []
         if is_lake(self.directories[0].path):
@@ -68,7 +77,7 @@ class Tree:
             try:
                 with os.scandir(path) as entries:
                     for entry in entries:
-                        if file := self._visit(index, entry):
+                        if not self._is_excluded(entry.path) and (file := self._visit(index, entry)):
                             yield file
             except OSError as error:
                 if parent is None:
@@ -79,7 +88,7 @@ class Tree:
         try:
             status = entry.stat(follow_symlinks=False)
             if stat.S_ISREG(status.st_mode):
-                return File(directory, entry.path, status.st_size)
+                return File(directory, entry.path, status.st_size, stamp_of(status))
             if stat.S_ISDIR(status.st_mode) and not self._is_lake(entry.path):
                 os.scandir(entry.path).close()  # an unreadable directory must not become an empty folder
                 self.directories.append(Directory(directory, entry.path))
@@ -91,8 +100,13 @@ class Tree:
         return None
 
 
+def stamp_of(status: os.stat_result) -> str:
+    """Return a value that changes with a file's content, even if its size and modification time stay. It ends in the ctime."""
+    return f"{status.st_size}:{status.st_mtime_ns}:{status.st_ino}:{status.st_ctime_ns}"
+
+
 def _root_error(root: str | os.PathLike[str], cause: str | None) -> UsageError:
     return UsageError(
-        f"Cannot import the files of {os.fspath(root)!r}: {cause}. Specify a readable directory, or use `pfspark post --file` "
+        f"Cannot read the files of {os.fspath(root)!r}: {cause}. Specify a readable directory, or use `pfspark post --file` "
         "for a single file."
     )

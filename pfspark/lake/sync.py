@@ -1,22 +1,19 @@
-"""Synchronize folders with the mailboxes of an IMAP server. `run` orders the steps."""
+"""The `Lake` methods that synchronize folders with an IMAP server or a directory. The work is done in `pfspark.sync`."""
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable, Iterable
 from importlib.util import find_spec
 
-from pfspark.errors import ImapError, UsageError
+from pfspark.documents.walking import Tree
+from pfspark.errors import ImapError
 from pfspark.lake.context import LakeContext
-
-logger = logging.getLogger(__name__)
-
-DIRECTIONS = ("pull", "push", "both")
+from pfspark.sync.options import Options, Reports, patterns
 
 
 class Sync:
-    """The IMAP method of `Lake`."""
+    """The sync methods of `Lake`."""
 
     _context: LakeContext
 
@@ -35,6 +32,11 @@ class Sync:
         org: str | None = None,
         left_out: Callable[[str, str], object] | None = None,
         progress: Callable[[int, int], object] | None = None,
+        delete_folders: bool = False,
+        reset: bool = False,
+        watch: bool = False,
+        rounds: bool = True,
+        on_pass: Callable[[dict[str, dict[str, int]]], object] | None = None,
     ) -> dict[str, dict[str, int]]:
         """Synchronize a mailbox and its subtree with a folder and its subtree, in one pass that runs no rounds.
 
@@ -54,6 +56,11 @@ class Sync:
             org: Organization name. Optional if the lake has only one.
             left_out: Called with the folder path and reason for everything counted as `unkept`. The default logs a warning.
             progress: Called with the completed and total number of messages to fetch, and then to append.
+            delete_folders: With `delete`, let the deletion of a mailbox travel too, instead of refilling it.
+            reset: Forget what earlier syncs recorded, and pair the two sides by content. This deletes nothing.
+            watch: Repeat the pass whenever a side has changed, and run rounds, until interrupted or a callback raises.
+            rounds: With `watch`, whether to run rounds.
+            on_pass: Called with the counts of each pass.
 
         Returns:
             For each folder path, the counts `pulled`, `pushed`, `known` (on both sides already), `deleted` (items), `expunged`
@@ -65,22 +72,79 @@ class Sync:
             OtherWriterError: If another sync of the same account is running in this lake.
             RefusedError: If the store is retired or belongs to another host.
         """
-        from pfspark.sync.imap.endpoint import Endpoint
+        from pfspark.sync.imap.endpoint import Endpoint, Secret, tls_context
 
         endpoint = Endpoint.parse(url)
-        if direction not in DIRECTIONS:
-            raise UsageError(f"Invalid direction {direction!r}. Use pull, push or both.")
-        if max_delete is not None and max_delete < 0:
-            raise UsageError(f"Invalid limit of {max_delete} deletions. Use 0 or more.")
+        options = Options(direction, patterns(exclude), delete, delete_folders, max_delete, dry_run, reset, watch, rounds)
         if find_spec("imapclient") is None:
             raise ImapError("A sync requires the `imap` extra. Run `pip install '.[imap]'` in a clone of the repository.")
+        from pfspark.sync.imap.connection import Connection
+        from pfspark.sync.imap.target import ImapTarget
         from pfspark.sync.run import synchronize
-        from pfspark.sync.session import Options
 
-        return synchronize(
-            self._context, endpoint, org, store, folder,
-            Options(direction != "push", direction != "pull", delete, max_delete, dry_run),
-            exclude=[exclude] if isinstance(exclude, str) else list(exclude), ca_file=ca_file,
-            left_out=left_out or (lambda path, reason: logger.warning("Not synchronized: %s (%s)", path, reason)),
-            progress=progress or (lambda done, total: None),
-        )  # fmt: skip
+        def open_target() -> ImapTarget:
+            server = Connection(endpoint, Secret.from_environment(), tls_context(ca_file), prefers_tls=ca_file is not None)
+            if not watch:  # a failed login then leaves no trace in the lake
+                server.connect()
+            return ImapTarget(endpoint.account, server)
+
+        return synchronize(self._context, open_target, org, store, folder, options, Reports.of(left_out, progress, on_pass))
+
+    def sync_files(
+        self,
+        directory: str | os.PathLike[str],
+        store: str,
+        folder: str,
+        *,
+        direction: str = "pull",
+        exclude: str | Iterable[str] = (),
+        delete: bool = False,
+        max_delete: int | None = None,
+        dry_run: bool = False,
+        org: str | None = None,
+        left_out: Callable[[str, str], object] | None = None,
+        progress: Callable[[int, int], object] | None = None,
+        reset: bool = False,
+        watch: bool = False,
+        rounds: bool = True,
+        on_pass: Callable[[dict[str, dict[str, int]]], object] | None = None,
+    ) -> dict[str, dict[str, int]]:
+        """Synchronize a directory tree with a folder and its subtree, in one pass that runs no rounds.
+
+        Only the calling process reads and writes the files. See `pfspark docs directories`.
+
+        Args:
+            directory: Root of the tree. The sync keeps the file `.pfspark` in it.
+            store: Store whose items are read and at which the edits are made.
+            folder: Folder path or ID.
+            direction: `"pull"` changes only the lake, `"push"` only the directory, and `"both"` either.
+            exclude: Glob patterns for the names or relative paths of files and subtrees to leave out on both sides.
+            delete: Also apply the deletions of files and directories, in the same direction.
+            max_delete: Skip the deletions of a folder that has more than this many, not counting moves. Defaults to 100.
+            dry_run: Count without changing the lake or the directory.
+            org: Organization name. Optional if the lake has only one.
+            left_out: Called with the folder path and reason for everything counted as `unkept`. The default logs a warning.
+            progress: Called with the completed and total number of files to read, and then to write.
+            reset: Accept a directory that was restored or replaced, and pair the two sides by content. This deletes nothing.
+            watch: Repeat the pass whenever a side has changed, and run rounds, until interrupted or a callback raises.
+            rounds: With `watch`, whether to run rounds.
+            on_pass: Called with the counts of each pass.
+
+        Returns:
+            For each folder path, the counts `pulled` (new and changed files), `pushed` (written files), `known`, `deleted`
+            (items), `expunged` (removed files) and `unkept` (files, directories and deletions that were left out).
+
+        Raises:
+            UsageError: If a value is invalid, the store or folder is unknown, or the directory cannot be read.
+            OtherWriterError: If another sync of the same directory is running in this lake.
+            RefusedError: If the marker is missing, older than the last sync or not writable, or the store is retired or belongs
+                to another host.
+        """
+        from pfspark.sync.files.target import DirectoryTarget
+        from pfspark.sync.run import synchronize
+
+        context = self._context
+        options = Options(direction, patterns(exclude), delete, delete, max_delete, dry_run, reset, watch, rounds)
+        root = Tree(directory, is_lake=context.tables.is_stored_at).directories[0].path
+        reports = Reports.of(left_out, progress, on_pass)
+        return synchronize(context, lambda: DirectoryTarget(root, watches=watch), org, store, folder, options, reports)

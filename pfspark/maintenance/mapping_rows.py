@@ -48,7 +48,7 @@ def obsolete(rows: DataFrame, *, content: DataFrame) -> DataFrame:
     """Return the superseded rows, the tombstones, the messages of removed mailboxes, and the bodies that `content` lacks."""
     current = current_rows(rows)
     removed = _matching(_of(rows, MappingKind.MAILBOX), _of(current, MappingKind.MAILBOX), MAILBOX_KEY, "left_anti")
-    abandoned = _matching(_of(current, MappingKind.MESSAGE), removed, MAILBOX_KEY)
+    abandoned = _matching(_of(current, MappingKind.MESSAGE, MappingKind.INTENTION, MappingKind.VANISHED), removed, MAILBOX_KEY)
     without_body = _of(current, MappingKind.BODY).join(content.select(F.col("hash").alias("id")), "id", "left_anti")
     hidden = _matching(rows, current, ROW_ID, "left_anti")
     return hidden.unionByName(abandoned).unionByName(without_body).select(*ROW_ID).distinct()
@@ -75,8 +75,8 @@ def inconsistent(rows: DataFrame) -> DataFrame:
     return _matching(rows, keys, KEY).unionByName(messages).select(*ROW_ID).distinct()
 
 
-def _of(rows: DataFrame, kind: MappingKind) -> DataFrame:
-    return rows.where(F.col("kind") == kind)
+def _of(rows: DataFrame, *kinds: MappingKind) -> DataFrame:
+    return rows.where(F.col("kind").isin(*kinds))
 
 
 def _matching(rows: DataFrame, others: DataFrame, on: tuple[str, ...], how: str = "left_semi") -> DataFrame:

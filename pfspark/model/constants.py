@@ -132,7 +132,17 @@ class MappingKind(StrEnum):
     """The subject of a row in `imap_mapping`."""
 
     MAILBOX = "mailbox"
+    """A mailbox or a directory."""
     MESSAGE = "message"
+    """A message or a file."""
+    INTENTION = "intention"
+    """A message or file that a sync was about to write or remove."""
+    VANISHED = "vanished"
+    """A mailbox whose messages up to a UID vanished together with all others."""
+    SUMMARY = "summary"
+    """The result of the last pass over a folder, which holds until a side changes."""
+    MARKER = "marker"
+    """The last pass that changed a directory tree."""
     BODY = "body"
     LEASE = "lease"
 
@@ -316,6 +326,8 @@ The pattern is valid in both Java and Arrow.
 DELETED = "deleted"
 NAME = "name"
 PARENT = "parent"
+REMOVED = "removed"
+"""The folder property with which a sync marks a folder whose mailbox or directory a user has deleted: `true` or `false`."""
 REPLICA_PREFIX = "replica:"
 """The folder properties that the rules read. A replica list has one property per store, named with `REPLICA_PREFIX`."""
 PRIORITIES = ("not urgent", "normal", "urgent")

@@ -328,28 +328,28 @@ OPTIONAL_TABLES = by_name(
     [
         Table(
             IMAP_MAPPING,
-            "what `pfspark sync` knows about a mailbox, a message or a body; the latest row per key is current",
+            "what `pfspark sync` knows about an IMAP server or a directory tree; the latest row per key is current",
             ("org", "store", "endpoint", "kind", "id", "uid"),
             columns(f"""
 org | string | organization name
 store | string | store that is synchronized
-endpoint | string | IMAP account, as `user@host:port`
-kind | string | {one_of(MappingKind)}
-id | string | ID of the mailbox's mapping, which its messages share; the hash of a body; the ID of a lease
-uid | bigint | UID of a message; otherwise 0
-mailbox | string | name of the mailbox when the row was written
+endpoint | string | IMAP account, as `user@host:port`, or `directory`; for the lease of a directory, its path
+kind | string | {one_of(MappingKind)}; a directory counts as a mailbox, and a file as a message
+id | string | ID of the mailbox's mapping, which its messages share; the hash of a body; otherwise an ID of the row
+uid | bigint | UID of a message, or a number that stands for one; otherwise 0
+mailbox | string | name of the mailbox when the row was written; for a marker, the path of the tree
 uid_validity | bigint | UIDVALIDITY of the mailbox
-root | string | for a mailbox, the folder and the mailbox that the sync was given
-folder | string | for a mailbox, its folder, as `@` plus the ID of the edit that created it
+root | string | for a mailbox or summary, the folder and the mailbox or tree that the sync was given
+folder | string | for a mailbox, summary or marker, its folder, as `@` plus the ID of the edit that created it
 path | array<string> | for a mailbox, the folder's path below the root when both last had the same name
-first_new_uid | bigint | for a mailbox, the lowest UID that it did not have when it was mapped
-edit_id | string | for a message, the ID of the edit that posts its item
+first_new_uid | bigint | for a mailbox, the lowest UID that a new message can have; for `vanished`, the highest lost UID
+edit_id | string | for a message, the ID of the edit that made its version
 hash | string | SHA-256 of the body
-identity | string | hash of the message without client flags and transport differences
-occurrence | bigint | number of the message among the mailbox's copies with that identity
-is_held | boolean | for a message, whether no deletion is to travel from or to it unless the user confirms that
+identity | string | hash of the message without client flags and transport differences; the name of a file; the ID of a tree
+occurrence | bigint | number of the message among the mailbox's copies with that identity; for a marker, its pass
+is_held | boolean | for a message, whether it stays although its item was deleted before the pairing
 is_mail | boolean | for a body, whether it has mail headers
-stamp | string | for a message, its size and arrival time on the server; for a lease, the host and process that hold it
+stamp | string | what identifies a message or file without reading it; a summary as JSON; the host and process of a lease
 deleted | boolean | whether the row is a tombstone, which removes the earlier rows of its key
 at | timestamp | when the row was written
 """),

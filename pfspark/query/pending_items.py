@@ -8,7 +8,7 @@ from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import ITEM_ACTIONS
-from pfspark.model.keys import EDIT_KEY, EDIT_ORDER
+from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, REPLICA_KEY
 from pfspark.query import pending, store_state
 from pfspark.query.lookup import Lookup, Match
 from pfspark.replication.phases import item_validation
@@ -30,7 +30,15 @@ def verdicts(lookup: Lookup, org: str, store: str, new: DataFrame | None = None,
 def changes(lookup: Lookup, org: str, store: str, **matches: Match) -> DataFrame:
     """Return the `new_changes` that the matching pending edits will make. Their numbers, and so new item IDs, are provisional."""
     state, validated = _at_store(lookup, org, store), verdicts(lookup, org, store, None, **matches)
-    return item_validation.numbered_items(validated, replicas=state.node("replicas"), applied=store_state.held(state))[1]
+    replicas = _with_pending_replicas(validated, replicas=state.node("replicas"))
+    return item_validation.numbered_items(validated, replicas=replicas, applied=store_state.held(state))[1]
+
+
+@rule(like="replicas", drives=("edits",))
+def _with_pending_replicas(edits: DataFrame, *, replicas: DataFrame) -> DataFrame:
+    """Add the replicas that pending folder edits will create."""
+    new = edits.select(*REPLICA_KEY).distinct().join(replicas, list(REPLICA_KEY), "left_anti")
+    return replicas.unionByName(new.withColumn("life", F.lit(1).cast("bigint")), allowMissingColumns=True)
 
 
 def _at_store(lookup: Lookup, org: str, store: str) -> ReplicationState:

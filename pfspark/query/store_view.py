@@ -25,6 +25,7 @@ from pfspark.model.constants import (
     MAX_FOLDER_DEPTH,
     NAME,
     PARENT,
+    REMOVED,
     REPLICA_PREFIX,
     ROOT,
     WHOLE_OBJECT,
@@ -57,6 +58,8 @@ class Folder:
     """The properties other than name, parent and replica list."""
     is_fallback: bool = False
     """Whether concurrent removals emptied the replica list, so that `listed` has only the store that `hierarchy.lists` keeps."""
+    is_removed: bool = False
+    """Whether a sync has marked it as removed."""
 
     def listed_after(self, properties: Mapping[str, str]) -> set[str]:
         """Return the stores that are listed after an edit. A fallback does not stay listed beside another store."""
@@ -80,6 +83,7 @@ class StoreView:
                 properties[row["folder"]].get(PARENT, ROOT),
                 row["dead"],
                 properties=properties_of(properties[row["folder"]]),
+                is_removed=properties[row["folder"]].get(REMOVED) == "true",
             )
             for row in tables["hierarchy"]
         }
@@ -238,6 +242,7 @@ class StoreView:
         folder.name, folder.parent = properties.get(NAME, folder.name), properties.get(PARENT, folder.parent)
         self._put(target, folder)
         folder.properties |= properties_of(properties)
+        folder.is_removed = properties[REMOVED] == "true" if REMOVED in properties else folder.is_removed
         if listed := folder.listed_after(properties):
             folder.listed, folder.is_fallback = listed, False
         folder.is_open = self.store in folder.listed
@@ -279,9 +284,9 @@ def stores_with_listing(properties: Mapping[str, str], listing: Listing) -> set[
 
 
 def properties_of(properties: Mapping[str, str]) -> dict[str, str]:
-    """Return a folder's properties without its name, parent, replica list and whole-object merge bookkeeping."""
+    """Return a folder's properties without its name, parent, replica list, and the bookkeeping of merges and syncs."""
     return {
         name: value
         for name, value in properties.items()
-        if name not in (NAME, PARENT) and not name.startswith((REPLICA_PREFIX, WHOLE_OBJECT))
+        if name not in (NAME, PARENT, REMOVED) and not name.startswith((REPLICA_PREFIX, WHOLE_OBJECT))
     }

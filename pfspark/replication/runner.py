@@ -146,6 +146,16 @@ class Runner:
                 return
             yield result
 
+    def poll(self) -> Iterator[RoundResult]:
+        """Run a round at the system time if work is due or a peer has sent messages, and yield its result."""
+        if (result := self._run_round(datetime.now(UTC))).turns:
+            yield result
+
+    def poll_interval_s(self) -> float:
+        """Return the seconds between checks for new work in real time."""
+        hosts = self._head.hosts.values() if self._head else ()
+        return self.tables.poll_interval_s(each.lakes[peer] for each in hosts for peer in each.peers)
+
     @contextmanager
     def exclusive(self) -> Iterator[tuple[Head, LedgerWriter]]:
         """Take the writer role, and yield the current head and the writer for a restore or a maintenance round."""
@@ -176,7 +186,12 @@ class Runner:
 
     def close(self) -> None:
         """Give up the writer role and drop the cached state."""
-        self._head, self._scratch.is_writer = None, False
+        self._head = None
+        self.release_writer()
+
+    def release_writer(self) -> None:
+        """Give up the writer role. The cached state stays valid until another writer commits."""
+        self._scratch.is_writer = False
         self._scratch.release()
         if self._writer is not None:
             self._writer.close()
@@ -202,10 +217,8 @@ class Runner:
 
     def _seconds_to_next_check(self, due: Mapping[str, datetime], checked_at: datetime) -> float:
         """Return the poll interval, or less if work is due sooner. Work that was due but did not run at `checked_at` waits."""
-        hosts = self._head.hosts.values() if self._head else ()
-        interval = self.tables.poll_interval_s(each.lakes[peer] for each in hosts for peer in each.peers)
         now = datetime.now(UTC)
-        return min([interval, *(max((at - now).total_seconds(), 0) for at in due.values() if at > checked_at)])
+        return min([self.poll_interval_s(), *(max((at - now).total_seconds(), 0) for at in due.values() if at > checked_at)])
 
     def _has_unread(self, head: Head) -> bool:
         return bool(exchange.peer_work(head, self.exchange.peers(head)).unread)

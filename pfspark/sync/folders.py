@@ -10,39 +10,42 @@ from collections.abc import Iterable
 from pfspark.errors import RefusedError
 from pfspark.lake.copying import edit_row
 from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.edits import check_edit
+from pfspark.lake.edits import check_edit, start_batch, submit_batch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import stable_names
-from pfspark.model.constants import NAME, PARENT, Action
+from pfspark.model.constants import NAME, PARENT, REMOVED, Action
 from pfspark.model.paths import unescape_name
 from pfspark.query import pending
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
-from pfspark.sync.imap.names import Path
 from pfspark.sync.session import Session
+from pfspark.sync.target import Path
 
 
 class FolderTree:
     """The store's view of the subtree, after its pending edits.
 
     Attributes:
-        lookup: The state of the lake that the folder IDs belong to. A round replaces `@EDIT_ID` with an ID.
         by_path: The undeleted folders. Sites that create a folder independently give a path several.
         names: The name of each folder in edit IDs and in the mapping.
         paths: The path for each of these names.
     """
 
     def __init__(self, session: Session) -> None:
+        """Read the tree, and set the session's `lookup` and `root_path`."""
         self._session = session
         self._load()
 
     def _load(self) -> None:
         session = self._session
-        self.lookup = session.context.current()
+        session.lookup = session.context.current()
         root = self._resolved(session.root)
-        self._view = view = StoreView(RelatedFolders(self.lookup, session.org, session.store).of_subtrees([root]), session.store)
-        if view.path(root) is None:
+        self._view = view = StoreView(
+            RelatedFolders(session.lookup, session.org, session.store).of_subtrees([root]), session.store
+        )
+        if (root_path := view.path(root)) is None:
             raise RefusedError(f"Folder {session.root_path} is deleted or unknown at {session.store}. Choose another folder.")
+        session.root_path = root_path
         self.by_path = defaultdict[Path, list[str]](list)
         for folder, depth in sorted(view.descendants(root).items()):
             chain = [view.folders[each] for each in reversed(view.ancestors(folder)[:depth])]
@@ -50,19 +53,44 @@ class FolderTree:
                 self.by_path[tuple(each.name for each in chain)].append(folder)
         self.names = stable_names(session.context, session.org, [each for group in self.by_path.values() for each in group])
         self.paths = {self.names[folder]: path for path, group in self.by_path.items() for folder in group}
+        self._subfolders = defaultdict[Path, list[str]](list)
+        for path in sorted(self.by_path):
+            if path and not self.is_removed(path):
+                self._subfolders[path[:-1]].append(path[-1])
 
     def _resolved(self, name: str) -> str:
-        return pending.resolve(self.lookup, self._session.org, name) if name.startswith("@") else name
+        return pending.resolve(self._session.lookup, self._session.org, name) if name.startswith("@") else name
 
     def open_folders(self, path: Path) -> list[str]:
         """Return the folders at a path of which the store has a replica, in an order on which all sites agree."""
         folders = (each for each in self.by_path.get(path, ()) if self._view.folders[each].is_open)
         return sorted(folders, key=self.names.__getitem__)
 
-    def was_removed(self, name: str) -> bool:
+    def subfolders(self, path: Path) -> list[str]:
+        """Return the names of the subfolders at a path that are not marked as removed."""
+        return self._subfolders[path]
+
+    def is_removed(self, path: Path) -> bool:
+        """Return whether all folders at a path are marked as removed."""
+        return bool(folders := self.by_path.get(path)) and all(self._view.folders[each].is_removed for each in folders or ())
+
+    def mark(self, paths: Iterable[Path], *, is_removed: bool) -> None:
+        """Set or clear the mark of the folders at these paths. Deleting a folder instead would erase concurrent edits."""
+        session = self._session
+        changed = [path for path in paths if self.is_removed(path) != is_removed]
+        folders = [each for path in changed for each in self.by_path.get(path, ())]
+        if folders and not session.options.dry_run:
+            batch = start_batch(session.context, session.org, session.store, [self._resolved(session.root)])
+            for folder in folders:
+                batch.add(Action.SET_FOLDER, self._resolved(folder), {REMOVED: str(is_removed).lower()})
+                self._view.folders[folder].is_removed = is_removed
+            submit_batch(session.context, batch, None)
+            session.has_edits = True
+
+    def was_deleted(self, name: str) -> bool:
         """Return whether a folder that is not in the subtree was deleted or moved away. Otherwise a restore has lost it."""
         folder, session = self._resolved(name), self._session
-        return folder in self._view.folders or self.lookup.exists(
+        return folder in self._view.folders or session.lookup.exists(
             "hierarchy", org=session.org, store=session.store, folder=folder
         )
 
@@ -81,8 +109,10 @@ class FolderTree:
             except RefusedError as error:
                 refused |= dict.fromkeys(wanted, str(error))
         if by_anchor:
+            session.has_edits = True
             self._load()
-        return refused
+        lost = (path for wanted in by_anchor.values() for path in wanted if path not in self.by_path)
+        return dict.fromkeys(lost, "its name is too long") | refused
 
     def _parent(self, path: Path) -> str:
         return (self.open_folders(path) or self.by_path[path])[0]
@@ -102,4 +132,5 @@ class FolderTree:
             rows.append({**row, "properties": properties})
             check_edit(context, rows[-1], session.label(path))  # one at a time, because a batch would refuse the shared path
         append_edits(context, rows)
+        session.has_edits = True
         self._load()

@@ -1,55 +1,94 @@
-"""Read and write the rows of `imap_mapping` that belong to one store and one account."""
+"""Read and write the rows of `imap_mapping` that belong to one store and one target."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime
+from functools import cached_property
+from operator import itemgetter
 from typing import Any
 
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.model.constants import MappingKind
-from pfspark.model.schemas import IMAP_MAPPING
+from pfspark.model.constants import MIN_TIME, MappingKind
+from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.model.units import TICK
 from pfspark.query.imap_mapping import current_rows
 from pfspark.query.lookup import Lookup
 from pfspark.replication.loading import scan
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.dag import rule
+from pfspark.spark.relation import Relation
 from pfspark.storage import table_creation
 from pfspark.storage.tables import Tables
+from pfspark.sync import decisions
+from pfspark.sync.target import Row
+
+_PER_CONTAINER = (MappingKind.MAILBOX, MappingKind.SUMMARY, MappingKind.VANISHED, MappingKind.MARKER)
 
 
 class MappingTable:
-    """The mapping as a sync found it, and its writer. A dry run writes nothing.
-
-    Attributes:
-        rows: The current rows at the start of the sync.
-    """
+    """The mapping as a pass found it, and its writer. A dry run writes nothing."""
 
     def __init__(self, tables: Tables, lookup: Lookup, scope: Mapping[str, str], *, dry_run: bool) -> None:
-        """`scope` has the `org`, `store` and `endpoint`."""
-        self._tables, self._scope, self._is_dry_run = tables, scope, dry_run
-        evaluator, table = lookup.evaluator, scan(tables.snapshot(), IMAP_MAPPING)
-        self._exists = not table.is_empty
-        stored = evaluator.cache_if_small(lookup.where(table, **scope))
-        results = evaluator.run_all({"rows": current_rows(stored.node), "last": _last_write(stored.node)})
-        self.rows = results["rows"]
-        self._last_write: datetime | None = pc.max(evaluator.collect(results["last"])["at"]).as_py()
+        """Read the rows that do not describe entries, which needs no Spark in a local lake.
 
-    def write(self, kind: MappingKind, rows: Iterable[Mapping[str, Any]], *, deleted: bool = False) -> None:
-        """Append rows or their tombstones in one commit. They become current even if the system clock was set back."""
-        now = datetime.now(UTC)
-        self._last_write = max(now, self._last_write + TICK) if self._last_write else now
-        shared = {**self._scope, "kind": str(kind), "deleted": deleted, "at": self._last_write}
-        table = rows_of(IMAP_MAPPING, [{"uid": 0, **row, **shared} for row in rows])
-        if table.num_rows and not self._is_dry_run:
+        `scope` has the `org`, `store` and `endpoint`.
+        """
+        self._tables, self._lookup, self._scope, self._is_dry_run = tables, lookup, scope, dry_run
+        self._exists = table_creation.has_optional(tables, IMAP_MAPPING)
+        columns, kinds = OPTIONAL_TABLES[IMAP_MAPPING].names, _PER_CONTAINER if self._exists else ()
+        rows = sorted(
+            lookup.records(lookup.history(IMAP_MAPPING, *columns, kind=kinds, **scope)), key=itemgetter("at", "deleted")
+        )
+        self._latest = {(row["kind"], row["id"]): row for row in rows}
+        self._last_write: datetime = rows[-1]["at"] if rows else MIN_TIME
+
+    def rows(self, kind: MappingKind) -> list[Row]:
+        """Return the current rows of a kind that has at most one for each container, latest first."""
+        current = (row for row in self._latest.values() if row["kind"] == kind and not row["deleted"])
+        return sorted(current, key=itemgetter("at"), reverse=True)
+
+    @cached_property
+    def stored(self) -> Relation:
+        """All rows, including superseded ones. In a local lake, they do not include what is written after the first use."""
+        return self._lookup.where(scan(self._tables.snapshot(), IMAP_MAPPING), **self._scope)
+
+    def records(self, pairs: Collection[str], content: str) -> Relation:
+        """Return the `decisions.records` of some pairs."""
+        evaluator = self._lookup.evaluator
+        stored = evaluator.cache_if_small(self._lookup.where(self.stored, id=pairs))
+        results = evaluator.run_all(
+            {"records": decisions.records(current_rows(stored.node), content=content), "last": _last_write(stored.node)}
+        )
+        self._last_write = max(self._last_write, pc.max(evaluator.collect(results["last"])["at"]).as_py() or MIN_TIME)
+        return results["records"]
+
+    def write(self, rows: Iterable[Mapping[str, Any]]) -> None:
+        """Append the result of `current` and `tombstone` in one commit. Of rows with one key, the last counts.
+
+        They become current even if the system clock was set back.
+        """
+        self._last_write = max(datetime.now(UTC), self._last_write + TICK)
+        shared = {**self._scope, "at": self._last_write}
+        by_key = {(row["kind"], row["id"], row["uid"]): {**row, **shared} for row in rows}
+        if by_key and not self._is_dry_run:
             if not self._exists:
                 table_creation.add_tables(self._tables, [IMAP_MAPPING])
                 self._exists = True
-            self._tables.append(IMAP_MAPPING, table)
+            self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, by_key.values()))
+
+
+def current(kind: MappingKind, id: str, **columns: object) -> Row:
+    """Return a row to write."""
+    return {"uid": 0, **columns, "kind": str(kind), "id": id, "deleted": False}
+
+
+def tombstone(kind: str, id: str, uid: int = 0) -> Row:
+    """Return the row that removes a key."""
+    return {"kind": str(kind), "id": id, "uid": uid, "deleted": True}
 
 
 @rule("at timestamp")

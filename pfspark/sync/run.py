@@ -1,74 +1,135 @@
-"""One pass of a sync. Every step can be interrupted, because whatever the mapping lacks is matched by content."""
+"""One pass of a sync. Every step can be interrupted: what it writes is recorded first, or is matched by content afterwards."""
 
 from __future__ import annotations
 
 import json
-import os
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Mapping
+from contextlib import closing, nullcontext
+from functools import partial
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.edits import start_batch
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.submission.bulk import writable_org
+from pfspark.model.units import counted
+from pfspark.spark.relation import Relation
+from pfspark.sync import decisions
+from pfspark.sync.containers import Containers
+from pfspark.sync.decisions import Step
 from pfspark.sync.deletions import Deletions
-from pfspark.sync.exclusion import exclusive
+from pfspark.sync.exclusion import Renew, exclusive
 from pfspark.sync.folders import FolderTree
-from pfspark.sync.imap import plan as imap_plan
-from pfspark.sync.imap.connection import connect
-from pfspark.sync.imap.contents import read_copies
-from pfspark.sync.imap.endpoint import Endpoint, Secret, tls_context
-from pfspark.sync.imap.mailboxes import listing_of, survey
-from pfspark.sync.imap.pull import Pull
-from pfspark.sync.imap.push import push
 from pfspark.sync.mapping import MappingTable
+from pfspark.sync.options import Counts, Options, Reports
 from pfspark.sync.pairing import Pairing
-from pfspark.sync.session import COUNTS, Options, Session
+from pfspark.sync.session import Session
+from pfspark.sync.summaries import Deferred, Summaries
+from pfspark.sync.target import Target
+from pfspark.sync.watch import watch
 
 
 def synchronize(
-    context: LakeContext, endpoint: Endpoint, org: str | None, store: str, folder: str, options: Options, *,
-    exclude: Sequence[str], ca_file: str | os.PathLike[str] | None, left_out: Callable[[str, str], object],
-    progress: Callable[[int, int], object],
-) -> dict[str, dict[str, int]]:  # fmt: skip
+    context: LakeContext, open_target: Callable[[], Target], org: str | None, store: str, folder: str, options: Options,
+    reports: Reports,
+) -> Counts:  # fmt: skip
     """See `Lake.sync_imap`."""
     with context.pinned():
         org = writable_org(context, org, store)
         root = context.resolve_folder(org, store, folder)
-        root_path = start_batch(context, org, store, [root]).view.path(root)
-        lookup = context.current()
-    if root_path is None:
-        raise UsageError(f"Folder {folder} is deleted at {store}. Choose another folder.")
-    secret, tls = Secret.from_environment(), tls_context(ca_file)
-    scope = {"org": org, "store": store, "endpoint": endpoint.account}
-    with (
-        connect(endpoint, secret, tls, prefers_tls=ca_file is not None) as server,
-        nullcontext(lambda: None) if options.dry_run else exclusive(context.tables, scope) as renew,
-    ):
-        names = server.names(exclude)
-        root_key = json.dumps([stable_names(context, org, [root])[root], names.root], ensure_ascii=False)
-        mapping = MappingTable(context.tables, lookup, scope, dry_run=options.dry_run)
-        session = Session(
-            context, lookup.evaluator, org, store, root, root_path, root_key, options, server, names, mapping, renew, left_out
-        )
-        _run(session, progress)
-    return {path: {name: session.counts[path][name] for name in COUNTS} for path in sorted({root_path, *session.counts})}
+        if start_batch(context, org, store, [root]).view.path(root) is None:
+            raise UsageError(f"Folder {folder} is deleted at {store}. Choose another folder.")
+    root_name = stable_names(context, org, [root])[root]
+    with closing(open_target()) as target:
+        scope = {"org": org, "store": store, "endpoint": target.endpoint}
+
+        def run_pass(renew: Renew, reports: Reports, deferred: Deferred) -> Session:
+            lookup = context.current()
+            mapping = MappingTable(context.tables, lookup, scope, dry_run=options.dry_run)
+            session = Session(context, lookup, org, store, root, folder, root_name, options, reports, target, mapping, renew)
+            _run(session, deferred)
+            return session
+
+        lock = exclusive(context.tables, scope | {"endpoint": target.lock_name})
+        with nullcontext(lambda: None) if options.dry_run else lock as renew:
+            if options.watch:
+                watch(context, target, partial(run_pass, renew), reports, renew, runs_rounds=options.rounds)
+            counts = run_pass(renew, reports, {}).result()
+    reports.on_pass(counts)
+    return counts
 
 
-def _run(session: Session, progress: Callable[[int, int], object]) -> None:
-    mailboxes = survey(session)
-    if not (mailboxes.names or mailboxes.invalid or session.options.pushes):
-        raise UsageError(f"The server has no mailbox {session.names.root!r}. Check its spelling and case, and the user's rights.")
-    tree = FolderTree(session)
-    pairing = Pairing(session, mailboxes, tree)
-    pairs = pairing.pairs
-    copies = read_copies(session, tree.lookup, pairs)
-    pull = Pull(session, pairs, copies, session.evaluator.run(tree.lookup.where(mailboxes.links, id=pairs).node))
-    pull.run(listing_of({pair.id: mailboxes.listings[pair.mailbox] for pair in pairs.values() if pair.mailbox}), progress)
-    # Deletions come last, so that mail that was moved has reached its new place.
-    deletions = Deletions(session, pairs, pull.links, copies)
-    links = deletions.forget()
-    if session.options.pushes:
-        push(session, pairing, session.evaluator.run(imap_plan.pushes(copies.node, links=links.node)), progress)
-    deletions.apply(pairing.unread_mailboxes())
+def _run(session: Session, deferred: Deferred) -> None:
+    target, tree = session.target, FolderTree(session)
+    session.root_key = json.dumps([session.root_name, target.open(session)], ensure_ascii=False)
+    summaries = Summaries(session, tree, deferred)
+    pairing = Pairing(session, tree, summaries)
+    for pair in pairing.pairs.values():
+        is_skipped = summaries.skips(pair, pairing.survey.containers.get(pair.name or ""))
+        (session.skipped if is_skipped else session.active)[pair.id] = pair
+    containers = Containers(session, tree, pairing)
+    if session.active:
+        _apply(session, containers, pairing.unread())
+    else:
+        containers.remove(())
+    if not session.options.dry_run:
+        concluded = {pair.id: None if pair.name is None else target.conclude(pair) for pair in session.active.values()}
+        concluded |= dict.fromkeys(containers.removed)
+        advanced = [
+            pair.row | {"first_new_uid": pair.first_new}
+            for pair in session.active.values()
+            if pair.name and pair.row and pair.row["first_new_uid"] != pair.first_new
+        ]
+        session.mapping.write([*advanced, *summaries.updates(pairing.pairs.values(), concluded)])
+        target.finish()
+
+
+def _apply(session: Session, containers: Containers, unread: Collection[str]) -> None:
+    """Decide about the entries of the active pairs, and carry that out."""
+    target, options = session.target, session.options
+    decided = target.compare(unread)
+    results = session.evaluator.run_all({"actions": decisions.actions(decided), "totals": decisions.totals(decided)})
+    actions, totals = results["actions"], _totals(session, results["totals"])
+    target.prepare(totals)
+    for rows in session.pages(actions, Step.RECORD, Step.KEEP, pairs=totals[Step.RECORD] + totals[Step.KEEP]):
+        session.record(rows)
+    for rows in session.pages(actions, Step.FORGET, pairs=totals[Step.FORGET]):
+        session.forget(rows)
+    if options.pulls and (totals[Step.POST] or totals[Step.MODIFY]):
+        target.submit(actions)
+    deletions = Deletions(session, actions, totals)
+    deletions.delete_items()  # after the posts, so that a moved entry has reached its new place
+    containers.mark_vanished(actions, deletions.skipped)
+    if not options.pushes:
+        return
+    to_write = {pair for pair in totals[Step.WRITE] if not session.active[pair].is_vanished}
+
+    def remove() -> None:
+        deletions.remove_entries()
+        containers.remove(to_write)
+
+    def write() -> None:
+        if options.dry_run:
+            for pair in to_write:
+                session.count(session.active[pair].path, "pushed", totals[Step.WRITE][pair])
+            return
+        containers.create({pair: totals[Step.WRITE][pair] for pair in to_write})
+        if totals[Step.WRITE]:
+            target.write(session.lookup.where(actions, action=Step.WRITE))
+
+    for step in (remove, write) if target.removes_first else (write, remove):
+        step()
+
+
+def _totals(session: Session, rows: Relation) -> Mapping[str, Counter[str]]:
+    """Return the number of entries by step and pair. Count the known ones, and report the deletions that are in doubt."""
+    totals = defaultdict[str, Counter[str]](Counter)
+    for row in session.evaluator.records(rows, ["pair", "action", "is_present", "doubt"]):
+        pair = session.active[row["pair"]]
+        totals[row["action"]][pair.id] += row["entries"]
+        if row["is_present"] and row["action"] not in (Step.POST, Step.MODIFY, Step.WRITE):
+            session.count(pair.path, "known", row["entries"])
+        if row["doubt"] and session.options.delete and session.options.pulls:
+            session.leave_out(pair, f"{counted(row['entries'], 'deletion')} skipped, because {row['doubt']}", row["entries"])
+    return totals

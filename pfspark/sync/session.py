@@ -1,84 +1,111 @@
-"""The state that the steps of one sync share."""
+"""The state that the steps of one pass share."""
 
 from __future__ import annotations
 
+import secrets
+import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from datetime import UTC, datetime
+from typing import Any
+
+import pyarrow as pa
 
 from pfspark.lake.context import LakeContext
-from pfspark.model.constants import MappingKind
+from pfspark.lake.copying import edit_row
+from pfspark.lake.edit_writer import Rows, append_edits
+from pfspark.lake.submission import duplicates
+from pfspark.model.constants import Action, MappingKind
+from pfspark.model.units import TICK
+from pfspark.query.lookup import Lookup
+from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
-from pfspark.sync.imap.names import Names, Path
-from pfspark.sync.mapping import MappingTable
-
-if TYPE_CHECKING:
-    from pfspark.sync.imap.connection import Connection
+from pfspark.spark.relation import Relation
+from pfspark.sync import decisions
+from pfspark.sync.decisions import Step
+from pfspark.sync.mapping import MappingTable, current, tombstone
+from pfspark.sync.options import Options, Reports
+from pfspark.sync.target import Path, Row, Target
 
 COUNTS = ("pulled", "pushed", "known", "deleted", "expunged", "unkept")
 
 
-@dataclass(frozen=True)
-class Options:
-    """What a sync may do. See `Lake.sync_imap`."""
-
-    pulls: bool
-    pushes: bool
-    delete: bool
-    max_delete: int | None
-    dry_run: bool
-
-
 @dataclass
 class Pair:
-    """A mailbox and its folder.
+    """A container and its folder.
 
     Attributes:
-        id: The ID of its mapping. A mailbox gets a new one whenever its UIDs become invalid.
+        id: The ID of its records. A container gets a new one whenever they become invalid.
         path: The folder's path below the root.
-        mailbox: The mailbox's name, or None until it is created.
-        first_new_uid: The lowest UID that the mailbox did not have when it was mapped.
+        name: The container's name, or None while there is none.
+        token: The `Container.token`.
+        first_new: Tells the entries that `is_new` from the others. The target defines how.
         folder_name: The name of the folder in edit IDs.
         folders: The open folders at the path, starting with the one to post to. Sites can create one each.
+        subfolders: The names of their subfolders that are not marked as removed.
+        row: Its row in the mapping.
+        is_vanished: Whether its container is gone, and that is to travel.
+        notices: What this pass left out, with the amounts.
+        needs_retry: Whether another pass could achieve more, even if neither side changes.
     """
 
     id: str
     path: Path
-    mailbox: str | None = None
-    uid_validity: int = 0
-    first_new_uid: int = 0
+    name: str | None = None
+    token: int = 0
+    first_new: int = 0
     folder_name: str = ""
     folders: list[str] = field(default_factory=list)
+    subfolders: list[str] = field(default_factory=list)
+    row: Row | None = None
+    is_vanished: bool = False
+    notices: list[tuple[str, int]] = field(default_factory=list)
+    needs_retry: bool = False
 
 
 @dataclass
 class Session:
-    """One sync of a mailbox tree with a folder tree.
+    """One pass over a target and a folder tree.
 
     Attributes:
-        root: The ID of the top folder, and `root_path` its path.
-        root_key: Identifies the two roots in the mapping.
+        lookup: The state of the lake that the folder IDs belong to. A round replaces `@EDIT_ID` with an ID.
+        root: The ID of the top folder, `root_path` its path and `root_name` its name in the mapping.
         renew: Keeps other syncs out for one more batch.
+        root_key: Identifies the two roots in the mapping.
+        active: The pairs of which a side has changed, by ID.
+        skipped: The others.
+        replaced: The IDs of the pairs whose records have become invalid in this pass.
         counts: The `COUNTS` by folder path.
-        unpushed: The identities of the mail that could not be appended.
+        submitted: The number of item edits of this pass, by folder.
+        has_edits: Whether this pass has submitted any edit.
     """
 
     context: LakeContext
-    evaluator: Evaluator
+    lookup: Lookup
     org: str
     store: str
     root: str
     root_path: str
-    root_key: str
+    root_name: str
     options: Options
-    server: Connection
-    names: Names
+    reports: Reports
+    target: Target
     mapping: MappingTable
     renew: Callable[[], None]
-    left_out: Callable[[str, str], object]
+    root_key: str = ""
+    active: dict[str, Pair] = field(default_factory=dict)
+    skipped: dict[str, Pair] = field(default_factory=dict)
+    replaced: list[str] = field(default_factory=list)
     counts: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
-    unpushed: set[str] = field(default_factory=set)
+    submitted: Counter[str] = field(default_factory=Counter)
+    has_edits: bool = False
+    _times: dict[str, datetime] = field(default_factory=dict)
+
+    @property
+    def evaluator(self) -> Evaluator:
+        """Runs the rules."""
+        return self.lookup.evaluator
 
     def label(self, path: Path) -> str:
         """Return the full path of a folder."""
@@ -88,24 +115,95 @@ class Session:
         """Add to one of the `COUNTS` of a folder."""
         self.counts[self.label(path)][name] += amount
 
+    def result(self) -> dict[str, dict[str, int]]:
+        """Return the counts as the API does."""
+        return {path: {name: self.counts[path][name] for name in COUNTS} for path in sorted({self.root_path, *self.counts})}
+
     def report(self, path: Path, reason: str, amount: int = 1) -> None:
         """List and count something that is not synchronized."""
         self.count(path, "unkept", amount)
-        self.left_out(self.label(path), reason)
+        self.reports.left_out(self.label(path), reason)
 
-    def open(self, pair: Pair, *, is_readonly: bool = True) -> None:
-        """Select a pair's mailbox."""
-        assert pair.mailbox is not None
-        self.server.open(pair.mailbox, pair.uid_validity, is_readonly=is_readonly)
+    def leave_out(self, pair: Pair, reason: str, amount: int = 1, *, is_lasting: bool = False) -> None:
+        """Report entries of an active pair. If the cause `is_lasting`, later passes repeat the notice until a side changes."""
+        pair.notices.append((reason, amount))
+        pair.needs_retry |= not is_lasting
+        self.report(pair.path, reason, amount)
 
-    def mailbox_row(self, pair: Pair) -> dict[str, Any]:
-        """Return the row of the mapping that describes a pair."""
-        return {
-            "id": pair.id, "mailbox": pair.mailbox, "uid_validity": pair.uid_validity, "root": self.root_key,
-            "folder": pair.folder_name, "path": list(pair.path), "first_new_uid": pair.first_new_uid,
-        }  # fmt: skip
+    def records(self, pairs: Collection[str]) -> Relation:
+        """Return the `decisions.RECORDS` of some pairs."""
+        return self.mapping.records(pairs, self.target.content_column)
 
-    def map_messages(self, pairs: Mapping[str, Pair], rows: Iterable[Mapping[str, Any]]) -> None:
-        """Write rows that describe messages."""
-        located = ({**row, "mailbox": pairs[row["id"]].mailbox, "uid_validity": pairs[row["id"]].uid_validity} for row in rows)
-        self.mapping.write(MappingKind.MESSAGE, located)
+    def lost(self, orphans: Relation) -> Relation:
+        """Return the `decisions.never_ingested` among the records whose version the store does not have."""
+        ids = self.evaluator.run(decisions.with_original_ids(orphans.node))
+        if ids.is_empty:
+            return Relation.empty(orphans.columns)
+        attempts = duplicates.attempts(self.context, self.org, ids.node)
+        return self.evaluator.run(decisions.never_ingested(ids.node, attempts=attempts))
+
+    def pages(self, actions: Relation, *steps: Step, pairs: Collection[str] | None = None) -> Iterator[list[Row]]:
+        """Yield the rows that have one of the steps, in key order."""
+        rows = self.lookup.where(actions, action=steps, **({} if pairs is None else {"pair": pairs}))
+        for page in () if rows.is_empty else self.evaluator.pages(rows, decisions.KEY):
+            self.renew()
+            yield page.to_pylist()
+
+    def intend(self, rows: Sequence[Row], **columns: object) -> None:
+        """Record that these decisions are about to be carried out at the target. `columns` replaces values of the rows."""
+        new = []
+        for row in rows:
+            if (key := {"kind": str(MappingKind.INTENTION), "uid": row["intention"]}) not in (row["records"] or ()):
+                row["records"] = [*(row["records"] or ()), key]
+                new.append({**self.record_of(row), **key, **columns})
+        self.mapping.write(new)
+
+    def record(self, rows: Iterable[Row]) -> None:
+        """Replace the records of these decisions' keys with one that both sides have the entry."""
+        self.mapping.write(each for row in rows for each in (*_tombstones(row), self.record_of(row)))
+
+    def forget(self, rows: Iterable[Row]) -> None:
+        """Remove the records of these decisions' keys."""
+        self.mapping.write(each for row in rows for each in _tombstones(row))
+
+    def record_of(self, row: Row) -> Row:
+        """Return the row of the mapping for a decision. An entry without a UID gets a random one."""
+        pair, columns = self.active[row["pair"]], ("identity", "occurrence", "hash", "stamp", "edit_id")
+        return current(
+            MappingKind.MESSAGE, pair.id, uid=row["uid"] or secrets.randbits(62), mailbox=pair.name, uid_validity=pair.token,
+            is_held=row["action"] == Step.KEEP, **{name: row[name] for name in columns},
+        )  # fmt: skip
+
+    def pair_row(self, pair: Pair) -> Row:
+        """Set and return the row of the mapping that describes a pair."""
+        pair.row = current(
+            MappingKind.MAILBOX, pair.id, mailbox=pair.name, uid_validity=pair.token, root=self.root_key, folder=pair.folder_name,
+            path=list(pair.path), first_new_uid=pair.first_new,
+        )  # fmt: skip
+        return pair.row
+
+    def post_time(self, folder: str) -> datetime:
+        """Return the time for posts to a folder, which follows its pending creation."""
+        if folder not in self._times:
+            with self.context.pinned():
+                self._times[folder] = self.context.default_time(self.org, self.store, folder)
+        return self._times[folder]
+
+    def revision(self, action: Action, edit_id: str, item: Mapping[str, Any]) -> Row:
+        """Return an edit of one of the `decisions.ITEMS`, which follows its pending edits."""
+        now = datetime.now(UTC)
+        at = max(now, item["pending_at"] + TICK) if item["pending_at"] else now
+        edit = edit_row(self.org, self.store, action, item["folder"], edit_id, at, time.time_ns())
+        return {**edit, "item": item["item"], "base": item["base"], "written": now}
+
+    def submit(self, edits: Sequence[Row] | pa.Table, bodies: Rows | None = None) -> None:
+        """Append item edits, unless this is a dry run."""
+        table = edits if isinstance(edits, pa.Table) else rows_of("edits", edits)
+        if table.num_rows and not self.options.dry_run:
+            append_edits(self.context, table, bodies=bodies)
+            self.submitted.update(table["folder"].to_pylist())
+            self.has_edits = True
+
+
+def _tombstones(row: Row) -> Iterator[Row]:
+    return (tombstone(each["kind"], row["pair"], each["uid"]) for each in row["records"] or ())

@@ -10,6 +10,7 @@ from tests.support import imap_server
 def password(monkeypatch):
     monkeypatch.setenv("PFSPARK_IMAP_PASSWORD", imap_server.PASSWORD)
     monkeypatch.delenv("PFSPARK_IMAP_TOKEN", raising=False)
+    monkeypatch.setattr("pfspark.sync.imap.connection.SETTLE_S", 0.1)
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import socket
+from contextlib import closing
 from datetime import UTC, datetime
 
 import pytest
@@ -14,18 +15,19 @@ from pfspark import cli
 from pfspark.errors import ImapError, ImapRefusedError
 from pfspark.model.paths import escape_name
 from pfspark.sync.exclusion import exclusive
-from pfspark.sync.imap import connection
+from pfspark.sync.imap import connection, login
 from pfspark.sync.imap.endpoint import Endpoint, Secret, tls_context
 from pfspark.sync.imap.messages import Outgoing
 from pfspark.sync.imap.names import Names
 from tests.support import imap_server
-from tests.support.imap_sync import mail, subjects
+from tests.support.syncs import mail, subjects
 
 SECRET = 'wr"ong-sécret'
 
 
 def connect(url, ca_file=None):
-    return connection.connect(Endpoint.parse(url), Secret.from_environment(), tls_context(ca_file), prefers_tls=bool(ca_file))
+    secret, tls = Secret.from_environment(), tls_context(ca_file)
+    return closing(connection.Connection(Endpoint.parse(url), secret, tls, prefers_tls=bool(ca_file)))
 
 
 @pytest.fixture
@@ -70,6 +72,9 @@ def test_invalid_arguments_are_usage_errors(refused, server, monkeypatch, tmp_pa
         (("--folder", "/Other"), "Unknown folder"),
         (("--direction", "up"), "Use pull, push or both"),
         (("--max-delete", "-1"), "Use 0 or more"),
+        (("--delete-folders",), "Add --delete"),
+        (("--watch", "--dry-run"), "A dry run makes one pass"),
+        (("--no-rounds",), "Add --watch"),
         (("--ca-file", str(tmp_path / "none")), "Cannot read the CA file"),
     ):
         code, message = refused(server.url, *args)
@@ -111,7 +116,7 @@ def test_token_login(server, monkeypatch):
 
 @pytest.mark.integration
 def test_starttls_is_required_off_loopback(refused, monkeypatch):
-    monkeypatch.setattr(connection.ipaddress.IPv4Address, "is_loopback", False)
+    monkeypatch.setattr(login.ipaddress.IPv4Address, "is_loopback", False)
     with imap_server.running(settings="ssl = no") as plain:
         code, message = refused(plain.url)
         assert code == 1 and "does not offer STARTTLS" in message and "Login" not in plain.log
@@ -119,7 +124,7 @@ def test_starttls_is_required_off_loopback(refused, monkeypatch):
 
 @pytest.mark.integration
 def test_silent_and_absent_servers(refused, monkeypatch):
-    monkeypatch.setattr(connection, "TIMEOUT_S", 0.2)
+    monkeypatch.setattr(login, "TIMEOUT_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         for each, cause in ((silent, "No response"), (closed, "Connection refused")):
@@ -142,15 +147,15 @@ def test_listing_and_fetch_handle_gaps_and_sizes(server, monkeypatch):
     for subject in ("m1", "m4", "m8"):
         server.expunge("A", subject)
     with connect(server.url) as session:
-        listing = session.listing("Public/A")
-        assert (listing.uids.tolist(), listing.uid_next) == ([2, 3, 5, 6, 7], 9)
-        fetched = {each.uid: each for each in session.fetch([2, 3, 4, 5, 6, 7])}
+        status = session.status("Public/A")
+        assert (session.uids("Public/A", status.uid_validity).tolist(), status.uid_next) == ([2, 3, 5, 6, 7], 9)
+        fetched = {each.uid: each for each in session.fetch("Public/A", status.uid_validity, [2, 3, 4, 5, 6, 7])}
         assert sorted(uid for uid, each in fetched.items() if each.raw) == [2, 3, 6, 7]
         assert "the limit is" in fetched[5].problem and 4 not in fetched
         assert not any(each.flags for each in server.contents()["A"])
     server.reset_uid_validity("A")
     with connect(server.url) as session, pytest.raises(ImapError, match="changed during the sync"):
-        session.open("Public/A", listing.uid_validity)
+        session.uids("Public/A", status.uid_validity)
 
 
 @pytest.mark.data_loss
@@ -159,12 +164,11 @@ def test_refused_append_and_expunge_by_uid(server):
     server.append("A", mail("marked by a user"), flags=[r"\Deleted"])
     now = datetime.now(UTC)
     with connect(server.url) as session:
-        validity = session.listing("Public/A").uid_validity
+        validity = session.status("Public/A").uid_validity
         with pytest.raises(ImapRefusedError, match="zero byte"):
-            session.append("Public/A", validity, [Outgoing(mail("a"), [], now), Outgoing(b"", [], now)])
-        uids = session.append("Public/A", validity, [Outgoing(mail(each), [], now) for each in "bc"])
-        session.open("Public/A", validity, is_readonly=False)
-        assert session.expunge(uids[:1]) == set()
+            session.append("Public/A", validity, 2, [Outgoing(mail("a"), [], now), Outgoing(b"", [], now)])
+        uids = session.append("Public/A", validity, 2, [Outgoing(mail(each), [], now) for each in "bc"])
+        assert session.expunge("Public/A", validity, uids[:1]) == set()
     assert subjects(server) == {"A": ["c", "marked by a user"]}
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support import imap_server
 from tests.support.hosts import THREE, Sites, declaration
-from tests.support.imap_sync import mail, subjects, sync
+from tests.support.syncs import mail, subjects, sync
 
 
 @pytest.mark.integration

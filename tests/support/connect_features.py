@@ -29,7 +29,7 @@ from pfspark.storage.failures import as_damage_error
 from tests.support import imap_server, reads
 from tests.support.connect_story import INTERVAL, After, feature, logged
 from tests.support.documents import contents, write_files
-from tests.support.imap_sync import mail, subjects
+from tests.support.syncs import mail, subjects
 
 ONE, BOTH = ["PFS1"], ["PFS1", "PFS2"]
 
@@ -345,7 +345,7 @@ def imap_sync(story, seen):
         for subject in (b"posted", b"streamed"):
             lake.post("PFS1", "/Shared/Sales", b"Subject: %s\n\ntext\n" % subject)
         yield After.ROUND_2
-        with mock.patch("pfspark.sync.imap.contents.PAGE_ROWS", 1):
+        with mock.patch("pfspark.sync.bodies.PAGE_ROWS", 1):
             seen.second_push = sync(target)
         seen.subjects = subjects(target)
 

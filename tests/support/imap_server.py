@@ -11,7 +11,6 @@ import json
 import os
 import pwd
 import re
-import select
 import shutil
 import signal
 import socket
@@ -26,7 +25,7 @@ from datetime import UTC, datetime
 from email.parser import BytesHeaderParser
 from email.policy import default as DEFAULT_POLICY
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 import pytest
 
@@ -241,16 +240,26 @@ class Server:
             mailboxes[self._path(name)].append(mail)
         return mailboxes
 
+    def file_of(self, mailbox: str, subject: str) -> Path:
+        """Return the Maildir file of the message with this subject."""
+        files = (each for name in ("cur", "new") for each in (self._directory(mailbox) / name).iterdir())
+        [file] = (each for each in files if f"Subject: {subject}".encode() in each.read_bytes())
+        return file
+
+    def allow(self, mailbox: str, rights: str) -> None:
+        """Set everybody's rights, if the server has the plugin `acl`. New mailboxes inherit them."""
+        (self._storage / mailbox / "dovecot-acl").write_text(f"anyone {rights}\n")
+        (self._storage / "dovecot-acl-list").unlink(missing_ok=True)
+
     @contextmanager
-    def dropping(self, after_bytes: int | None) -> Iterator[Proxy]:
-        """Yield a proxy to the STARTTLS port, which cuts each connection after this many bytes from the server."""
-        with Proxy(self.port, after_bytes) as proxy:
+    def proxied(self) -> Iterator[Proxy]:
+        """Yield a proxy to the port without TLS."""
+        with Proxy(self.port) as proxy:
             thread = threading.Thread(target=proxy.serve_forever, args=(0.02,))
             thread.start()
             try:
                 yield proxy
             finally:
-                proxy.closing.set()
                 proxy.shutdown()
                 thread.join()
 
@@ -318,27 +327,51 @@ class Server:
         return "/".join(name.split(self._separator)[1:])
 
 
-class Proxy(socketserver.ThreadingTCPServer):
-    """A loopback proxy at `url`. Each connection uses the `after_bytes` of the moment it opens; None sets no limit."""
+Send = Callable[[bytes], bytes]
+Fault = Callable[[bytes, Send], bytes]
+"""Gets a command and a function that sends one to the server. Returns the response, or raises ConnectionError to hang up."""
 
-    def __init__(self, target_port: int, after_bytes: int | None) -> None:
+
+class Proxy(socketserver.ThreadingTCPServer):
+    """A loopback proxy at `url` that passes each command through `fault`, and keeps it in `commands`."""
+
+    daemon_threads = True
+
+    def __init__(self, target_port: int) -> None:
         super().__init__((HOST, 0), socketserver.BaseRequestHandler)
-        self._target_port, self.after_bytes = target_port, after_bytes
-        self.url = _url("imap", self.server_address[1])
-        self.closing = threading.Event()
+        self._target_port, self.url = target_port, _url("imap", self.server_address[1])
+        self.fault: Fault = lambda command, send: send(command)
+        self.commands: list[bytes] = []
 
     def finish_request(self, request: socket.socket, client_address: object) -> None:
-        limit, passed = self.after_bytes, 0
-        with socket.create_connection((HOST, self._target_port)) as upstream, suppress(ConnectionError):
-            while not self.closing.is_set() and (limit is None or passed < limit):
-                for source in select.select([request, upstream], [], [], 0.05)[0]:
-                    if not (data := source.recv(1 << 16)):
-                        return
-                    if source is request:
-                        upstream.sendall(data)
-                    else:
-                        request.sendall(data if limit is None else data[: limit - passed])
-                        passed += len(data)
+        with (
+            socket.create_connection((HOST, self._target_port)) as upstream,
+            upstream.makefile("rb") as responses,
+            request.makefile("rb") as commands,
+            suppress(ConnectionError),
+        ):
+
+            def send(command: bytes) -> bytes:
+                upstream.sendall(command)
+                lines = [_read_line(responses)]
+                while lines[-1].startswith(b"* "):
+                    lines.append(_read_line(responses))
+                return b"".join(lines)
+
+            request.sendall(_read_line(responses))
+            while True:
+                self.commands.append(command := _read_line(commands))
+                request.sendall(self.fault(command, send))
+
+
+def _read_line(stream: BinaryIO) -> bytes:
+    """Read a line with its literals. A client must use LITERAL+."""
+    parts = [stream.readline()]
+    while size := re.search(rb"\{(\d+)\+?\}\r\n\Z", parts[-1]):
+        parts += [stream.read(int(size[1])), stream.readline()]
+    if not parts[-1]:
+        raise ConnectionError
+    return b"".join(parts)
 
 
 @contextmanager

@@ -1,7 +1,9 @@
-"""`pfspark sync`: synchronize folders with an IMAP server."""
+"""`pfspark sync`: synchronize folders with an IMAP server or a directory."""
 
 from __future__ import annotations
 
+import os
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -9,44 +11,63 @@ import typer
 from pfspark.cli import options
 from pfspark.cli.commands.folders import PANEL
 from pfspark.cli.output import progress, screen
+from pfspark.errors import UsageError
 from pfspark.model.constants import MAX_SYNC_DELETIONS
 
 commands = typer.Typer()
+_CHANGES = ("pulled", "pushed", "deleted", "expunged")
 
 
 @commands.command(rich_help_panel=PANEL)
 def sync(
-    url: Annotated[str, typer.Argument(help="Mailbox, such as imaps://ann@mail.example.org/Public.", metavar="URL")],
+    target: Annotated[
+        str, typer.Argument(help="Directory, or a mailbox such as imaps://ann@mail.example.org/Public.", metavar="TARGET")
+    ],
     store: options.Store, folder: options.Folder,
-    direction: Annotated[str, typer.Option(help="`pull` from the server, `push` to it, or `both`.")] = "pull",
+    direction: Annotated[str, typer.Option(help="`pull` from the target, `push` to it, or `both`.")] = "pull",
     exclude: Annotated[list[str] | None, typer.Option(help="Leave out matching subtrees. Repeatable.", metavar="GLOB")] = None,
     delete: Annotated[bool, typer.Option("--delete", help="Also apply deletions, in the same direction.")] = False,
+    delete_folders: Annotated[bool, typer.Option("--delete-folders", help="With --delete, also for whole mailboxes.")] = False,
     max_delete: Annotated[
         int | None,
         typer.Option(help="Skip a folder's deletions if it has more.", metavar="N", show_default=str(MAX_SYNC_DELETIONS)),
     ] = None,
     ca_file: Annotated[str | None, typer.Option(help="Trust the certificates in this PEM file.", metavar="FILE")] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the counts without changing anything.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", help="Keep synchronizing, and run rounds, until interrupted.")] = False,
+    no_rounds: Annotated[bool, typer.Option("--no-rounds", help="With --watch, leave rounds to a scheduler.")] = False,
+    reset: Annotated[bool, typer.Option("--reset", help="Pair both sides by content again. Deletes nothing.")] = False,
     lake: options.LakeName = None, org: options.Org = None, json: options.Json = False,
 ) -> None:  # fmt: skip
-    """Synchronize a folder tree with the mailboxes of an IMAP server.
+    """Synchronize a folder tree with a directory or with the mailboxes of an IMAP server.
 
-    Set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds. Exits with code 1 if anything is left out.
+    For IMAP, set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds without --watch. Exits with code 1 if
+    anything is left out.
     """
     from pfspark.sync.imap.endpoint import Endpoint
 
-    Endpoint.parse(url)  # rejects an invalid URL before the lake is opened
+    is_url = not os.path.isdir(target) and ("://" in target or "@" in target)  # which no message may repeat
+    if is_url:
+        Endpoint.parse(target)  # rejects an invalid URL before the lake is opened
+    elif ca_file is not None or (delete_folders and not delete):
+        raise UsageError("--ca-file and --delete-folders are for IMAP. For a directory, --delete includes directories.")
+
+    def show(folders: dict[str, dict[str, int]]) -> None:
+        shown = {path: counts for path, counts in folders.items() if not watch or any(counts[name] for name in _CHANGES)}
+        if json:
+            for path, counts in shown.items():
+                screen.print_json({"kind": "sync", "folder": path, **counts})
+        elif shown:
+            rows = [[path, *(f"{count:,}" for count in counts.values())] for path, counts in shown.items()]
+            screen.print_table(["folder", *next(iter(shown.values()))], rows, "Dry run: nothing was changed" if dry_run else "")
+
     with options.open_lake(lake, "synchronizing") as opened:
-        folders = opened.sync_imap(
-            url, store, folder, direction=direction, exclude=exclude or (), delete=delete, max_delete=max_delete, ca_file=ca_file,
-            dry_run=dry_run, org=org, progress=progress.update,
-            left_out=lambda path, reason: screen.note(f"Not synchronized: {path} ({reason})"),
+        method = partial(opened.sync_imap, ca_file=ca_file, delete_folders=delete_folders) if is_url else opened.sync_files
+        folders = method(
+            target, store, folder, direction=direction, exclude=exclude or (), delete=delete, max_delete=max_delete,
+            dry_run=dry_run, org=org, reset=reset, watch=watch, rounds=not no_rounds, on_pass=show if watch else None,
+            progress=progress.update, left_out=lambda path, reason: screen.note(f"Not synchronized: {path} ({reason})"),
         )  # fmt: skip
-    if json:
-        for path, counts in folders.items():
-            screen.print_json({"kind": "sync", "folder": path, **counts})
-    else:
-        rows = [[path, *(f"{count:,}" for count in counts.values())] for path, counts in folders.items()]
-        screen.print_table(["folder", *next(iter(folders.values()))], rows, "Dry run: nothing was changed" if dry_run else "")
+    show(folders)
     if any(counts["unkept"] for counts in folders.values()):
         raise typer.Exit(1)

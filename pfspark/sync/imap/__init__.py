@@ -1,1 +1,1 @@
-"""The IMAP client of `pfspark sync`. Only `connection` needs the `imap` extra."""
+"""The IMAP side of `pfspark sync`. `connection` and its users need the `imap` extra."""

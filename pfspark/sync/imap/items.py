@@ -1,12 +1,10 @@
 """A store's items as the copies of mail that its mailboxes should have.
 
-A copy is identified by its mailbox's mapping `id`, the mail's `identity` and its `occurrence`. Sites that ingest the same mail
+A copy is identified by its `pair`, the mail's `identity` and its `occurrence`. Sites that ingest the same mail
 before they hear of each other create several items for one copy, and possibly several folders for one mailbox.
 """
 
 from __future__ import annotations
-
-from enum import StrEnum
 
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
@@ -21,30 +19,18 @@ from pfspark.replication.resubmission import original_id
 from pfspark.rules import items as item_rules
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
+from pfspark.sync.decisions import KEY, SHOWN, Status
 
-COPY_KEY = ["id", "identity", "occurrence"]
-FOLDERS = "folder string, id string"
+FOLDERS = "folder string, pair string"
 PROPERTIES = (ENVELOPE, *delivery.PROPERTIES)
 _OUTGOING = {"size": "bigint", "posted_us": "bigint", **dict.fromkeys(("name", "item", "hash", *PROPERTIES), "string")}
 OUTGOING = ", ".join(f"{name} {kind}" for name, kind in _OUTGOING.items())
 """What a push needs to know about an item."""
-ITEMS = "items array<struct<folder:string,item:string,pending_at:timestamp>>"
 
 _VERSIONS = (
-    f"id string, folder string, edit_id string, {OUTGOING}, is_current boolean, is_pending boolean, changed_at timestamp, "
+    f"pair string, folder string, edit_id string, {OUTGOING}, is_current boolean, is_pending boolean, changed_at timestamp, "
     "deletion struct<is_pending:boolean,by_sync_at:timestamp>"
 )
-
-
-class Status(StrEnum):
-    """The state of a copy."""
-
-    LIVE = "live"
-    SUPERSEDED = "superseded"
-    """Its item was modified and now has another body."""
-    DELETING = "deleting"
-    """No round has ingested its deletion yet."""
-    DELETED = "deleted"
 
 
 def item_versions(lookup: Lookup, org: str, store: str, folders: Relation) -> Relation:
@@ -96,10 +82,10 @@ def _versions(held: DataFrame, edits: DataFrame, *, winners: DataFrame, folders:
     )  # fmt: skip
 
 
-@rule("hash string, identity string, is_mail boolean")
-def identities(mapping: DataFrame) -> DataFrame:
-    """Return the identity of each body that the mapping knows. A body that a server has counts as mail."""
-    known = mapping.where("hash is not null and identity is not null")
+@rule("hash string, identity string, is_mail boolean", needs=("mapping", "versions"))
+def identities(mapping: DataFrame, *, versions: DataFrame) -> DataFrame:
+    """Return the identity of each body of the `versions` that the mapping knows. A body that a server has counts as mail."""
+    known = mapping.where("hash is not null and identity is not null").join(versions, "hash", "left_semi")
     return known.groupBy("hash").agg(
         F.min("identity").alias("identity"), F.bool_or(F.expr("is_mail is not false")).alias("is_mail")
     )
@@ -125,43 +111,48 @@ def identified(versions: DataFrame, *, identities: DataFrame) -> DataFrame:
     )
 
 
-@rule("id string, item string, name string, is_unreadable boolean")
+@rule("pair string, item string, name string, is_unreadable boolean")
 def not_mail(identified: DataFrame) -> DataFrame:
     """Return the live items that cannot be pushed."""
     live = identified.where("is_current and deletion is null and not is_pending and is_mail is not true")
     return live.withColumn("is_unreadable", F.expr("hash is not null and identity is null"))
 
 
-@rule(
-    f"id string, identity string, occurrence bigint, status string, edit_id string, {ITEMS}, "
-    f"outgoing struct<{','.join(map(':'.join, _OUTGOING.items()))}>"
-)
+@rule(f"{SHOWN}, outgoing struct<{','.join(map(':'.join, _OUTGOING.items()))}>")
 def copies(identified: DataFrame) -> DataFrame:
     """Group the items by copy. `items` are those without a deletion, and `outgoing` is the one to push, if any.
 
     An import or a sync puts the occurrence into the edit ID, and other items are counted. Sites therefore keep the larger number
     of copies, not the sum. A deletion by a sync also covers older items that its site had not received. Any other deletion covers
-    only its item, so that users can remove a duplicate.
+    only its item, so that users can remove a duplicate. The earlier body of a modified item is a former copy.
     """
     _, numbered = mail_ids.identity_and_occurrence("edit_id")
-    counted = Window.partitionBy("id", "identity", numbered.isNull()).orderBy("posted_us", "folder", "item")
+    counted = Window.partitionBy("pair", "identity", numbered.isNull()).orderBy("posted_us", "folder", "item")
     rows = identified.where("identity is not null").withColumn("occurrence", F.coalesce(numbered, F.dense_rank().over(counted)))
-    deleted_until = F.max("deletion.by_sync_at").over(Window.partitionBy(*COPY_KEY))
+    deleted_until = F.max("deletion.by_sync_at").over(Window.partitionBy(*KEY))
     is_alive = F.col("deletion").isNull() & F.coalesce(F.col("changed_at") > deleted_until, F.lit(True))
     status = (
         F.when(F.bool_or(F.expr("is_alive and is_current")), Status.LIVE)
-        .when(F.bool_or("is_alive"), Status.SUPERSEDED)
-        .when(F.bool_or("deletion.is_pending"), Status.DELETING)
+        .when(F.bool_or("is_alive"), Status.FORMER)
         .otherwise(Status.DELETED)
     )
     can_push, order = F.expr("is_alive and is_current and is_mail and not is_pending"), F.struct("posted_us", "folder", "item")
     outgoing = F.struct(*_OUTGOING)
-    item = F.struct("folder", "item", F.when(F.col("is_pending"), F.col("changed_at")).alias("pending_at"))
+    item = F.struct(
+        "folder",
+        "item",
+        F.lit(None).cast("string").alias("base"),
+        F.when(F.col("is_pending"), F.col("changed_at")).alias("pending_at"),
+    )
     return (
         rows.withColumn("is_alive", is_alive)
-        .groupBy(*COPY_KEY)
+        .groupBy(*KEY)
         .agg(
             status.alias("status"),
+            F.when(F.bool_or(F.expr("is_alive and is_current")), ~F.bool_or(can_push.eqNullSafe(True)))
+            .otherwise(~F.bool_or("is_alive") & F.bool_or(F.expr("deletion.is_pending is true")))
+            .alias("is_pending"),
+            F.first("identity").alias("content"),
             F.min_by("edit_id", F.struct(~F.col("is_alive"), order)).alias("edit_id"),
             F.min_by(outgoing, F.when(can_push, order)).alias("outgoing"),
             F.array_sort(F.collect_set(F.when(F.expr("deletion is null and is_current"), item))).alias("items"),

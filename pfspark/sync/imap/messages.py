@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from codecs import BOM_UTF8
 from collections.abc import Iterable
@@ -14,17 +15,23 @@ from pfspark.mail.maildir_names import from_atom, to_atom
 from pfspark.mail.mbox import message_bytes
 
 _SYSTEM_FLAGS = {f"\\{flag}".encode(): flag for flag in FLAGS}
+_HEADER_END = re.compile(rb"\n\r?\n")
+_MESSAGE_ID = re.compile(rb"^message-id:\s*(\S+)", re.I | re.M)
+BY_MESSAGE_ID = "id:"
+"""Starts a stamp that survives a server's changes to the message."""
 _BARE_LF = re.compile(rb"(?<!\r)\n")
 
 
 class Fetched(NamedTuple):
-    """A message from the server. If `raw` is None, `problem` gives the cause."""
+    """A message from the server. If `raw` is None, `problem` gives the cause, and `stamp` is its `size_stamp` or None."""
 
     uid: int
     raw: bytes | None
     delivery: Delivery = Delivery()
     stamp: str | None = None
     problem: str | None = None
+    is_unreadable: bool = False
+    """Whether the server failed to return it. Otherwise the `problem` lasts."""
 
 
 class Outgoing(NamedTuple):
@@ -35,9 +42,26 @@ class Outgoing(NamedTuple):
     received_at: datetime
 
 
-def stamp_of(size: int | None, received_at: datetime | None) -> str:
-    """Return a value that tells a message from another one under the same UID, without reading its body."""
+def size_stamp(size: int | None, received_at: datetime | None) -> str:
+    """Return a value that tells a message from another one under the same UID, without reading it."""
     return f"{size}@{received_at and int(received_at.timestamp())}"
+
+
+def stamp_of(size: int | None, received_at: datetime | None, content: bytes) -> str:
+    r"""Return a stamp by Message-ID if the message or its header has one, because some servers report changing sizes.
+
+    >>> stamp_of(9, None, b"Message-Id:\r\n <1@example.org>\r\n"), stamp_of(9, None, b"\r\n\r\nMessage-ID: <1@example.org>")
+    ('id:c0723f335f036784@None', '9@None')
+    """
+    end = _HEADER_END.search(content)
+    if not (found := _MESSAGE_ID.search(content, 0, end.start() if end else len(content))):
+        return size_stamp(size, received_at)
+    return f"{BY_MESSAGE_ID}{hashlib.sha256(found[1]).hexdigest()[:16]}@{arrival_of(size_stamp(size, received_at))}"
+
+
+def arrival_of(stamp: str) -> str:
+    """Return the part of a stamp that a move keeps and that needs no access to the message."""
+    return stamp.rpartition("@")[2]
 
 
 def delivery_of(received_at: datetime | None, flags: Iterable[bytes | int]) -> Delivery:

@@ -5,12 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 
 from pfspark.model.paths import escape_name, unescape_name
-
-Path = tuple[str, ...]
-"""The stored names of a folder and its ancestors below the root of a sync."""
+from pfspark.sync.target import Path, matches
 
 _RESERVED = './\\~*%"'
 """Characters that some servers refuse. The escapes are those of a Maildir export."""
@@ -60,7 +57,6 @@ class Names:
         """Return whether a pattern matches the name, relative path or mailbox name of the folder or of an ancestor."""
         for depth in range(1, len(path) + 1):
             relative = "/".join(map(unescape_name, path[:depth]))
-            forms = (unescape_name(path[depth - 1]), relative, f"{self.root}/{relative}", self.mailbox(path[:depth]))
-            if any(fnmatchcase(form, pattern.strip("/")) for pattern in self.exclude for form in forms):
+            if matches(self.exclude, path[:depth], f"{self.root}/{relative}", self.mailbox(path[:depth])):
                 return True
         return False

@@ -1,107 +1,110 @@
-"""The plan of a sync: joins of the mapping, the server's listing and the store's copies (`imap_items`)."""
+"""The rules that turn a server's listing and messages into the inputs of the decision table."""
 
 from __future__ import annotations
 
-from enum import StrEnum
+from array import array
+from collections.abc import Mapping
 
+import pyarrow as pa
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark.mail import mail_ids
 from pfspark.model.constants import MappingKind
 from pfspark.spark.dag import rule
-from pfspark.sync.imap.items import COPY_KEY, ITEMS, OUTGOING, Status
+from pfspark.spark.relation import Relation
+from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Recorded, Status
+from pfspark.sync.imap.items import OUTGOING
+from pfspark.sync.imap.messages import BY_MESSAGE_ID
 
-LISTING = "id string, uid bigint"
-FETCHED = "id string, uid bigint, identity string, is_new boolean, folder_name string"
-"""An unmapped message. `is_new` is whether it arrived after its mailbox was first mapped."""
-LINKS = (
-    "id string, uid bigint, identity string, occurrence bigint, edit_id string, hash string, stamp string, is_held boolean, "
-    "is_present boolean, is_earlier boolean"
-)
-"""A mapped message. `is_present` is whether the server has it, and `is_earlier` whether an earlier sync mapped it."""
+LISTING = "pair string, uid bigint"
+FETCHED = f"{LISTING}, identity string, hash string, stamp string, is_new boolean, folder_name string"
+"""An unrecorded message. `is_new` is whether it arrived after the last pull, or else after its mailbox was paired."""
+LINKS = f"{RECORDS}, is_present boolean, is_earlier boolean, is_posted boolean"
+"""A record, with whether the server has its message, whether an earlier pass recorded it, and whether this pass posts it."""
+DOUBTS = "pair string, highest_uid bigint, arrival string, doubt string"
+"""Why missing messages may not have been deleted. Each other column narrows them down unless it is null."""
 
-_MESSAGE_KEY = ["id", "uid"]
+_MESSAGE_KEY = ["pair", "uid"]
 
 
-class Step(StrEnum):
-    """What a sync can do about a mapped message or a copy."""
-
-    DELETE = "delete"
-    EXPUNGE = "expunge"
-    FORGET = "forget"
-    """The message is gone, and nothing remains to be done about it."""
-    EMPTIED = "emptied"
-    """The message vanished together with all others, which suggests a fault of the server and not a deletion."""
+def listing_of(uids: Mapping[str, array[int]]) -> Relation:
+    """Return the `LISTING` of mailboxes, given by the IDs of their pairs."""
+    tables = [pa.table({"pair": pa.repeat(pair, len(each)), "uid": pa.array(each, pa.int64())}) for pair, each in uids.items()]
+    return Relation.of(pa.concat_tables(tables) if tables else (), LISTING)
 
 
 @rule(LINKS)
-def links(mapping: DataFrame, *, listing: DataFrame) -> DataFrame:
-    """Return the mapped messages."""
-    present = listing.withColumn("is_listed", F.lit(True))
-    messages = mapping.where(F.col("kind") == MappingKind.MESSAGE).join(present, _MESSAGE_KEY, "left")
-    return messages.withColumns(
-        {"is_present": F.col("is_listed").isNotNull(), "is_held": F.expr("is_held is true"), "is_earlier": F.lit(True)}
+def links(records: DataFrame, *, listing: DataFrame) -> DataFrame:
+    """Compare the records with the listing. An intention has no message until that is fetched."""
+    listed = listing.withColumns({"kind": F.lit(str(MappingKind.MESSAGE)), "is_listed": F.lit(True)})
+    return records.join(listed, [*_MESSAGE_KEY, "kind"], "left").withColumns(
+        {"is_present": F.col("is_listed").isNotNull(), "is_earlier": F.lit(True), "is_posted": F.lit(False)}
     )
 
 
-@rule("id string, highest_uid bigint, uid bigint, stamp string")
-def probes(links: DataFrame) -> DataFrame:
-    """Return each mapping's highest UID, and the last of its messages that the server lists.
+@rule("pair string, highest_uid bigint, uid bigint, stamp string")
+def probes(records: DataFrame, *, listing: DataFrame) -> DataFrame:
+    """Return each pair's highest UID, and the last of its messages that the server lists.
 
     A server that was restored from a backup keeps its UIDVALIDITY but assigns the later UIDs again.
     """
+    messages = links(records, listing=listing).where(F.col("kind") == MappingKind.MESSAGE)
     uid = F.when(F.expr("is_present and stamp is not null"), F.col("uid"))
-    return links.groupBy("id").agg(
+    return messages.groupBy("pair").agg(
         F.max("uid").alias("highest_uid"), F.max(uid).alias("uid"), F.max_by("stamp", uid).alias("stamp")
     )
 
 
-@rule("id string, uid bigint, original_id string")
+@rule(RECORDS)
 def without_item(links: DataFrame, *, copies: DataFrame) -> DataFrame:
     """Return the present messages whose item the store does not show. It may have expired, or be on its way, or be lost."""
-    orphans = links.where("is_present and edit_id is not null").join(copies, COPY_KEY, "left_anti")
-    return orphans.withColumn("original_id", F.col("edit_id"))
+    return links.where("is_present").join(copies, KEY, "left_anti")
 
 
-@rule(LISTING)
-def never_posted(orphans: DataFrame, *, attempts: DataFrame) -> DataFrame:
-    """Return the messages whose edit was refused or lost, or was not submitted because the sync only pushed."""
-    return orphans.join(attempts.where("is_effective"), "original_id", "left_anti")
+@rule(f"{LISTING}, is_lost boolean")
+def unrecorded(listing: DataFrame, *, links: DataFrame, lost: DataFrame) -> DataFrame:
+    """Return the messages to fetch: those without a record, and those whose edit is `lost`."""
+    unknown = listing.join(links.where("is_present"), _MESSAGE_KEY, "left_anti").withColumn("is_lost", F.lit(False))
+    return unknown.unionByName(lost.select(*_MESSAGE_KEY, F.lit(True).alias("is_lost")))
 
 
-@rule(amends="rows", needs=("rows", "keys"))
-def except_messages(rows: DataFrame, *, keys: DataFrame) -> DataFrame:
-    """Remove the given messages from a listing or from links."""
-    return rows.join(keys.select(*_MESSAGE_KEY), _MESSAGE_KEY, "left_anti").select(*rows.columns)
+@rule(amends="fetched", needs=("fetched", "aliases"))
+def as_appended(fetched: DataFrame, *, aliases: DataFrame, copies: DataFrame) -> DataFrame:
+    """Give a message that the server has altered the identity under which it was appended, by its Message-ID and arrival time."""
+    known = copies.select("pair", "identity").distinct()
+    originals = (
+        aliases.where(F.col("stamp").startswith(BY_MESSAGE_ID))
+        .select("stamp", "identity")
+        .join(known, "identity")
+        .groupBy("pair", "stamp")
+        .agg(F.min("identity").alias("original"))
+    )
+    joined = fetched.join(originals, ["pair", "stamp"], "left").join(
+        known.withColumn("is_known", F.lit(True)), ["pair", "identity"], "left"
+    )
+    identity = F.when(F.col("is_known"), F.col("identity")).otherwise(F.coalesce("original", "identity"))
+    return joined.withColumn("identity", identity).select(*fetched.columns)
 
 
-@rule("id string, messages bigint")
-def present_counts(links: DataFrame) -> DataFrame:
-    """Count the mapped messages that each mailbox has."""
-    return links.where("is_present").groupBy("id").agg(F.count("*").alias("messages"))
-
-
-@rule("identity string")
-def removed(links: DataFrame, *, copies: DataFrame) -> DataFrame:
-    """Return the mail that has left a mailbox although its item is live. It may have been moved."""
-    live = copies.where(F.col("status") == Status.LIVE)
-    return links.where("not is_present").join(live, COPY_KEY, "left_semi").select("identity").distinct()
-
-
-@rule("id string, uid bigint, occurrence bigint, original_id string, is_new boolean, has_item boolean, is_held boolean")
-def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame, removed: DataFrame) -> DataFrame:
+@rule(f"{FOUND}, original_id string, has_item boolean")
+def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame) -> DataFrame:
     """Give each fetched message an occurrence that no other message of its mailbox has, preferably that of an item.
 
-    A deleted copy is matched only in a mailbox that is matched by content, where the deletion has not been applied. The message
-    is then held: neither posted again nor expunged. If it arrives later or was `removed` from another mailbox, a user has put it
-    back, and it becomes a new item.
+    A message that is new, or that has left another mailbox although its item is live, was put there by a user. It never gets the
+    occurrence of a deleted item, unless a pass was about to append that.
     """
-    same = ["id", "identity"]
-    arrivals = fetched.join(removed.withColumn("was_moved", F.lit(True)), "identity", "left")
-    message = F.struct("uid", F.expr("is_new or was_moved is true").alias("is_new"), "folder_name")
-    slot = F.struct(F.col("status").isin(Status.DELETING, Status.DELETED).alias("is_held"), "occurrence", "edit_id", "status")
-    used = copies.select(*same, slot.alias("slot")).unionByName(
+    same = ["pair", "identity"]
+    live = copies.where(F.col("status") == Status.LIVE)
+    is_intended = (F.col("recorded") == Recorded.INTENDED) & (F.col("uid") < 0)
+    moved = links.where(~F.col("is_present") & ~is_intended).join(live, KEY, "left_semi").select("identity").distinct()
+    arrivals = fetched.join(moved.withColumn("was_moved", F.lit(True)), "identity", "left")
+    message = F.struct("uid", F.expr("is_new or was_moved is true").alias("is_new"), "folder_name", "hash", "stamp")
+    intended = links.where(is_intended).select(*KEY, F.lit(True).alias("is_intended")).distinct()
+    is_closed = (F.col("status") != Status.LIVE) & F.col("is_intended").isNull()
+    slot = F.struct(F.col("is_intended").isNull().alias("is_later"), is_closed.alias("is_closed"), "occurrence")
+    slots = copies.join(intended, KEY, "full").select(*same, slot.alias("slot"))
+    used = slots.unionByName(
         links.where("is_present").select(*same, F.col("occurrence").alias("taken")), allowMissingColumns=True
     )
     groups = (
@@ -115,7 +118,7 @@ def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame, removed: 
             F.bool_or("message.is_new").alias("has_new"),
         )
     )
-    free = F.filter("slots", lambda each: ~F.array_contains("taken", each.occurrence) & ~(each.is_held & F.col("has_new")))
+    free = F.filter("slots", lambda each: ~F.array_contains("taken", each.occurrence) & ~(each.is_closed & F.col("has_new")))
     # The lowest unused numbers are among as many as there are used numbers and messages.
     numbers, amount = F.concat("slots.occurrence", "taken"), F.size("messages")
     unused = F.array_except(F.sequence(F.lit(1).cast("bigint"), (amount + F.size(numbers)).cast("bigint")), numbers)
@@ -123,12 +126,10 @@ def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame, removed: 
     pairs = F.arrays_zip(
         F.col("messages").alias("message"), F.slice(free, 1, amount).alias("slot"), occurrences.alias("occurrence")
     )
-    has_item = F.col("slot").isNotNull()
-    new_id = mail_ids.build_column("message.folder_name", "identity", "occurrence")
     return groups.select(*same, F.inline(pairs)).select(
-        "id", "message.uid", "message.is_new", "occurrence", has_item.alias("has_item"),
-        F.when(has_item, F.col("slot.edit_id")).otherwise(new_id).alias("original_id"),
-        F.expr("slot.is_held is true").alias("is_held"),
+        *KEY, "message.uid", "message.is_new", "message.hash", "message.stamp", F.col("identity").alias("content"),
+        F.lit(None).cast("string").alias("doubt"), F.col("slot").isNotNull().alias("has_item"),
+        mail_ids.build_column("message.folder_name", "identity", "occurrence").alias("original_id"),
     )  # fmt: skip
 
 
@@ -138,55 +139,71 @@ def new_ids(assigned: DataFrame) -> DataFrame:
     return assigned.where("not has_item")
 
 
-@rule("id string, uid bigint, occurrence bigint, original_id string, is_held boolean, edit_id string")
-def with_edit_ids(assigned: DataFrame, *, attempts: DataFrame) -> DataFrame:
-    """Add the `edit_id` under which to post each message. It is null if the lake has the mail.
-
-    Mail that the mailbox had from the start is known if its edit is effective, like imported mail, so expired mail stays expired.
-    Mail that arrived later is always posted: the earlier item may have been deleted, and this may be the only copy left.
-    """
-    is_known = F.col("has_item") | (~F.col("is_new") & F.expr("is_effective is true"))
-    next_id = F.concat_ws("~", "original_id", F.col("attempts") + 1)
-    return assigned.join(attempts, "original_id", "left").withColumn("edit_id", F.when(~is_known, next_id))
+@rule(like="rows", inline=True)
+def of_keys(rows: DataFrame, *, keys: DataFrame) -> DataFrame:
+    """Return the rows that have the key of a fetched message."""
+    return rows.join(F.broadcast(keys.select(*KEY)), KEY, "left_semi").select(*rows.columns)
 
 
-@rule(
-    "step string, id string, uid bigint, identity string, occurrence bigint, edit_id string, hash string, stamp string, "
-    f"is_held boolean, {ITEMS}"
-)
-def steps(links: DataFrame, copies: DataFrame) -> DataFrame:
-    """Return the `Step` for each message or copy that one side has deleted.
+@rule(SHOWN, drives=("assigned",))
+def with_former(copies: DataFrame, *, assigned: DataFrame, attempts: DataFrame) -> DataFrame:
+    """Add the mail that the lake has had although the store shows no item, as an import does. Expired mail stays expired."""
+    former = assigned.where("not has_item").join(attempts.where("is_effective"), "original_id", "left_semi")
+    rows = former.select(*KEY, F.lit(str(Status.FORMER)).alias("status"), F.col("original_id").alias("edit_id"))
+    return copies.unionByName(rows, allowMissingColumns=True)
 
-    An item that the store merely lacks causes no expunge. If its message is gone too, that is forgotten, or it would delete the
-    item of the same mail when a user at another site puts it back.
-    """
-    is_deleted = F.col("status") == Status.DELETED
-    rows = (
-        links.join(copies.drop("edit_id", "outgoing"), COPY_KEY, "left")
-        .withColumn("has_message", F.bool_or("is_present").over(Window.partitionBy(*COPY_KEY)))
-        .withColumn("was_moved", F.bool_or("is_present").over(Window.partitionBy("identity")))
+
+@rule(f"{DECISIONS}, original_id string, next_id string")
+def with_edit_ids(decided: DataFrame, *, assigned: DataFrame, attempts: DataFrame) -> DataFrame:
+    """Return the decision about each fetched message, with the ID under which it can be posted."""
+    rows = decided.join(assigned.select(*_MESSAGE_KEY, "original_id"), _MESSAGE_KEY).join(attempts, "original_id", "left")
+    return rows.withColumn("next_id", F.concat_ws("~", "original_id", F.col("attempts") + 1))
+
+
+def _with_missing(links: DataFrame) -> DataFrame:
+    """Add whether a message `is_missing` from its mailbox, and whether it `is_gone` from all of them."""
+    is_missing = ~F.bool_or("is_present").over(Window.partitionBy(*KEY)) & (F.col("recorded") == Recorded.SYNCHRONIZED)
+    is_nowhere = ~F.bool_or("is_present").over(Window.partitionBy("identity"))
+    return links.withColumn("is_missing", is_missing).withColumn("is_gone", F.col("is_missing") & is_nowhere)
+
+
+@rule("pair string, remaining bigint, gone bigint, lowest_uid bigint, highest_uid bigint")
+def losses(links: DataFrame, *, copies: DataFrame) -> DataFrame:
+    """Count the messages of earlier passes that remain, and those that are gone although their item is live."""
+    live = copies.where(F.col("status") == Status.LIVE).select(*KEY, F.lit(True).alias("is_live"))
+    uid = F.when(F.expr("is_gone and is_live"), F.col("uid"))
+    rows = _with_missing(links).join(live, KEY, "left")
+    return rows.groupBy("pair").agg(
+        F.count_if(F.expr("is_present and is_earlier")).alias("remaining"), F.count(uid).alias("gone"),
+        F.min(uid).alias("lowest_uid"), F.max(uid).alias("highest_uid"),
+    )  # fmt: skip
+
+
+@rule(FOUND)
+def found(links: DataFrame, *, doubts: DataFrame) -> DataFrame:
+    """Return the recorded messages that the server has, and the missing ones to which one of the `DOUBTS` applies."""
+    present = links.where("is_present and not is_posted").withColumn("is_new", F.lit(False))
+    applies = F.expr(
+        "(doubt_pair is null or doubt_pair = pair) and (highest_uid is null or (is_gone and uid <= highest_uid)) "
+        "and (arrival is null or stamp is null or arrival = substring_index(stamp, '@', -1))"
     )
-    is_missing = F.expr("not has_message and not was_moved") & (F.col("status") == Status.LIVE)
-    is_emptied = rows.agg((~F.bool_or(F.expr("is_present and is_earlier")) & (F.count_if(is_missing) > 1)).alias("is_emptied"))
-    step = (
-        F.when(F.col("is_present"), F.when(is_deleted & ~F.col("is_held"), Step.EXPUNGE))
-        .when(F.col("has_message") | ~F.col("status").eqNullSafe(Status.LIVE), Step.FORGET)
-        .when(is_missing & (F.col("is_emptied") | F.col("is_held")), Step.EMPTIED)
-        .otherwise(Step.DELETE)
-    )
-    of_messages = rows.crossJoin(F.broadcast(is_emptied)).withColumn("step", step).where("step is not null")
-    late_items = copies.where(is_deleted & (F.size("items") > 0)).select(F.lit(str(Step.DELETE)).alias("step"), "id", "items")
-    return of_messages.unionByName(late_items, allowMissingColumns=True)
+    missing = _with_missing(links).where("is_missing").join(F.broadcast(doubts.withColumnRenamed("pair", "doubt_pair")), applies)
+    return present.unionByName(missing.groupBy(*KEY).agg(F.min("doubt").alias("doubt")), allowMissingColumns=True)
 
 
-@rule("id string, step string, messages bigint")
-def step_counts(steps: DataFrame) -> DataFrame:
-    """Count the steps of each kind in each mailbox."""
-    return steps.groupBy("id", "step").agg(F.count("*").alias("messages"))
+@rule(RECORDS, inline=True)
+def unposted(links: DataFrame) -> DataFrame:
+    """Return the records that the final decision is about."""
+    return links.where("not is_posted")
 
 
-@rule(f"id string, identity string, occurrence bigint, edit_id string, {OUTGOING}")
-def pushes(copies: DataFrame, *, links: DataFrame) -> DataFrame:
-    """Return the copies that their mailbox has never had. Mail that a user removed from it does not come back."""
-    unmapped = copies.where("outgoing is not null").join(links, COPY_KEY, "left_anti")
-    return unmapped.select(*COPY_KEY, "edit_id", "outgoing.*")
+@rule(LINKS, needs=("links", "doubts"))
+def gone(links: DataFrame, *, doubts: DataFrame) -> DataFrame:
+    """Return the records of the messages that vanished with all others, up to the `highest_uid` of their pair."""
+    return _with_missing(links).join(doubts.select("pair", "highest_uid"), "pair").where("is_gone and uid <= highest_uid")
+
+
+@rule(f"{DECISIONS}, {OUTGOING.replace(', hash string', '')}")
+def pushes(actions: DataFrame, *, copies: DataFrame) -> DataFrame:
+    """Add what a push needs to know about each item."""
+    return actions.drop("hash").join(copies.where("outgoing is not null").select(*KEY, "outgoing.*"), KEY)

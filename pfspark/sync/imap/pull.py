@@ -1,31 +1,40 @@
-"""Fetch the messages that the mapping lacks, match them with items, and post the others."""
+"""Fetch the messages that have no record, post or record them, and decide about the others."""
 
 from __future__ import annotations
 
 import hashlib
 import logging
 import time
-from collections import Counter
-from collections.abc import Callable, Iterator
+from array import array
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator
 from datetime import UTC, datetime
 from itertools import groupby
 from operator import itemgetter
-from typing import Any
 
 import pyarrow as pa
+from pyspark.sql import DataFrame
 
 from pfspark import mail
-from pfspark.lake.edit_writer import append_edits
+from pfspark.errors import ImapError, ImapRefusedError
 from pfspark.lake.submission import duplicates
 from pfspark.mail import delivery
 from pfspark.mail.identity import identify
 from pfspark.mail.mime import parse_headers
 from pfspark.mail.rows import MAIL_SCHEMA
+from pfspark.model.constants import MappingKind
 from pfspark.model.units import counted
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
-from pfspark.sync.imap import plan as imap_plan
+from pfspark.sync import decisions
+from pfspark.sync.decisions import Recorded, Step
+from pfspark.sync.imap import plan
+from pfspark.sync.imap.copies import read_copies
+from pfspark.sync.imap.emptied import check_emptied
+from pfspark.sync.imap.mailboxes import Mailboxes
+from pfspark.sync.imap.messages import Fetched, arrival_of
 from pfspark.sync.session import Pair, Session
+from pfspark.sync.target import Row
 
 logger = logging.getLogger(__name__)
 
@@ -36,134 +45,180 @@ _POST_SCHEMA = MAIL_SCHEMA.append(pa.field("edit_id", pa.string())).append(pa.fi
 
 
 class Pull:
-    """Maps the unmapped messages. A sync that only pushes also does, so that it appends no mail that the server has.
+    """Reads the active mailboxes. A sync that only pushes also does, so that it appends no mail that the server has.
 
     Attributes:
-        links: The `imap_plan.LINKS`, including those of the batches so far.
+        copies: The `items.copies` of their folders.
+        given_up: The pairs whose mailbox could not be read.
+        unreadable: The `size_stamp` of the messages that could not be fetched, by pair.
+        handled_until: For each pair, the UID below which no new message is left to pull.
     """
 
-    def __init__(self, session: Session, pairs: dict[str, Pair], copies: Relation, links: Relation) -> None:
-        self._session, self._pairs, self._copies, self.links = session, pairs, copies, links
-        self._targets: dict[str, tuple[str, datetime]] = {}
-        self._held = Counter[str]()
+    def __init__(self, session: Session, mailboxes: Mailboxes, unread: Collection[str]) -> None:
+        """Mail may have been moved to the `unread` mailboxes."""
+        self._session, self._mailboxes, self._unread = session, mailboxes, {*unread}
+        self._doubts: list[Row] = []
+        self._kept = Counter[str]()
+        self.given_up: set[str] = set()
+        self.unreadable = defaultdict[str, set[str | None]](set)
+        self.handled_until: dict[str, int] = {}
 
-    def run(self, listing: Relation, progress: Callable[[int, int], object]) -> None:
-        """Fetch and commit in batches. Each commits the bodies, then the edits, then the mapping."""
+    def run(self) -> DataFrame:
+        """Fetch and commit in batches, and return the decisions about everything else."""
         session, evaluator = self._session, self._session.evaluator
-        known = self._without_lost()
-        if session.options.pulls:
-            self.links = known
-        results = evaluator.run_all(
-            {
-                "unmapped": imap_plan.except_messages(listing.node, keys=self.links.node),
-                "counts": imap_plan.present_counts(known.node),
-                "removed": imap_plan.removed(self.links.node, copies=self._copies.node),
-            }
-        )
-        for row in evaluator.records(results["counts"], ["id"]):
-            session.count(self._pairs[row["id"]].path, "known", row["messages"])
-        unmapped, done = results["unmapped"], 0
+        listing, records = plan.listing_of(self._listings()), session.records(session.active)
+        self.copies = copies = read_copies(session)
+        links = evaluator.run(plan.links(records.node, listing=listing.node))
+        lost = session.lost(evaluator.run(plan.without_item(links.node, copies=copies.node)))
+        to_repost = lost if session.options.pulls else Relation.empty(lost.columns)
+        unrecorded = evaluator.run(plan.unrecorded(listing.node, links=links.node, lost=to_repost.node))
+        self._links = evaluator.run(decisions.except_records(links.node, others=lost.node))
+        if not unrecorded.is_empty:
+            self._aliases = session.lookup.where(records, recorded=Recorded.INTENDED).union(session.records(session.replaced))
+            self._pull(unrecorded)
+        if self._unread:
+            cause = f"the mail may have been moved to the mailbox {min(self._unread)!r}, which is not synchronized"
+            self._doubts.append({"doubt": f"{cause}. Fix that, or exclude it"})
+        if self.given_up:  # what such a mailbox lacks is unknown
+            readable = session.active.keys() - self.given_up
+            self._links, copies = (session.lookup.where(each, pair=readable) for each in (self._links, copies))
+        links, doubts = check_emptied(session, self._links, copies)
+        found = plan.found(links.node, doubts=Relation.of(self._doubts + doubts, plan.DOUBTS).node)
+        return decisions.decide(plan.unposted(links.node), found, copies.node)
+
+    def _listings(self) -> dict[str, array[int]]:
+        listings = {}
+        for pair in self._session.active.values():
+            if pair.name is None:
+                continue
+            if (uids := self._mailboxes.uids(pair.name)) is None:
+                self._give_up(pair, self._mailboxes.unlisted[pair.name])
+            else:
+                listings[pair.id] = uids
+                self.handled_until[pair.id] = self._mailboxes.statuses[pair.name].uid_next
+        return listings
+
+    def _give_up(self, pair: Pair, reason: str) -> None:
+        self._session.leave_out(pair, f"the mailbox {pair.name!r} cannot be read: {reason}")
+        self._unread.add(pair.name or "")
+        self.given_up.add(pair.id)
+        self.handled_until.pop(pair.id, None)
+
+    def _pull(self, unrecorded: Relation) -> None:
+        session, done = self._session, 0
         if session.options.pulls and not session.options.dry_run:  # before there are many pending edits to search
-            for mapping in session.context.current().values(unmapped, "id"):
-                folder = self._pairs[mapping].folders[0]
-                self._targets[mapping] = folder, session.context.default_time(session.org, session.store, folder)
-        for batch in self._batches(unmapped):
-            self._commit(batch, results["removed"])
-            progress(done := done + len(batch), unmapped.estimated_rows)
+            for pair in session.lookup.values(unrecorded, "pair"):
+                session.post_time(session.active[pair].folders[0])
+        for batch in self._batches(unrecorded):
+            self._commit(batch)
+            session.reports.progress(done := done + len(batch), unrecorded.estimated_rows)
             batch.clear()
-        for mapping, amount in self._held.items():
+        for pair, amount in self._kept.items():
             logger.warning(
                 "The mailbox %r has %s that was deleted from %s. Such mail is neither pulled nor expunged.",
-                self._pairs[mapping].mailbox, counted(amount, "email"), session.label(self._pairs[mapping].path),
+                session.active[pair].name, counted(amount, "email"), session.label(session.active[pair].path),
             )  # fmt: skip
 
-    def _without_lost(self) -> Relation:
-        """Return the links without the messages that the lake should have but does not."""
-        session, evaluator = self._session, self._session.evaluator
-        orphans = evaluator.run(imap_plan.without_item(self.links.node, copies=self._copies.node))
-        if orphans.is_empty:
-            return self.links
-        lost = imap_plan.never_posted(orphans.node, attempts=duplicates.attempts(session.context, session.org, orphans.node))
-        return evaluator.run(imap_plan.except_messages(self.links.node, keys=lost))
-
-    def _batches(self, unmapped: Relation) -> Iterator[list[dict[str, Any]]]:
-        batch: list[dict[str, Any]] = []
+    def _batches(self, unrecorded: Relation) -> Iterator[list[Row]]:
+        batch: list[Row] = []
         size = 0
-        for message in self._messages(unmapped):
-            batch.append(message)
-            size += message["size"]
-            if size >= BATCH_BYTES or len(batch) >= BATCH_MESSAGES:
-                yield batch
-                batch, size = [], 0
-        if batch:
-            yield batch
+        try:
+            for message in self._messages(unrecorded):
+                batch.append(message)
+                size += len(message["raw"])
+                if size >= BATCH_BYTES or len(batch) >= BATCH_MESSAGES:
+                    yield batch
+                    batch, size = [], 0
+        except ImapError:
+            yield from [batch] if batch else ()
+            raise
+        yield from [batch] if batch else ()
 
-    def _messages(self, unmapped: Relation) -> Iterator[dict[str, Any]]:
+    def _messages(self, unrecorded: Relation) -> Iterator[Row]:
         session = self._session
-        for page in session.evaluator.pages(unmapped, ["id", "uid"]):
-            for mapping, rows in groupby(page.to_pylist(), itemgetter("id")):
-                pair = self._pairs[mapping]
-                session.open(pair)
-                for uid, raw, delivered, stamp, problem in session.server.fetch([row["uid"] for row in rows]):
-                    session.renew()
-                    if raw is not None:
+        for page in session.evaluator.pages(unrecorded, ["pair", "uid"]):
+            for id, rows in groupby(page.to_pylist(), itemgetter("pair")):
+                pair, is_lost = session.active[id], {row["uid"]: row["is_lost"] for row in rows}
+                assert pair.name is not None
+                flagged = self._mailboxes.statuses[pair.name].flagged
+                self._postpone(pair, flagged & is_lost.keys())
+                uids = [] if id in self.given_up else [uid for uid in is_lost if uid not in flagged]
+                try:
+                    for message in self._mailboxes.server.fetch(pair.name, pair.token, uids):
+                        session.renew()
+                        if (raw := message.raw) is None:
+                            self._report(pair, message)
+                            continue
                         yield {
-                            "id": mapping, "uid": uid, "raw": raw, "size": len(raw), "delivery": delivered, "stamp": stamp,
-                            "hash": hashlib.sha256(raw).hexdigest(), "identity": identify(raw),
-                            "is_new": uid >= pair.first_new_uid, "folder_name": pair.folder_name,
+                            "pair": id, "uid": message.uid, "raw": raw, "delivery": message.delivery, "stamp": message.stamp,
+                            "hash": hashlib.sha256(raw).hexdigest(), "identity": identify(raw), "folder_name": pair.folder_name,
+                            "is_new": message.uid >= pair.first_new or is_lost[message.uid],
                         }  # fmt: skip
-                    elif session.options.pulls:
-                        session.report(pair.path, f"UID {uid} of the mailbox {pair.mailbox!r}: {problem}")
+                except ImapRefusedError as error:
+                    self._give_up(pair, error.response)
 
-    def _commit(self, batch: list[dict[str, Any]], removed: Relation) -> None:
-        session, evaluator = self._session, self._session.evaluator
-        fetched = Relation.of(batch, imap_plan.FETCHED)
-        assigned = evaluator.run(
-            imap_plan.assign(fetched.node, links=self.links.node, copies=self._copies.node, removed=removed.node)
-        )
-        new_ids = evaluator.run(imap_plan.new_ids(assigned.node))
-        attempts = duplicates.attempts(session.context, session.org, new_ids.node)
-        plan = evaluator.records(imap_plan.with_edit_ids(assigned.node, attempts=attempts), ["id", "uid"])
-        posts, counts = [], Counter[tuple[str, str]]()
-        for message, row in zip(sorted(batch, key=itemgetter("id", "uid")), plan, strict=True):
-            unsubmitted = None if session.options.pulls else row["edit_id"]  # a later pull finds no such edit, and posts the mail
-            message.update(
-                occurrence=row["occurrence"],
-                edit_id=unsubmitted or row["original_id"],
-                is_held=row["is_held"],
-                is_present=True,
-                is_earlier=False,
-            )
-            self._held.update([row["id"]] * row["is_held"])
-            if row["edit_id"] is None:
-                counts[row["id"], "known"] += 1
-            elif session.options.pulls:
-                counts[row["id"], "pulled"] += 1
-                posts.append((message, row["edit_id"]))
-        if posts and not session.options.dry_run:
+    def _postpone(self, pair: Pair, uids: Collection[int]) -> None:
+        self.handled_until[pair.id] = min([self.handled_until.get(pair.id, 0), *(uid for uid in uids if uid >= pair.first_new)])
+
+    def _report(self, pair: Pair, message: Fetched) -> None:
+        place = f"UID {message.uid} of the mailbox {pair.name!r}"
+        if message.is_unreadable or self._session.options.pulls:
+            self._session.leave_out(pair, f"{place}: {message.problem}", is_lasting=not message.is_unreadable)
+        if message.is_unreadable:
+            self._postpone(pair, [message.uid])
+            self.unreadable[pair.id].add(message.stamp)
+            doubt = f"the mail may have been moved to {place}, which cannot be read"
+            self._doubts.append({"arrival": message.stamp and arrival_of(message.stamp), "doubt": doubt})
+
+    def _commit(self, batch: list[Row]) -> None:
+        """Commit the bodies, then the edits, then the records. If that is interrupted, the next pass finds the edits."""
+        session, evaluator, links, copies = self._session, self._session.evaluator, self._links.node, self.copies.node
+        fetched = plan.as_appended(Relation.of(batch, plan.FETCHED).node, aliases=self._aliases.node, copies=copies)
+        assigned = evaluator.run(plan.assign(fetched, links=links, copies=copies)).node
+        attempts = duplicates.attempts(session.context, session.org, evaluator.run(plan.new_ids(assigned)).node)
+        shown = plan.with_former(plan.of_keys(copies, keys=assigned), assigned=assigned, attempts=attempts)
+        decided = decisions.decide(plan.of_keys(links, keys=assigned), assigned, shown)
+        rows = evaluator.records(plan.with_edit_ids(decided, assigned=assigned, attempts=attempts), ["pair", "uid"])
+        posts, recorded = [], []
+        for message, row in zip(sorted(batch, key=itemgetter("pair", "uid")), rows, strict=True):
+            is_posted = row["action"] == Step.POST
+            if is_posted:
+                posts.append((message, row["next_id"]))
+                # A sync that only pushes submits nothing. A later pull finds no edit with the next ID, and posts the mail.
+                row["edit_id"] = row["original_id" if session.options.pulls else "next_id"]
+            if row["action"] == Step.KEEP:
+                self._kept[row["pair"]] += 1
+            if row["action"] != Step.NONE:
+                state = Recorded.KEPT if row["action"] == Step.KEEP else Recorded.SYNCHRONIZED
+                flags = {"is_present": True, "is_earlier": False, "is_posted": is_posted}
+                recorded.append(row | flags | {"kind": MappingKind.MESSAGE, "recorded": state})
+        if posts and session.options.pulls:
             self._post(posts)
-        session.map_messages(self._pairs, batch)
-        for (mapping, name), amount in counts.items():
-            session.count(self._pairs[mapping].path, name, amount)
-        self.links = self.links.union(Relation.of(batch, imap_plan.LINKS))
-        if self.links.rows is None:  # the driver keeps no more than the cache limits allow
-            self.links = evaluator.spilled(self.links)
+        session.record(recorded)
+        self._links = self._links.union(Relation.of(recorded, plan.LINKS))
+        if self._links.rows is None:  # the driver keeps no more than the cache limits allow
+            self._links = evaluator.spilled(self._links)
 
-    def _post(self, posts: list[tuple[dict[str, Any], str]]) -> None:
+    def _post(self, posts: list[tuple[Row, str]]) -> None:
         session, now, rows = self._session, datetime.now(UTC), []
+        amounts = Counter(message["pair"] for message, _ in posts)
+        for pair, amount in amounts.items():
+            session.count(session.active[pair].path, "pulled", amount)
+        if session.options.dry_run:
+            return
         firsts: dict[str, int] = {}
-        numbers = {mapping: number for number, mapping in enumerate(self._targets)}
+        numbers = {pair: number for number, pair in enumerate(amounts)}
         for position, (message, edit_id) in enumerate(posts):
             rows.append(
                 {
                     **parse_headers(message["raw"])._asdict(),
                     **dict(zip(delivery.PROPERTIES, message["delivery"].encoded(), strict=True)),
-                    "no": numbers[message["id"]], "position": position, "edit_id": edit_id, "raw": message["raw"],
-                    "sha256": message["hash"], "size": message["size"],
+                    "no": numbers[message["pair"]], "position": position, "edit_id": edit_id, "raw": message["raw"],
+                    "sha256": message["hash"], "size": len(message["raw"]),
                     "is_first": firsts.setdefault(message["hash"], position) == position,
                 }
             )  # fmt: skip
-        mails = pa.Table.from_pylist(rows, _POST_SCHEMA)
-        posting = mail.Import(session.org, session.store, tuple(self._targets.values()), (time.time_ns(),) * len(numbers), now)
-        edits = pa.Table.from_batches(mail.edits(mails.to_batches(), posting))
-        append_edits(session.context, edits, bodies=mail.bodies(mails, now))
+        mails, folders = pa.Table.from_pylist(rows, _POST_SCHEMA), (session.active[pair].folders[0] for pair in numbers)
+        targets = tuple((folder, session.post_time(folder)) for folder in folders)
+        posting = mail.Import(session.org, session.store, targets, (time.time_ns(),) * len(numbers), now)
+        session.submit(pa.Table.from_batches(mail.edits(mails.to_batches(), posting)), mail.bodies(mails, now))

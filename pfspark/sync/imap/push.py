@@ -3,121 +3,190 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime
 from itertools import groupby
-from typing import Any
 
 from pfspark.errors import ImapRefusedError
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.writing import Message
-from pfspark.model.constants import MappingKind
+from pfspark.model.units import counted
+from pfspark.spark import limits
 from pfspark.spark.relation import Relation
-from pfspark.sync.imap.connection import COMMAND_BYTES, COMMAND_UIDS
-from pfspark.sync.imap.contents import UNREADABLE, envelope_of, item_label, with_bodies
-from pfspark.sync.imap.messages import Outgoing, outgoing
-from pfspark.sync.pairing import Pairing
+from pfspark.sync.bodies import UNREADABLE, with_bodies
+from pfspark.sync.imap.connection import COMMAND_BYTES, COMMAND_UIDS, UnconfirmedError
+from pfspark.sync.imap.copies import envelope_of, item_label
+from pfspark.sync.imap.login import DisconnectedError
+from pfspark.sync.imap.mailboxes import Mailboxes
+from pfspark.sync.imap.messages import Outgoing, outgoing, size_stamp, stamp_of
 from pfspark.sync.session import Pair, Session
+from pfspark.sync.target import Row
 
 logger = logging.getLogger(__name__)
 
-COMMIT_MESSAGES = 5_000
-"""How many appended messages the mapping may lack. After an interruption, the next sync fetches them to match them."""
+BATCH_MESSAGES = 5_000
+"""How many messages share a commit of intentions. After an interruption, the next pass fetches them to match them."""
+_CLOSED_MAILBOX = re.compile(r"\[(NOPERM|READ-ONLY|TRYCREATE|NONEXISTENT)\]|UIDVALIDITY", re.I)
+_OVER_QUOTA = re.compile(r"\[OVERQUOTA\]", re.I)
 
-Entry = tuple[dict[str, Any], Outgoing]
-
-
-def push(session: Session, pairing: Pairing, pushes: Relation, progress: Callable[[int, int], object]) -> None:
-    """Create the missing mailboxes, and append the `imap_plan.pushes` in the order in which they were posted."""
-    pairs, lookup = pairing.pairs, session.context.current()
-    if session.options.dry_run:
-        for row in lookup.records(pushes, "id"):
-            session.count(pairs[row["id"]].path, "pushed")
-        return
-    with_mail = lookup.values(pushes, "id")
-    refusals = _create_mailboxes(session, pairing, with_mail)
-    appended: list[dict[str, Any]] = []
-    done = 0
-    bodies = with_bodies(session, pushes, ["id", "posted_us", "received", "item", "identity", "occurrence"])
-    for mapping, group in groupby(bodies, lambda each: each[0]["id"]):
-        pair = pairs[mapping]
-        if mapping in refusals:
-            identities = [row["identity"] for row, _ in group]
-            session.unpushed.update(identities)
-            session.report(pair.path, refusals[mapping], len(identities))
-            continue
-        for entries in _commands(session, pair, group):
-            session.renew()
-            appended += _append(session, pair, entries)
-            progress(done := done + len(entries), pushes.estimated_rows)
-            if len(appended) >= COMMIT_MESSAGES:
-                session.map_messages(pairs, appended)
-                appended = []
-    session.map_messages(pairs, appended)
+Entry = tuple[Row, Outgoing]
 
 
-def _create_mailboxes(session: Session, pairing: Pairing, with_mail: set[str]) -> dict[str, str]:
-    """Create mailboxes, parents first. Return the reason for each that has mail and that the server refuses."""
-    missing = [pair for pair in pairing.pairs.values() if pair.mailbox is None]
-    wanted = [pair for pair in missing if pair.id in with_mail or not pairing.is_container(pair.path)]
-    refusals = {}
-    for pair in sorted(wanted, key=lambda pair: pair.path):
+class Push:
+    """The appends of one pass.
+
+    Attributes:
+        unpushed: The identities of the mail that could not be appended.
+    """
+
+    def __init__(self, session: Session, mailboxes: Mailboxes, unreadable: Mapping[str, Collection[str | None]]) -> None:
+        """`unreadable` has the stamps of each pair's messages that could not be fetched."""
+        self._session, self._mailboxes, self._server, self._unreadable = session, mailboxes, mailboxes.server, unreadable
+        self.unpushed: set[str] = set()
+        self._uid_next: dict[str, int] = {}
+        self._keywords: dict[str, set[str] | None] = {}
+        self._stopped: dict[str, str] = {}
+        """Why nothing more is appended to a mailbox in this pass."""
+        self._over_quota: dict[str, tuple[int, str]] = {}
+        """The smallest size that a mailbox has refused for its quota, and the response."""
+        self._skipped = Counter[tuple[str, str]]()
+        self._appended: list[Row] = []
+
+    def run(self, pushes: Relation) -> None:
+        """Append the `plan.pushes`."""
+        session, done = self._session, 0
+        for batch in self._batches(pushes):
+            session.intend([row for row, _ in batch])
+            try:
+                for pair, entries in groupby(batch, lambda entry: entry[0]["pair"]):
+                    for command in self._commands([*entries]):
+                        session.renew()
+                        self._append(session.active[pair], command)
+                        session.reports.progress(done := done + len(command), pushes.estimated_rows)
+            finally:
+                session.record(self._appended)
+                self._appended = []
+        for (pair, reason), amount in self._skipped.items():
+            session.leave_out(session.active[pair], f"{counted(amount, 'email')} not pushed: {reason}", amount)
+
+    def _batches(self, pushes: Relation) -> Iterator[list[Entry]]:
+        session, limit = self._session, self._server.limit("APPENDLIMIT")
+        batch: list[Entry] = []
+        size = 0
+        for row, body in with_bodies(session, pushes, ["pair", "posted_us", "received", "item", "identity", "occurrence"]):
+            pair = session.active[row["pair"]]
+            if pair.name is None:  # the cause is listed already
+                self.unpushed.add(row["identity"])
+                continue
+            if body is None:
+                self._leave_out(pair, row, UNREADABLE)
+                continue
+            message = Message(row["name"], envelope_of(row), body, Delivery.of(row))
+            prepared = outgoing(message, datetime.fromtimestamp(row["posted_us"] // 10**6, UTC))
+            content, _, received_at = prepared
+            if limit and len(content) > limit:
+                self._leave_out(pair, row, f"it has {len(content):,} bytes, and the server's limit is {limit:,}", is_lasting=True)
+            elif size_stamp(len(content), received_at) in self._unreadable.get(pair.id, ()):
+                self._leave_out(pair, row, "it may be one of the messages that the server cannot read")
+            else:
+                batch.append((row | {"uid": None, "stamp": stamp_of(len(content), received_at, content)}, prepared))
+                size += len(content)
+            if size >= limits.MAX_BYTES or len(batch) >= BATCH_MESSAGES:
+                yield batch
+                batch, size = [], 0
+        yield from [batch] if batch else ()
+
+    def _commands(self, entries: list[Entry]) -> Iterator[list[Entry]]:
+        """Yield the messages for each APPEND command."""
+        limit = (
+            min(COMMAND_UIDS, self._server.limit("MESSAGELIMIT") or COMMAND_UIDS) if self._server.supports("MULTIAPPEND") else 1
+        )
+        start = size = 0
+        for end, (_, message) in enumerate(entries, 1):
+            size += len(message.content)
+            if end - start >= limit or size >= COMMAND_BYTES or end == len(entries):
+                yield entries[start:end]
+                start, size = end, 0
+
+    def _append(self, pair: Pair, entries: list[Entry]) -> None:
+        """Append messages. If the server refuses them, find those that it accepts by halving."""
+        name = pair.name or ""
+        if not (entries := [entry for entry in entries if not self._skips(pair, entry)]):
+            return
         try:
-            pairing.create_mailbox(pair)
-        except ImapRefusedError as error:
-            refusals[pair.id] = f"the server refused the mailbox {session.names.mailbox(pair.path)!r}: {error.response}"
-            if pair.id not in with_mail:
-                session.report(pair.path, refusals[pair.id])
-    session.mapping.write(MappingKind.MAILBOX, (session.mailbox_row(pair) for pair in wanted if pair.mailbox))
-    return refusals
+            if pair.id not in self._uid_next:
+                self._uid_next[pair.id] = self._server.uid_next(name)
+            uid_next = self._uid_next.pop(pair.id)
+            uids = self._server.append(name, pair.token, uid_next, [self._with_known_keywords(pair, each) for each in entries])
+        except (ImapRefusedError, DisconnectedError) as error:
+            self._after_failure(pair, entries, error)
+            return
+        if uids is None:  # the intentions stay, and the next pass matches the messages with them
+            self._mailboxes.expect(name)
+            self._session.count(pair.path, "pushed", len(entries))
+            pair.needs_retry = True
+            return
+        self._uid_next[pair.id] = max(uid_next, max(uids) + 1)
+        new = {}
+        for (row, _), uid in zip(entries, uids, strict=True):
+            if uid < uid_next or uid in new:
+                self._leave_out(pair, row, "the server keeps only one copy of it", is_lasting=True)
+            else:
+                new[uid] = row
+                self._appended.append(row)
+                row["uid"] = uid
+        self._mailboxes.expect(name, appended=len(new))
+        self._session.count(pair.path, "pushed", len(new))
+        stamps = self._server.stamps(name, pair.token, [*new])
+        for uid, row in new.items():
+            row["stamp"] = stamps[uid][0] if uid in stamps else None
 
+    def _skips(self, pair: Pair, entry: Entry) -> bool:
+        smallest, response = self._over_quota.get(pair.id, (0, None))
+        if reason := self._stopped.get(pair.id) or (response if len(entry[1].content) >= smallest else None):
+            self.unpushed.add(entry[0]["identity"])
+            self._skipped[pair.id, reason] += 1
+        return bool(reason)
 
-def _commands(session: Session, pair: Pair, bodies: Iterable[tuple[dict[str, Any], bytes | None]]) -> Iterator[list[Entry]]:
-    """Yield the messages for each APPEND command."""
-    limit = COMMAND_UIDS if session.server.supports("MULTIAPPEND") else 1
-    entries: list[Entry] = []
-    size = 0
-    for row, body in bodies:
-        if body is None:
-            session.unpushed.add(row["identity"])
-            session.report(pair.path, f"{item_label(row)}: {UNREADABLE}")
-            continue
-        message = Message(row["name"], envelope_of(row), body, Delivery.of(row))
-        entries.append((row, outgoing(message, datetime.fromtimestamp(row["posted_us"] // 10**6, UTC))))
-        size += len(body)
-        if len(entries) >= limit or size >= COMMAND_BYTES:
-            yield entries
-            entries, size = [], 0
-    if entries:
-        yield entries
+    def _with_known_keywords(self, pair: Pair, entry: Entry) -> Outgoing:
+        """Omit the keywords that the mailbox cannot store. Some servers disconnect after a few refusals."""
+        message = entry[1]
+        if all(flag.startswith("\\") for flag in message.flags):
+            return message
+        if pair.id not in self._keywords:
+            self._keywords[pair.id] = self._server.keywords(pair.name or "")
+            if self._keywords[pair.id] is not None:
+                logger.warning("The mailbox %r accepts no new keywords, so mail is pushed without them.", pair.name)
+        known = self._keywords[pair.id]
+        return message._replace(
+            flags=[each for each in message.flags if known is None or each[0] == "\\" or each.lower() in known]
+        )
 
+    def _after_failure(self, pair: Pair, entries: list[Entry], error: ImapRefusedError | DisconnectedError) -> None:
+        cause = error.cause if isinstance(error, DisconnectedError) else error.response
+        [(row, message), *_] = entries
+        system_flags = [flag for flag in message.flags if flag.startswith("\\")]
+        if isinstance(error, UnconfirmedError):
+            self._stopped[pair.id] = f"the server may have stored a part ({cause}). The next sync finds out"
+            self._append(pair, entries)
+        elif _CLOSED_MAILBOX.search(cause):
+            self._stopped[pair.id] = f"the server refused it: {cause}"
+            self._append(pair, entries)
+        elif len(entries) > 1:
+            logger.info("Appending %d messages in halves, because the server refused them: %s", len(entries), cause)
+            self._append(pair, entries[: len(entries) // 2])
+            self._append(pair, entries[len(entries) // 2 :])
+        elif _OVER_QUOTA.search(cause):
+            self._over_quota[pair.id] = len(message.content), "the server refused it: the quota is exceeded"
+            self._append(pair, entries)
+        elif system_flags != message.flags and isinstance(error, ImapRefusedError):  # servers limit their length and number
+            logger.warning("Pushing %s of %s without its keywords: %s", item_label(row), self._session.label(pair.path), cause)
+            self._append(pair, [(row, message._replace(flags=system_flags))])
+        else:
+            self._leave_out(pair, row, f"the server refused it: {cause}")
 
-def _append(session: Session, pair: Pair, entries: list[Entry]) -> list[dict[str, Any]]:
-    """Append messages, and return their rows for the mapping. Without UIDs there are none, and the next sync matches them."""
-    assert pair.mailbox is not None
-    try:
-        uids = session.server.append(pair.mailbox, pair.uid_validity, [message for _, message in entries])
-    except ImapRefusedError as error:
-        if len(entries) == 1:
-            return _after_refusal(session, pair, entries[0], error.response)
-        logger.info("Appending %d messages in halves, because the server refused them: %s", len(entries), error.response)
-        half = len(entries) // 2
-        return _append(session, pair, entries[:half]) + _append(session, pair, entries[half:])
-    session.count(pair.path, "pushed", len(entries))
-    if uids is None:
-        return []
-    session.open(pair)
-    stamps = session.server.stamps(uids)
-    return [{**row, "uid": uid, "stamp": stamps.get(uid)} for (row, _), uid in zip(entries, uids, strict=True)]
-
-
-def _after_refusal(session: Session, pair: Pair, entry: Entry, response: str) -> list[dict[str, Any]]:
-    """Append a refused message without its keywords, whose length and number servers limit, or report it."""
-    row, message = entry
-    system_flags = [flag for flag in message.flags if flag.startswith("\\")]
-    if system_flags == message.flags:
-        session.unpushed.add(row["identity"])
-        session.report(pair.path, f"{item_label(row)}: the server refused it: {response}")
-        return []
-    logger.warning("Pushing %s of %s without its keywords: %s", item_label(row), session.label(pair.path), response)
-    return _append(session, pair, [(row, message._replace(flags=system_flags))])
+    def _leave_out(self, pair: Pair, row: Row, reason: str, *, is_lasting: bool = False) -> None:
+        self.unpushed.add(row["identity"])
+        self._session.leave_out(pair, f"{item_label(row)}: {reason}", is_lasting=is_lasting)

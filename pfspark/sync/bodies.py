@@ -1,0 +1,34 @@
+"""Read the bodies that a sync needs from the lake."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+
+import pyarrow.compute as pc
+from pyspark.sql import functions as F
+
+from pfspark.query.body_stream import stream_bodies
+from pfspark.spark import limits
+from pfspark.spark.evaluator import PAGE_ROWS
+from pfspark.spark.relation import Relation
+from pfspark.sync.session import Session
+from pfspark.sync.target import Row
+
+UNREADABLE = "its body is missing or damaged. Run `pfspark audit`"
+
+
+def with_bodies(session: Session, rows: Relation, order: Sequence[str]) -> Iterator[tuple[Row, bytes | None]]:
+    """Yield rows that have a `hash` and a `size` in a total order, each with its body or None if that is missing or damaged."""
+    if rows.is_empty:
+        return
+    lookup = session.context.current()
+    if rows.rows is not None and rows.rows.num_rows <= PAGE_ROWS and pc.sum(rows.rows["size"]).as_py() <= limits.MAX_BYTES:
+        stored = lookup.records(lookup.history("content", "body", hash=lookup.values(rows, "hash")))
+        bodies = {hashlib.sha256(each["body"]).hexdigest(): each["body"] for each in stored if each["body"] is not None}
+        yield from ((row, bodies.get(row["hash"])) for row in session.evaluator.records(rows, order))
+        return
+    versions = rows.frame(session.evaluator.spark).withColumn("org", F.lit(session.org))
+    with closing(stream_bodies(versions, session.context.tables.read("content"), [*map(F.col, order)])) as stream:
+        yield from ((row.asDict(recursive=True), body if is_intact else None) for row, body, is_intact in stream)

@@ -1,0 +1,99 @@
+"""Create and remove the containers of folders, and mark the folders of containers that have vanished."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from pfspark.model.constants import MappingKind
+from pfspark.spark.relation import Relation
+from pfspark.sync.decisions import Step
+from pfspark.sync.folders import FolderTree
+from pfspark.sync.mapping import tombstone
+from pfspark.sync.pairing import Pairing
+from pfspark.sync.session import Pair, Session
+from pfspark.sync.target import Path, TargetRefusedError
+
+
+class Containers:
+    """The changes that a pass makes to the set of containers. A marked folder has one only while it has live items.
+
+    Attributes:
+        removed: The pairs whose container this pass has removed.
+    """
+
+    def __init__(self, session: Session, tree: FolderTree, pairing: Pairing) -> None:
+        self._session, self._tree, self._pairing = session, tree, pairing
+        self.removed: set[str] = set()
+
+    def mark_vanished(self, actions: Relation, skipped: Collection[str]) -> None:
+        """Mark the folders of the vanished containers whose deletions have all traveled, and end their pairing."""
+        session, pairing = self._session, self._pairing
+        pairs = [pair for pair in session.active.values() if pair.is_vanished and not (pair.id in skipped or pair.needs_retry)]
+        for rows in session.pages(actions, Step.WRITE, pairs=[pair.id for pair in pairs]):
+            session.forget(rows)  # their UIDs mean nothing in a new container
+        # A parent that cannot hold entries has no pair that could vanish.
+        parents = {path for pair in pairs for path in _ancestors(pair.path) if not self._exists(path)}
+        paired = {pair.path for pair in pairing.pairs.values() if pair.row}
+        self._tree.mark({pair.path for pair in pairs} | (parents - paired), is_removed=True)
+        self._unpair(pairs)
+
+    def _exists(self, path: Path) -> bool:
+        return self._pairing.survey.shows(self._session.target, path)
+
+    def _unpair(self, pairs: Collection[Pair]) -> None:
+        self._session.mapping.write(tombstone(MappingKind.MAILBOX, pair.id) for pair in pairs)
+        for pair in pairs:
+            pair.name, pair.row, pair.is_vanished = None, None, False
+
+    def create(self, to_write: Mapping[str, int]) -> None:
+        """Create the missing containers, parents first. `to_write` has the number of entries that each pair is to get."""
+        session, pairing, noun = self._session, self._pairing, self._session.target.container_noun
+        missing = {pair.path: pair for pair in pairing.pairs.values() if pair.name is None and not pair.is_vanished}
+        wanted = {
+            path
+            for path, pair in missing.items()
+            if pair.id in to_write or (pair.id in session.active and not (self._exists(path) or self._tree.is_removed(path)))
+        }
+        wanted |= {parent for path in wanted for parent in _ancestors(path) if not self._exists(parent)}
+        rows = []
+        try:
+            for pair in (missing[path] for path in sorted(wanted & missing.keys())):
+                try:
+                    pair.name, container = session.target.create(pair.path)
+                except TargetRefusedError as error:
+                    session.leave_out(pair, f"the {noun} cannot be created: {error}", to_write.get(pair.id, 1))
+                    continue
+                pair.token, pair.first_new = container.token, container.first_new
+                pairing.survey.names.add(pair.name)
+                rows.append(session.pair_row(pair))
+                if old := pairing.vanished.pop(pair.path, None):
+                    rows.append(tombstone(MappingKind.MAILBOX, old["id"]))
+        finally:
+            session.mapping.write(rows)
+
+    def remove(self, to_write: Collection[str]) -> None:
+        """Remove the empty containers of marked folders, children first."""
+        session, pairing, options = self._session, self._pairing, self._session.options
+        if not (options.delete_folders and options.pushes) or options.dry_run:
+            return
+        needed = {path for each in to_write for path in (*_ancestors(session.active[each].path), session.active[each].path)}
+        removed = []
+        for pair in sorted(pairing.pairs.values(), key=lambda pair: pair.path, reverse=True):
+            if not (pair.name and pair.path and self._tree.is_removed(pair.path)) or pair.path in needed or pair.notices:
+                continue
+            counts, prefix = session.counts[session.label(pair.path)], pair.name + session.target.delimiter
+            if counts["known"] or counts["pulled"] or any(name.startswith(prefix) for name in pairing.survey.names):
+                continue
+            try:
+                session.target.remove_container(pair.name)
+            except TargetRefusedError as error:
+                session.report(pair.path, f"the {session.target.container_noun} {pair.name!r} cannot be removed: {error}")
+                continue
+            pairing.survey.names.discard(pair.name)
+            removed.append(pair)
+        self._unpair(removed)
+        self.removed.update(pair.id for pair in removed)
+
+
+def _ancestors(path: Path) -> list[Path]:
+    return [path[:depth] for depth in range(1, len(path))]

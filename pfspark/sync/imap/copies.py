@@ -1,0 +1,64 @@
+"""Read a store's items as copies of mail, which takes the identity of each body."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from pfspark.mail import mime
+from pfspark.mail.identity import identify
+from pfspark.model.constants import MappingKind
+from pfspark.spark.evaluator import PAGE_ROWS
+from pfspark.spark.relation import Relation
+from pfspark.sync.bodies import UNREADABLE, with_bodies
+from pfspark.sync.imap import items
+from pfspark.sync.mapping import current
+from pfspark.sync.session import Session
+from pfspark.sync.target import Row
+
+
+def read_copies(session: Session) -> Relation:
+    """Return the `items.copies` of the active pairs' folders, and report the items that a push leaves out."""
+    evaluator, pairs = session.evaluator, session.active
+    folders = Relation.of(({"folder": each, "pair": pair.id} for pair in pairs.values() for each in pair.folders), items.FOLDERS)
+    versions = items.item_versions(session.lookup, session.org, session.store, folders)
+    mapping = session.lookup.where(session.mapping.stored, "hash", "identity", "is_mail")
+    identities = evaluator.run(items.identities(mapping.node, versions=versions.node))
+    unread = evaluator.run(items.unidentified(versions.node, identities=identities.node))
+    identities = identities.union(evaluator.spooled(_identify(session, unread), identities.columns))
+    identified = items.identified(versions.node, identities=identities.node)
+    outputs = {"copies": items.copies(identified)}
+    if session.options.pushes:
+        outputs["not_mail"] = items.not_mail(identified)
+    results = evaluator.run_all(outputs)
+    for row in evaluator.records(results["not_mail"], ["pair", "item"]) if session.options.pushes else ():
+        reason = UNREADABLE if row["is_unreadable"] else "it is not mail"
+        session.leave_out(pairs[row["pair"]], f"{item_label(row)}: {reason}", is_lasting=not row["is_unreadable"])
+    return results["copies"]
+
+
+def item_label(row: Row) -> str:
+    """Name an item in a message."""
+    return f"item {row['item']}" + ("" if row["name"] == row["item"] else f" {row['name']!r}")
+
+
+def _identify(session: Session, unread: Relation) -> Iterator[Row]:
+    """Yield the identities of bodies, and record them so that no later sync reads these bodies for that."""
+    rows = (
+        {
+            "hash": row["hash"],
+            "identity": identify(body, envelope_of(row)),
+            "is_mail": not mime.COMMON_FIELDS.isdisjoint(mime.read_headers(body)[1]),
+        }
+        for row, body in with_bodies(session, unread, ["hash"])
+        if body is not None
+    )
+    while page := list(islice(rows, PAGE_ROWS)):
+        session.renew()
+        session.mapping.write(current(MappingKind.BODY, str(row["hash"]), **row) for row in page)
+        yield from page
+
+
+def envelope_of(row: Row) -> bytes | None:
+    """Return the mbox envelope in a row's `envelope` property."""
+    return None if row["envelope"] is None else str(row["envelope"]).encode("latin-1", "replace")

@@ -1,0 +1,86 @@
+"""The arguments that all syncs share."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from pfspark.errors import UsageError
+
+logger = logging.getLogger(__name__)
+
+Counts = dict[str, dict[str, int]]
+
+
+@dataclass(frozen=True)
+class Options:
+    """What a sync may do. See `Lake.sync_imap`.
+
+    Raises:
+        UsageError: If a value or their combination is invalid.
+    """
+
+    direction: str
+    exclude: tuple[str, ...]
+    delete: bool
+    delete_folders: bool
+    max_delete: int | None
+    dry_run: bool
+    reset: bool
+    watch: bool
+    rounds: bool
+
+    def __post_init__(self) -> None:
+        for is_wrong, message in (
+            (self.direction not in ("pull", "push", "both"), f"Invalid direction {self.direction!r}. Use pull, push or both."),
+            ((self.max_delete or 0) < 0, f"Invalid limit of {self.max_delete} deletions. Use 0 or more."),
+            (self.delete_folders and not self.delete, "--delete-folders deletes items. Add --delete to allow that."),
+            (self.watch and self.dry_run, "A dry run makes one pass. Omit --watch or --dry-run."),
+            (self.watch and self.reset, "A reset makes one pass. Run it without --watch first."),
+            (not self.watch and not self.rounds, "Only a watching sync runs rounds. Add --watch, or omit --no-rounds."),
+        ):
+            if is_wrong:
+                raise UsageError(message)
+
+    @property
+    def pulls(self) -> bool:
+        """Whether the lake may be changed."""
+        return self.direction != "push"
+
+    @property
+    def pushes(self) -> bool:
+        """Whether the target may be changed."""
+        return self.direction != "pull"
+
+
+def patterns(exclude: str | Iterable[str]) -> tuple[str, ...]:
+    """Return one pattern or several as a tuple."""
+    return (exclude,) if isinstance(exclude, str) else tuple(exclude)
+
+
+class Reports(NamedTuple):
+    """The caller's functions. See `Lake.sync_imap`."""
+
+    left_out: Callable[[str, str], object]
+    progress: Callable[[int, int], object]
+    on_pass: Callable[[Counts], object]
+
+    @classmethod
+    def of(
+        cls,
+        left_out: Callable[[str, str], object] | None,
+        progress: Callable[[int, int], object] | None,
+        on_pass: Callable[[Counts], object] | None,
+    ) -> Reports:
+        """Fill in the defaults."""
+        return cls(
+            _warn if left_out is None else left_out,
+            (lambda done, total: None) if progress is None else progress,
+            (lambda counts: None) if on_pass is None else on_pass,
+        )
+
+
+def _warn(path: str, reason: str) -> None:
+    logger.warning("Not synchronized: %s (%s)", path, reason)

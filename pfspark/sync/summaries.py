@@ -1,0 +1,103 @@
+"""Skip the pairs of which neither side has changed since a pass that left nothing to retry. A local lake needs no Spark."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from pfspark.model.constants import ITEM_ACTIONS, Entry, MappingKind
+from pfspark.sync.folders import FolderTree
+from pfspark.sync.mapping import current, tombstone
+from pfspark.sync.session import Pair, Session
+from pfspark.sync.target import Container, Row
+
+
+class Summary(NamedTuple):
+    """The result of a pair's last pass, with digests of the `target` and the `lake` as that pass left them."""
+
+    target: str
+    lake: str
+    known: int
+    notices: list[tuple[str, int]]
+
+
+Deferred = dict[str, Summary]
+"""Summaries of pairs that do need a retry. A watching sync keeps them for a while, so that it does not retry in every pass."""
+
+
+class Summaries:
+    """The summaries of one root, by the name of the folder."""
+
+    def __init__(self, session: Session, tree: FolderTree, deferred: Deferred) -> None:
+        """Note the state of the folders. It is never later than what the pass reads, so no change is missed."""
+        self._session, self._tree, self._deferred = session, tree, deferred
+        rows = (row for row in session.mapping.rows(MappingKind.SUMMARY) if row["root"] == session.root_key)
+        self._stored = {row["folder"]: Summary(*json.loads(row["stamp"])) for row in rows}
+        self._summaries = {} if session.options.reset else self._stored | deferred
+        lookup, at_store = session.lookup, {"org": session.org, "store": session.store}
+        self._pending = Counter(lookup.table("edits", "folder", action=ITEM_ACTIONS, **at_store)["folder"].to_pylist())
+        self._last_rounds = defaultdict[str, list[object]](list)
+        for table, matches in (("state", {"entry": (Entry.APPLIED, Entry.EMPTY)}), ("replicas", {})):
+            history = lookup.table(lookup.history(table, "folder", "round", "at", **at_store, **matches))
+            for row in history.group_by("folder").aggregate([("round", "max"), ("at", "max")]).to_pylist():
+                self._last_rounds[row["folder"]].append(row)
+
+    def has_target_changed(self, folder_name: str, name: str, container: Container) -> bool:
+        """Return whether a container differs from its summary, or has none."""
+        summary = self._summaries.get(folder_name)
+        return summary is None or summary.target != _target_digest(name, container)
+
+    def skips(self, pair: Pair, container: Container | None) -> bool:
+        """Repeat the last result of a pair if it still holds, and return whether it does."""
+        summary, digests = self._summaries.get(pair.folder_name), (_target_digest(pair.name, container), self._lake_digest(pair))
+        if summary is None or pair.is_vanished or (summary.target, summary.lake) != digests:
+            return False
+        self._session.count(pair.path, "known", summary.known)
+        for reason, amount in summary.notices:
+            self._session.leave_out(pair, reason, amount, is_lasting=True)
+        return True
+
+    def updates(self, pairs: Iterable[Pair], containers: Mapping[str, Container | None]) -> Iterator[Row]:
+        """Yield the rows to write after a pass. `containers` has the result of `Target.conclude` for each changed pair."""
+        session, obsolete = self._session, {*self._stored}
+        for pair in pairs:
+            name = pair.folder_name
+            if pair.id not in containers:
+                obsolete.discard(name)
+            elif (container := containers[pair.id]) or pair.name is None:
+                known = sum(session.counts[session.label(pair.path)][each] for each in ("known", "pulled", "pushed"))
+                summary = Summary(_target_digest(pair.name, container), self._lake_digest(pair), known, pair.notices)
+                self._deferred.pop(name, None)
+                if pair.needs_retry:
+                    self._deferred[name] = summary
+                else:
+                    obsolete.discard(name)
+                    yield current(
+                        MappingKind.SUMMARY, self._id(name), root=session.root_key, folder=name, stamp=json.dumps(summary)
+                    )
+        yield from (tombstone(MappingKind.SUMMARY, self._id(name)) for name in obsolete)
+
+    def _id(self, folder_name: str) -> str:
+        return _digest(self._session.root_key, folder_name)
+
+    def _lake_digest(self, pair: Pair) -> str:
+        """Pending edits are only counted: their number falls only in a round, which changes the state unless it refuses them."""
+        session, tree, options = self._session, self._tree, self._session.options
+        refs = {ref for folder in pair.folders for ref in (folder, tree.names[folder])}
+        return _digest(
+            pair.name and pair.id, pair.path, tree.is_removed(pair.path), pair.subfolders,
+            [(folder, self._last_rounds[folder]) for folder in pair.folders],
+            sum(self._pending[ref] + session.submitted[ref] for ref in refs),
+            options.direction, options.exclude, options.delete, options.delete_folders, options.max_delete,
+        )  # fmt: skip
+
+
+def _target_digest(name: str | None, container: Container | None) -> str:
+    return _digest(name, container and container.signature)
+
+
+def _digest(*values: object) -> str:
+    return hashlib.sha256(json.dumps(values, default=str).encode()).hexdigest()[:32]

@@ -1,0 +1,164 @@
+"""The interface between a sync and the side that it synchronizes with the lake."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+
+from pfspark.errors import PfsparkError
+from pfspark.model.paths import unescape_name
+
+if TYPE_CHECKING:
+    from pyspark.sql import DataFrame
+
+    from pfspark.spark.relation import Relation
+    from pfspark.sync.session import Pair, Session
+
+Path = tuple[str, ...]
+"""The stored names of a folder and its ancestors below the root of a sync."""
+Row = dict[str, Any]
+
+
+class TargetRefusedError(Exception):
+    """The target refused an operation on a container. The message is its reason."""
+
+
+class Container(NamedTuple):
+    """A mailbox or directory that can hold entries.
+
+    Attributes:
+        token: A number that changes when the UIDs of its entries become invalid, and survives a rename. 0 if there is none.
+        signature: A value that changes whenever its entries do.
+        entries: Their number.
+        first_new: The `Pair.first_new` that it gets if it is paired now.
+    """
+
+    token: int
+    signature: str
+    entries: int
+    first_new: int
+
+
+@dataclass
+class Survey:
+    """The containers of a target that are not excluded, by name.
+
+    Attributes:
+        names: All of them, including mere parents that cannot hold entries.
+        containers: Those that could be read.
+        unreadable: The reason for each that could not. They and their folders are left as they are.
+    """
+
+    names: set[str] = field(default_factory=set)
+    containers: dict[str, Container] = field(default_factory=dict)
+    unreadable: dict[str, str] = field(default_factory=dict)
+
+    def shows(self, target: Target, path: Path) -> bool:
+        """Return whether the target has a path, at least as a parent of others, or it is the root."""
+        return not path or any(target.path(name)[: len(path)] == path for name in self.names)
+
+
+class Target(ABC):
+    """An IMAP account or a directory. A pass calls the methods in the order of their definition.
+
+    Attributes:
+        endpoint: Its name in the mapping.
+        lock_name: The name under which other syncs are kept out.
+        delimiter: Separates the levels of a container's name.
+    """
+
+    container_noun: ClassVar[str]
+    entry_noun: ClassVar[str]
+    content_column: ClassVar[str]
+    """The column of the mapping by which entries are compared."""
+    counts_moves: ClassVar[bool]
+    """Whether a deletion counts toward the limit although the content remains elsewhere."""
+    deletes_containers: ClassVar[bool]
+    """Whether `delete` includes `delete_folders`."""
+    removes_first: ClassVar[bool]
+    """Whether removals precede writes, because they can free a name."""
+    temporary_errors: ClassVar[tuple[type[PfsparkError], ...]]
+    """The failures of a pass that a watching sync waits out."""
+
+    endpoint: str
+    lock_name: str
+    delimiter: str
+
+    @abstractmethod
+    def open(self, session: Session) -> str:
+        """Start a pass, and return the name of the root in the mapping."""
+
+    @abstractmethod
+    def survey(self, recorded: Collection[str]) -> Survey:
+        """List the containers, without reading their entries. One of the `recorded` names is left out only if it is gone."""
+
+    @abstractmethod
+    def path(self, name: str) -> Path:
+        """Return the path of the folder for a container."""
+
+    @abstractmethod
+    def is_excluded(self, path: Path) -> bool:
+        """Return whether a folder or one of its ancestors is excluded."""
+
+    def invalid(self, changed: Mapping[str, Row]) -> Iterable[str]:
+        """Return those of the changed containers, given with their rows of the mapping, whose records no longer apply."""
+        return ()
+
+    @abstractmethod
+    def rename(self, name: str, path: Path) -> str:
+        """Give a container and its children the name for a path, and return that. Raise TargetRefusedError if that fails."""
+
+    @abstractmethod
+    def compare(self, unread: Collection[str]) -> DataFrame:
+        """Return the `decisions.decide` of the session's active pairs. The `unread` containers have entries but no pair."""
+
+    def prepare(self, totals: Mapping[str, Counter[str]]) -> None:  # noqa: B027
+        """Learn the number of entries by step and pair, before any decision is carried out."""
+
+    def submit(self, actions: Relation) -> None:  # noqa: B027
+        """Carry out the posts and modifications, unless `compare` had to do so while it read the entries."""
+
+    def items_to_delete(self, row: Row) -> Sequence[Row]:
+        """Return the `decisions.ITEMS` whose deletion deletes an entry and nothing else."""
+        return [*row["items"]]
+
+    @abstractmethod
+    def create(self, path: Path) -> tuple[str, Container]:
+        """Create the container for a path. Raise TargetRefusedError if that fails."""
+
+    @abstractmethod
+    def write(self, actions: Relation) -> None:
+        """Write the entries of the pairs that have a container. Call `Session.intend` before and `Session.record` after."""
+
+    @abstractmethod
+    def remove(self, pair: Pair, rows: Sequence[Row]) -> Iterator[Row]:
+        """Remove entries, yield those that are gone, and report the others."""
+
+    @abstractmethod
+    def remove_container(self, name: str) -> None:
+        """Remove a container if it is empty. Raise TargetRefusedError otherwise."""
+
+    @abstractmethod
+    def conclude(self, pair: Pair) -> Container | None:
+        """Return an active pair's container after this pass's changes, or None if it is not known to have had no others."""
+
+    def finish(self) -> None:  # noqa: B027
+        """End a pass."""
+
+    @abstractmethod
+    def wait(self, seconds: float) -> bool:
+        """Wait at most this long, and return whether a pass should look for changes."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Release the connection or the subscription to events."""
+
+
+def matches(patterns: Sequence[str], path: Path, *other_forms: str) -> bool:
+    """Return whether a glob matches the last name of a path, the whole path, or one of its other forms."""
+    forms = (unescape_name(path[-1]), "/".join(map(unescape_name, path)), *other_forms)
+    return any(fnmatchcase(form, pattern.strip("/")) for pattern in patterns for form in forms)

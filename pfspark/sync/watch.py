@@ -1,0 +1,103 @@
+"""Repeat the pass whenever a side has changed, and run the rounds that carry its edits."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Iterable
+from typing import NoReturn
+
+from pfspark.errors import OtherWriterError
+from pfspark.lake.context import LakeContext
+from pfspark.lake.deletion_warnings import warn_about_lost_posts
+from pfspark.replication.round_result import RoundResult
+from pfspark.sync.exclusion import Renew
+from pfspark.sync.options import Reports
+from pfspark.sync.session import Session
+from pfspark.sync.summaries import Deferred
+from pfspark.sync.target import Target
+
+logger = logging.getLogger(__name__)
+
+FLUSH_INTERVAL_S = 5.0
+RETRY_INTERVAL_S = 120.0
+"""How long the entries that failed wait for another attempt, unless their container or folder changes."""
+FIRST_PAUSE_S, LAST_PAUSE_S = 2.0, 60.0
+"""The pause after a failed pass, which doubles with each further one."""
+
+RunPass = Callable[[Reports, Deferred], Session]
+
+
+def watch(
+    context: LakeContext, target: Target, run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool
+) -> NoReturn:
+    """Run until interrupted. The writer lock is held only during rounds."""
+    passes, runner = _Passes(context, target, run_pass, reports), context.runner
+    has_news, is_unflushed, flushed_at = True, False, -math.inf
+    runner.release_writer()
+    while True:
+        renew()
+        is_unflushed |= passes.run_if_due(has_news)
+        pause = runner.poll_interval_s()
+        if runs_rounds and is_unflushed and (remaining := flushed_at + FLUSH_INTERVAL_S - time.monotonic()) > 0:
+            pause = min(pause, remaining)
+        elif runs_rounds:
+            try:
+                pause = 0 if _run_rounds(context, runner.flush() if is_unflushed else runner.poll()) else pause
+                is_unflushed, flushed_at = False, time.monotonic() if is_unflushed else flushed_at
+            except OtherWriterError as error:
+                logger.info("Postponing the rounds: %s", error)
+        has_news = target.wait(pause)
+
+
+def _run_rounds(context: LakeContext, results: Iterable[RoundResult]) -> int:
+    count = 0
+    try:
+        for count, result in enumerate(results, 1):  # noqa: B007
+            warn_about_lost_posts(context, result)
+    finally:
+        context.runner.release_writer()
+    return count
+
+
+class _Passes:
+    """Decides when a pass runs, and reports each notice and failure once for as long as it lasts."""
+
+    def __init__(self, context: LakeContext, target: Target, run_pass: RunPass, reports: Reports) -> None:
+        self._context, self._target, self._run_pass, self._reports = context, target, run_pass, reports
+        self._deferred: Deferred = {}
+        self._notices: set[tuple[str, str]] = set()
+        self._version: object = None
+        self._retry_at = math.inf
+        self._failures = 0
+
+    def run_if_due(self, has_news: bool) -> bool:
+        """Return whether the pass may have submitted edits."""
+        version, is_retry = self._context.version(), time.monotonic() >= self._retry_at
+        if not (is_retry or (not self._failures and (has_news or version != self._version))):
+            return False
+        if is_retry:
+            self._deferred.clear()
+            self._retry_at = math.inf
+        self._version, notices = version, set[tuple[str, str]]()
+
+        def left_out(path: str, reason: str) -> None:
+            if (path, reason) not in self._notices:
+                self._reports.left_out(path, reason)
+            notices.add((path, reason))
+
+        try:
+            session = self._run_pass(self._reports._replace(left_out=left_out), self._deferred)
+        except self._target.temporary_errors as error:
+            logger.log(logging.INFO if self._failures else logging.WARNING, "%s The sync keeps trying.", error)
+            self._retry_at = time.monotonic() + min(FIRST_PAUSE_S * 2 ** min(self._failures, 10), LAST_PAUSE_S)
+            self._failures += 1
+            return self._context.version() != version
+        if self._failures:
+            logger.warning("The sync works again.")
+        self._failures, self._notices = 0, notices
+        if self._deferred:
+            self._retry_at = min(self._retry_at, time.monotonic() + RETRY_INTERVAL_S)
+        self._reports.on_pass(session.result())
+        return session.has_edits

@@ -1,0 +1,277 @@
+"""Faults of a server, staged in its files or by a proxy. Each has its own mailbox, and several share a pass."""
+
+import re
+import shlex
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from pfspark import Lake, cli
+from pfspark.errors import ImapUnavailableError
+from pfspark.model.constants import MappingKind
+from pfspark.spark.conversion import rows_of
+from pfspark.sync.imap import items as imap_items
+from tests.support import imap_server
+from tests.support.syncs import Killed, answer, items, mail, subjects, sync, without_mailbox, without_oldest_uid
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.usefixtures("spark")]
+
+ARRIVED = datetime(2009, 3, 2, tzinfo=UTC)
+
+
+@pytest.fixture
+def proxy(server):
+    with server.proxied() as running:
+        yield running
+
+
+class Notices(list):
+    def __call__(self, folder, reason):
+        self.append(f"{folder}: {reason}")
+
+    def take(self, *patterns):
+        """Assert that each pattern matches one notice, and that there are no others."""
+        assert sorted(index for each in self for index, pattern in enumerate(patterns) if re.search(pattern, each)) == [
+            *range(len(patterns))
+        ] and len(self) == len(patterns), self
+        self.clear()
+
+
+def in_mailbox(proxy, name):
+    """Return whether the last selected mailbox has this name."""
+    selections = (each for each in reversed(proxy.commands) if re.match(rb"\S+ (SELECT|EXAMINE) ", each))
+    return f'"Public/{name}"'.encode() in next(selections, b"")
+
+
+def test_unreadable_and_unlisted_mail_blocks_nothing_and_is_not_taken_for_deleted(lake, server, proxy, caplog):
+    for day, subject in enumerate(("moved", "deleted", "stays")):
+        server.append("Source", mail(subject), received=ARRIVED + timedelta(days=day))
+    server.append("Short", mail("oldest"), mail("newer"))
+    server.append("Unlisted", mail("u1"), mail("u2"))
+    server.append("Restored", mail("r1"), mail("r2"), mail("r3"))
+    assert sync(lake, proxy) == {"pulled": 10}
+
+    server.append("Bad", mail("before"))
+    server.move("Source", "Bad", "moved")
+    server.append("Bad", mail("after"), mail("withheld"))
+    server.append("Flagged", mail("flagged"), flags=[r"\Deleted"])
+    server.expunge("Source", "deleted")
+    server.expunge("Unlisted", "u1")
+    (unreadable := server.file_of("Bad", "moved")).chmod(0)
+    for subject in ("r2", "r3"):
+        server.file_of("Restored", subject).unlink()
+
+    def faults(command, send):
+        if b" LIST " in command:
+            return without_mailbox(send(command), "Unlisted")
+        if re.search(rb"FETCH 4 .*BODY", command) and in_mailbox(proxy, "Bad"):
+            return answer(command, "OK")
+        return send(command)
+
+    proxy.fault, notices = faults, Notices()
+    assert sync(lake, proxy, delete=True, left_out=notices) == {"pulled": 2, "known": 5, "deleted": 4, "unkept": 3}
+    notices.take(
+        "UID 2 of the mailbox 'Public/Bad': the server cannot read it",
+        "UID 4 .* it returns nothing",
+        "Source: 1 deletion skipped.*UID 2",
+    )
+    undo = re.search(r"Deleted 4 emails\. To undo that, run `pfspark (.+)`", caplog.text)[1]
+
+    unreadable.chmod(0o600)
+    server.append("Short", mail("newest"))
+    proxy.fault = lambda command, send: without_oldest_uid(send(command)) if in_mailbox(proxy, "Short") else send(command)
+    assert sync(lake, proxy, delete=True, left_out=notices) == {"pulled": 2, "known": 5, "unkept": 2}
+    notices.take("'Public/Short' cannot be read: the server lists 2 of its 3", "1 deletion skipped.*'Public/Short'")
+
+    proxy.fault = lambda command, send: answer(command, "NO Request is throttled") if b"BODY.PEEK[]" in command else send(command)
+    with pytest.raises(ImapUnavailableError, match=r"is busy: .*throttled"):
+        sync(lake, proxy, delete=True)
+    proxy.fault = lambda command, send: send(command)
+    assert sync(lake, proxy, delete=True) == {"pulled": 1, "known": 9, "deleted": 1}
+    assert cli.run([*shlex.split(undo), "--lake", lake.where]) == 0
+    lake.round()
+    assert sync(lake, proxy, delete=True) == {"known": 10, "pushed": 4}
+    assert subjects(server) == items(lake) | {"Flagged": ["flagged"]} and len(items(lake)["Restored"]) == 3
+
+
+def test_failed_appends_leave_one_copy_and_block_no_other_mail(lake, server, proxy):
+    names = ("Altered", "Closed", "Cut", "Deduplicated", "Large", "Limit", "Partial", "Quota")
+    for name in names:
+        lake.folder_create("A", f"/Shared/{name}", ["A"])
+        for number, size in ((1, 3000 if name == "Limit" else 1000), (2, 1)):
+            subject = f"{name} {1 if name == 'Deduplicated' else number}"
+            lake.post("A", f"/Shared/{name}", mail(subject, b"x" * (1 if name == "Deduplicated" else size)), name=subject)
+    lake.round()
+    stored = []
+
+    def faults(command, send):
+        if not (found := re.match(rb'\S+ APPEND "Public/(\w+)"', command)):
+            return re.sub(rb"(CAPABILITY IMAP4rev1)", rb"\1 APPENDLIMIT=2000", send(command))
+        first = (
+            command[: command.index(b" () ", command.index(b"Subject"))] + b"\r\n" if command.count(b"Subject") > 1 else command
+        )
+        match found[1]:
+            case b"Altered":
+                return re.sub(rb"\[APPENDUID[^]]*\] ", b"", send(command.replace(b"From: ann", b"From: XXX")))
+            case b"Closed":
+                return answer(command, "NO [NOPERM] Permission denied")
+            case b"Cut":
+                send(command.replace(b"From: ann", b"From: XXX"))
+                raise ConnectionError
+            case b"Deduplicated":
+                stored.append(stored[0] if stored else re.search(rb"APPENDUID \d+", send(first))[0].decode())
+                return answer(command, f"OK [{stored[0]} {','.join('1' * command.count(b'Subject'))}] Done")
+            case b"Large" if b"Large 1" in command:
+                raise ConnectionError
+            case b"Partial":
+                send(first)
+                return answer(command, "NO Internal error")
+            case b"Quota" if len(command) > 1000:
+                return answer(command, "NO [OVERQUOTA] Quota exceeded")
+        return send(command)
+
+    proxy.fault, notices = faults, Notices()
+    assert sync(lake, proxy, left_out=notices) == {"pushed": 6, "unkept": 10}
+    notices.take(
+        "Closed: 2 emails not pushed.*NOPERM", "Cut: 2 emails.*may have stored", "Deduplicated: .*only one copy",
+        "'Large 1': the server refused", "'Limit 1'.*limit is 2,000", "Partial: 2 emails.*may have stored", "Quota: 1 email.*quota",
+    )  # fmt: skip
+    lake.delete("A", "/Shared/Cut", "Cut 1")
+    lake.round()
+    server.reset_uid_validity("Altered")
+    proxy.fault = lambda command, send: send(command)
+    assert sync(lake, proxy, delete=True) == {"pushed": 7, "known": 8, "expunged": 1}
+    lake.round()
+    assert subjects(server) == items(lake) and items(lake)["Cut"] == ["Cut 2"] and sum(map(len, items(lake).values())) == 15
+
+
+def test_read_only_mailbox_and_quota_of_dovecot_are_listed(lake):
+    settings = """mail_plugins = acl quota
+        plugin {
+          acl = vfile
+          quota = count:Public:ns=Public/
+          quota_vsizes = yes
+          quota_rule = *:storage=5K
+          quota_grace = 0
+        }"""
+    with imap_server.running(settings=settings) as server:
+        server.allow("", "lrwstipekxa")
+        server.append("Closed", mail("deleted"))
+        sync(lake, server)
+        server.allow("Closed", "lr")
+        lake.delete("A", "/Shared/Closed", "deleted")
+        for folder, subject, size in (("/Closed", "refused", 1), ("", "large", 9000), ("", "small", 1)):
+            lake.post("A", f"/Shared{folder}", mail(subject, b"x" * size), name=subject)
+        lake.round()
+        notices = Notices()
+        assert sync(lake, server, delete=True, left_out=notices) == {"known": 1, "pushed": 1, "unkept": 3}
+        notices.take("Closed: 1 email not pushed.*NOPERM", "Closed: the server did not expunge 1 email", "Shared: 1 email.*quota")
+        assert subjects(server) == {"": ["small"], "Closed": ["deleted"]}
+
+
+def test_deleted_renamed_and_restored_mailboxes(lake, server, other, caplog):
+    for name in ("Deleted/Child", "Posted", "Refilled", "Renamed", "Again", "Stays"):
+        server.append(name, mail(name))
+    server.append("Stays", mail("old"))
+    sync(lake, server)
+    lake.round()
+    sync(lake, other)
+    restore = server.snapshot()
+    server.expunge("Stays", "old")
+    server.delete("Refilled")
+    assert sync(lake, server, delete=True) == {"known": 5, "deleted": 1, "pushed": 1}
+    assert "'Public/Refilled' has vanished, so it is refilled. With --delete --delete-folders" in caplog.text
+    lake.round()
+    restore()  # the deleted mail is back under its old UID
+    both = {"delete": True, "delete_folders": True}
+    assert sync(lake, server, **both) == {"known": 7}
+    assert "has 1 email that was deleted from /Shared/Stays" in caplog.text
+
+    for name in ("Deleted/Child", "Deleted", "Posted", "Again"):
+        server.delete(name)
+    server.rename("Renamed", "Emptied")
+    server.expunge("Emptied", "")
+    other.append("Posted", mail("concurrent"))
+    assert sync(lake, server, **both, max_delete=0) == {"known": 3, "unkept": 4}
+    assert sync(lake, server, **both) == {"known": 3, "deleted": 4}
+    lake.round()
+    assert sync(lake, other, **both) == {"known": 2, "pulled": 1, "expunged": 5}
+    assert subjects(other) == {"Emptied": [], "Posted": ["concurrent"], "Refilled": ["Refilled"], "Stays": ["Stays"]}
+    other.create("Again")
+    sync(lake, other, **both)
+    lake.round()
+    sync(lake, server, **both)
+    assert subjects(server) == subjects(other) | {"Stays": ["Stays", "old"]} and subjects(server)["Again"] == []
+
+
+def test_idle_pass_needs_no_spark_and_a_new_mail_only_its_mailbox(lake, server, proxy, monkeypatch):
+    def no_spark():
+        raise AssertionError("Spark was started")
+
+    for name in "AB":
+        server.append(name, mail(name))
+    lake.post("A", "/Shared", mail("pushed"))
+    lake.post("A", "/Shared", b"\x89PNG", name="logo.png")
+    lake.round()
+    assert sync(lake, proxy) == {"pulled": 2, "pushed": 1, "unkept": 1}
+    for step in (lake.round, lambda: None):
+        version, notices = lake._context.tables.version("imap_mapping"), Notices()
+        with Lake.open(f"file:{lake.where}", no_spark) as cold:
+            assert sync(cold, proxy, left_out=notices) == {"known": 3, "unkept": 1}
+        notices.take("'logo.png': it is not mail")
+        assert lake._context.tables.version("imap_mapping") == version
+        step()
+        sync(lake, proxy)
+
+    server.append("B", mail("new"))
+    read, item_versions = [], imap_items.item_versions
+    monkeypatch.setattr(imap_items, "item_versions", lambda *args: read.extend(args[3].rows["folder"]) or item_versions(*args))
+    proxy.commands.clear()
+    assert sync(lake, proxy) == {"known": 3, "pulled": 1, "unkept": 1}
+    assert [each.as_py() for each in read] == [lake._context.resolve_folder("main", "A", "/Shared/B")]
+    assert sum(b"SEARCH UID 1:*\r" in command for command in proxy.commands) == 1
+
+
+def test_mapping_of_the_first_release_causes_no_duplicate_and_no_deletion(lake, server):
+    """That release stamped by size, had no other kinds of rows, and set `is_held` on mail that vanished with all others."""
+    server.append("A", mail("kept"), mail("vanished"), mail("deleted later"), received=ARRIVED)
+    sync(lake, server)
+    lake.round()
+    tables = lake._context.tables
+    sizes = {each.uid: len(each.body) + each.body.count(b"\n") for each in server.contents()["A"]}
+    rows = [row | {"at": datetime.now(UTC)} for row in tables.arrow("imap_mapping").to_pylist()]
+    for row in rows:
+        row["deleted"] = row["kind"] == MappingKind.SUMMARY
+        if row["kind"] == MappingKind.MESSAGE:
+            row |= {"stamp": f"{sizes[row['uid']]}@{int(ARRIVED.timestamp())}", "is_held": row["uid"] == 2}
+    tables.append("imap_mapping", rows_of("imap_mapping", {(row["kind"], row["id"], row["uid"]): row for row in rows}.values()))
+    server.expunge("A", "vanished")
+    assert sync(lake, server, delete=True) == {"known": 2, "pushed": 1}
+    server.expunge("A", "deleted later")
+    assert sync(lake, server, delete=True) == {"known": 2, "deleted": 1}
+    assert subjects(server) == {"A": ["kept", "vanished"]}
+
+
+def test_watch_waits_for_the_server_and_adds_no_version_while_idle(lake, server, proxy, monkeypatch, caplog):
+    monkeypatch.setattr("pfspark.sync.watch.FIRST_PAUSE_S", 0.1)
+    monkeypatch.setattr("pfspark.sync.imap.target.POLL_INTERVAL_S", 0.1)
+    tables, versions, refusals = lake._context.tables, [], iter(range(3))
+
+    def down(command, send):
+        if next(refusals, None) is not None:
+            raise ConnectionError
+        return send(command)
+
+    def on_pass(counts):
+        if not server.contents().get("New"):
+            server.append("New", mail("delivered"))
+        elif counts["/Shared/New"]["known"]:
+            versions.append(tables.versions(["rounds", "edits", "imap_mapping"]))
+            if len(versions) > 3 and versions[-4] == versions[-1]:
+                raise Killed
+            assert len(versions) < 12
+
+    proxy.fault = down
+    with pytest.raises(Killed):
+        sync(lake, proxy, watch=True, on_pass=on_pass)
+    assert caplog.text.count("The sync keeps trying") == 1 and items(lake) == {"New": ["delivered"]}

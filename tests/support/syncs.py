@@ -1,0 +1,93 @@
+"""Mail and faults for the tests of `sync`, and short forms of its result and of a server's contents."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections import Counter
+from pathlib import Path
+
+from pfspark import Lake
+
+
+class Killed(BaseException):
+    """Ends a sync at once, as a signal would."""
+
+
+def killing(commits: int):
+    """Return a hook under which the process dies before or after a commit, and writes nothing more."""
+    points = itertools.count()
+
+    def hook(point):
+        if next(points) >= commits:
+            raise Killed
+
+    return hook
+
+
+def cut_every(period: int, pattern: bytes):
+    """Return a fault that loses the response to every so many of the matching commands."""
+    numbers = itertools.count(1)
+
+    def fault(command, send):
+        response = send(command)
+        if re.search(pattern, command[:200]) and next(numbers) % period == 0:
+            raise ConnectionError
+        return response
+
+    return fault
+
+
+def answer(command: bytes, text: str) -> bytes:
+    return command.split(b" ", 1)[0] + b" %b\r\n" % text.encode()
+
+
+def without_oldest_uid(response: bytes) -> bytes:
+    return re.sub(rb"\* SEARCH \d+(?= )", b"* SEARCH", response)
+
+
+def without_mailbox(response: bytes, name: str) -> bytes:
+    return re.sub(rb'\* LIST [^\r]* "?Public/%b"?\r\n' % re.escape(name.encode()), b"", response)
+
+
+def mail(subject: str, text: bytes = b"text\n") -> bytes:
+    return f"From: ann@example.org\nSubject: {subject}\nMessage-ID: <{subject.replace(' ', '.')}@example.org>\n\n".encode() + text
+
+
+def sync(lake, server, store: str = "A", direction: str = "both", **options) -> dict[str, int]:
+    """Synchronize `/Shared` with a server or a directory, and return the totals that are not zero."""
+    method, target = (lake.sync_files, server) if isinstance(server, Path) else (lake.sync_imap, server.url)
+    folders = method(target, store, "/Shared", direction=direction, **options)
+    assert all(amount >= 0 for counts in folders.values() for amount in counts.values())
+    return dict(sum(map(Counter, folders.values()), Counter()))
+
+
+def subjects(server) -> dict[str, list[str]]:
+    """Return the sorted subjects of each mailbox, without an empty root."""
+    return {name: sorted(each.subject for each in mails) for name, mails in server.contents().items() if name or mails}
+
+
+def items(lake, store: str = "A") -> dict[str, list[str]]:
+    """Return the sorted names of the items in each folder that has any, by its path below `/Shared`."""
+    found: dict[str, list[str]] = {}
+    for row in lake.items(store).where("not deleted").select("path", "name").orderBy("name").collect():
+        found.setdefault(row["path"].removeprefix("/Shared").removeprefix("/"), []).append(row["name"])
+    return found
+
+
+def lake_with_stores(path, spark, stores: str = "AB") -> Lake:
+    """Return a lake whose stores, named by one letter each, all have `/Shared`."""
+    lake = Lake.create(path, spark, ahead=True)
+    folders, sites = {"/Shared": {"replicas": [*stores]}}, {store: {"site": "S"} for store in stores}
+    lake.apply({"profile": "modern", "stores": sites, "folders": folders})
+    lake.run(flush=True)
+    return lake
+
+
+def exchange(lake, targets: dict, **options) -> list[dict[str, int]]:
+    """Synchronize each store's target and flush, until a pass changes nothing. Return the totals of the last passes."""
+    for _ in range(6):
+        totals = [sync(lake, target, store, delete=True, **options) for store, target in targets.items()]
+        if not lake.run(flush=True) and all(each.keys() <= {"known", "unkept"} for each in totals):
+            return totals
+    raise AssertionError(f"The sites do not come to rest: {totals}")
