@@ -1,0 +1,1 @@
+"""The directory side of `pfspark sync`."""

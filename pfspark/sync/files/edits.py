@@ -1,0 +1,114 @@
+"""Submit new and changed files as edits."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC, datetime
+
+from pfspark.documents import MTIME
+from pfspark.documents.names import file_names, item_name, unescape_item_name
+from pfspark.lake.copying import edit_row
+from pfspark.model.constants import Action
+from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
+from pfspark.spark import limits
+from pfspark.sync.decisions import Shown, Step
+from pfspark.sync.session import Session
+from pfspark.sync.target import Row
+
+BATCH_FILES = 10_000
+Reader = Callable[[Row], tuple[bytes, str] | None]
+"""Returns the content and modification time of a decision's file, or None if it no longer has the decision's hash."""
+
+
+class Edits:
+    """The edits of one pass."""
+
+    def __init__(self, session: Session, contested: Iterable[Row]) -> None:
+        """`contested` has the rows of `plan.contested`."""
+        self._session = session
+        self._conflicts = defaultdict[tuple[str, str], list[Row]](list)
+        for version in contested:
+            self._conflicts[version["folder"], version["item"]].append(version)
+        self._successors: dict[tuple[str, str], Row] = {}
+        """The item that has taken over each version of a split conflict, by folder and version."""
+
+    def submit(self, rows: Iterable[Row], read: Reader) -> None:
+        """Submit the rows of `plan.with_recorded_versions` in batches."""
+        batch: list[tuple[Row, bytes, str]] = []
+        size = 0
+        for row in rows:
+            if self._session.options.dry_run:
+                self._session.count(self._session.active[row["pair"]].path, "pulled")
+            elif content := read(row):
+                batch.append((row, *content))
+                size += len(content[0])
+            if size >= limits.MAX_BYTES or len(batch) >= BATCH_FILES:
+                self._commit(batch)
+                batch, size = [], 0
+        self._commit(batch)
+
+    def _commit(self, batch: list[tuple[Row, bytes, str]]) -> None:
+        """Record the files first. Such a record counts only once its edit exists, and until then the earlier one does."""
+        session, now = self._session, datetime.now(UTC)
+        edits, records = [], []
+        for row, body, mtime in batch:
+            edit, *deletions = self._modification(row) if row["action"] == Step.MODIFY else [self._post_of(row)]
+            properties = {**dict(row["version"]["properties"] or () if row["action"] == Step.MODIFY else ()), MTIME: mtime}
+            edits += [edit | {"hash": row["hash"], "size": len(body), "properties": sorted(properties.items())}, *deletions]
+            records.append(row | {"uid": None, "edit_id": edit["edit_id"], "records": None})
+        bodies = {row["hash"]: {"hash": row["hash"], "body": body, "size": len(body), "at": now} for row, body, _ in batch}
+        session.record(records)
+        session.submit(edits, [*bodies.values()])
+        session.forget(row for row, _, _ in batch)
+        for row, _, _ in batch:
+            session.count(session.active[row["pair"]].path, "pulled")
+
+    def _modification(self, row: Row) -> list[Row]:
+        """Modify the lowest of the items that the file stands for, and delete the others."""
+        first, *others = self.items(row) if row["shown"] == Shown.UNCHANGED else [row["version"]]
+        deletions = (self._session.revision(Action.DELETE, f"{SYNC_DELETION_PREFIX}{uuid.uuid4().hex}", each) for each in others)
+        return [self._session.revision(Action.MODIFY, _edit_id(), first), *deletions]
+
+    def _post_of(self, row: Row) -> Row:
+        """A file that has another content than the store shows under its name, and no base, becomes a conflict copy."""
+        name, session = row["identity"], self._session
+        if row["items"]:
+            label = f"{session.store}:{int(row['hash'][:6], 16)}"
+            name = item_name(next(file_names(unescape_item_name(name), label, is_loser=True)))
+        return self._post(session.active[row["pair"]].folders[0], name)
+
+    def _post(self, folder: str, name: str) -> Row:
+        session = self._session
+        edit = edit_row(session.org, session.store, Action.POST, folder, _edit_id(), session.post_time(folder), time.time_ns())
+        return edit | {"name": name, "written": datetime.now(UTC)}
+
+    def items(self, row: Row) -> list[Row]:
+        """Return the items that a file stands for. A conflict among them is split first, so that each has one file."""
+        for item in row["items"]:
+            if versions := self._conflicts.pop((item["folder"], item["item"]), None):
+                self._split(versions)
+        items = (self._successors.get((item["folder"], item["base"]), item) for item in row["items"])
+        return [*{(item["folder"], item["item"]): item for item in items}.values()]
+
+    def _split(self, versions: list[Row]) -> None:
+        """Keep the winner in the item, and post each other version under the name of its file, as `resolve` with `all` does."""
+        winner = min(versions, key=lambda version: version["is_loser"])
+        resolution = self._session.revision(Action.MODIFY, _edit_id(), winner | {"base": None})
+        edits = {winner["identity"]: resolution | _content(winner)}
+        for version in versions:
+            edit = edits.setdefault(version["identity"], self._post(version["folder"], version["identity"]) | _content(version))
+            base = f"@{edit['edit_id']}"
+            successor = {"folder": edit["folder"], "item": edit["item"] or base, "base": base, "pending_at": edit["at"]}
+            self._successors[version["folder"], version["base"]] = successor
+        self._session.submit([*edits.values()])
+
+
+def _content(version: Mapping[str, object]) -> Row:
+    return {name: version[name] for name in ("hash", "size", "properties")}
+
+
+def _edit_id() -> str:
+    return f"sync-file:{uuid.uuid4().hex}"

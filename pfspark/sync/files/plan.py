@@ -1,0 +1,185 @@
+"""The rules that turn a listing and a store's items into the inputs of the decision table."""
+
+from __future__ import annotations
+
+from pyspark.sql import Column, DataFrame, Window
+from pyspark.sql import functions as F
+
+from pfspark import cnset
+from pfspark.documents import MTIME
+from pfspark.model.constants import Action
+from pfspark.model.keys import CHANGE_KEY, ITEM_KEY
+from pfspark.query.documents import id_order, is_mail
+from pfspark.replication.resubmission import original_id
+from pfspark.rules import items
+from pfspark.spark.dag import rule
+from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Status
+
+FOLDERS = "folder string, pair string, store string"
+LISTING = "pair string, identity string, occurrence bigint, stamp string, doubt string"
+HASHES = "pair string, identity string, hash string, doubt string"
+NAMES = "pair string, name string, hash string, identity string, is_excluded boolean"
+"""The file name of the live versions that have a name and a hash."""
+_PROPERTIES = "properties map<string,string>"
+VERSIONS = (
+    "pair string, folder string, item string, base string, edit_id string, name string, hash string, size bigint, "
+    f"{_PROPERTIES}, made_at timestamp, label string, is_live boolean, is_loser boolean, is_contested boolean, "
+    "is_pending boolean, pending_at timestamp"
+)
+"""`item` and `base` are `@EDIT_ID` while they are pending. `label` is the ID that a file name needs to be unique."""
+_CONTENT = ["pair", "name", "hash"]
+
+
+@rule("versions_held", adds="is_held boolean, is_pending boolean")
+def history(changes: DataFrame, pending: DataFrame, *, held: DataFrame, folders: DataFrame) -> DataFrame:
+    """Return all changes of the folders. Those that the store lacks have no predecessors, so that they dominate nothing."""
+    is_held = F.col("is_held").isNotNull()
+    stored = (
+        changes.join(F.broadcast(folders.select("folder", "store")), "folder")
+        .join(held.select(*CHANGE_KEY, F.lit(True).alias("is_held")), list(CHANGE_KEY), "left")
+        .withColumn("predecessors", F.when(is_held, F.col("predecessors")).otherwise(F.slice("predecessors", 1, 0)))
+        .withColumns({"is_held": is_held, "is_pending": F.lit(False)})
+    )
+    return stored.unionByName(pending.withColumns({"is_held": F.lit(True), "is_pending": F.lit(True)}), allowMissingColumns=True)
+
+
+@rule(VERSIONS)
+def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
+    """Return the versions of files that the store has, or that it has successors of. Mail is left out."""
+    item, is_pending = Window.partitionBy(*ITEM_KEY), F.col("is_pending")
+    is_head, reference = ~F.col("dominated"), F.concat(F.lit("@"), "edit_id")
+    number, is_loser = cnset.number_of("origin", "cn"), F.col("is_loser")
+    known = items.versions(history).where("is_held or dominated")
+    marked = known.withColumns(
+        {
+            "item": F.coalesce(F.max(F.when(is_pending & (F.col("action") == Action.POST), reference)).over(item), "object"),
+            "is_loser": F.row_number().over(item.orderBy("dominated", *items.winners_first())) > 1,
+            "is_contested": F.count_if(is_head).over(item) > 1,
+            "pending_at": F.max(F.when(is_pending, F.col("made_at"))).over(item),
+            "properties": F.map_from_arrays("properties.name", "properties.value"),
+        }
+    )
+    is_file = (F.col("action") != Action.DELETE) & F.col("hash").isNotNull() & ~is_mail(F.map_keys("properties"))
+    return (
+        marked.where(is_file)
+        .join(F.broadcast(folders.select("folder", "pair")), "folder")
+        .withColumns({"base": F.when(is_pending, reference).otherwise(number), "edit_id": original_id("edit_id")})
+        .withColumns({"is_live": is_head, "label": F.when(is_loser, number).otherwise(F.col("object"))})
+    )
+
+
+@rule("pair string, name string, hash string, label string, is_loser boolean, rank int")
+def contents(versions: DataFrame) -> DataFrame:
+    """Return one row for each file. Of those with one name, the winner of the lowest item ID has rank 1."""
+    order = F.struct(*_member_order())
+    files = (
+        versions.where("is_live")
+        .groupBy(*_CONTENT)
+        .agg(F.min(order).alias("order"), F.min_by(F.struct("label", "is_loser"), order).alias("first"))
+    )
+    rank = F.row_number().over(Window.partitionBy("pair", "name").orderBy("order", "hash"))
+    return files.select(*_CONTENT, "first.*", rank.alias("rank"))
+
+
+def _member_order() -> list[Column]:
+    origin, number = id_order("item")
+    is_pending = F.col("item").startswith("@")
+    return [
+        F.col("is_loser"),
+        is_pending.alias("is_new"),
+        origin.alias("origin"),
+        number.alias("cn"),
+        F.col("folder"),
+        F.col("item"),
+    ]
+
+
+@rule(f"{VERSIONS}, identity string, is_excluded boolean")
+def named(versions: DataFrame, *, names: DataFrame) -> DataFrame:
+    """Return the live versions with the names of their files."""
+    return versions.where("is_live").join(names, _CONTENT)
+
+
+@rule("pair string, identity string, stamp string")
+def unread(listing: DataFrame, *, records: DataFrame) -> DataFrame:
+    """Return the files whose stamp no record has."""
+    return listing.where("doubt is null").join(records, [*KEY, "stamp"], "left_anti")
+
+
+@rule(FOUND)
+def found(listing: DataFrame, *, records: DataFrame, hashes: DataFrame, versions: DataFrame, matched: DataFrame) -> DataFrame:
+    """Add the content of each file. It is new unless its pair is being `matched` by content and an item once had it."""
+    recorded = records.groupBy(*KEY, "stamp").agg(F.max_by("hash", "at").alias("recorded_hash"))
+    earlier = versions.join(matched, "pair").select("pair", F.col("name").alias("identity"), "hash", F.lit(True).alias("is_old"))
+    rows = (
+        listing.join(recorded, [*KEY, "stamp"], "left")
+        .join(hashes.withColumnRenamed("doubt", "read_doubt"), ["pair", "identity"], "left")
+        .withColumns({"hash": F.coalesce("hash", "recorded_hash"), "doubt": F.coalesce("doubt", "read_doubt")})
+        .join(earlier.distinct(), ["pair", "identity", "hash"], "left")
+    )
+    return rows.withColumns({"content": F.col("hash"), "is_new": F.col("is_old").isNull(), "uid": F.lit(None).cast("bigint")})
+
+
+@rule(RECORDS)
+def without_version(records: DataFrame, *, versions: DataFrame) -> DataFrame:
+    """Return the records of versions that the store neither has nor has a successor of."""
+    return records.join(versions, ["pair", "edit_id"], "left_anti")
+
+
+@rule(SHOWN)
+def shown(named: DataFrame, records: DataFrame, found: DataFrame, *, versions: DataFrame) -> DataFrame:
+    """Return what the store shows under each file name.
+
+    A name counts as deleted if the store has its recorded version but shows that no longer, or under another name. If the store
+    lacks that version, as during a backfill, it shows nothing there unless it agrees with the file.
+    """
+    item = F.struct("folder", "item", "base", "pending_at")
+    members = F.sort_array(F.collect_list(F.struct(*_member_order(), item.alias("member"), F.col("edit_id"))))
+    live = (
+        named.where("not is_excluded")
+        .groupBy("pair", "identity")
+        .agg(F.first("hash").alias("content"), members.alias("members"), F.bool_or("is_pending").alias("is_pending"))
+    )
+    by_edit = versions.groupBy("pair", "edit_id").agg(F.bool_or(F.col("pending_at").isNotNull()).alias("is_waiting"))
+    recorded = (
+        records.join(by_edit, ["pair", "edit_id"], "left")
+        .groupBy("pair", "identity")
+        .agg(F.bool_and(F.col("is_waiting").isNotNull()).alias("is_known"), F.bool_or("is_waiting").alias("is_waiting"))
+    )
+    files = found.select("pair", "identity", "is_new", F.col("content").alias("file_content"))
+    rows = live.join(recorded, ["pair", "identity"], "full").join(files, ["pair", "identity"], "full")
+    is_behind = F.expr("is_known is false and not content <=> file_content")
+    status = (
+        F.when(is_behind, F.lit(None))
+        .when(F.col("content").isNotNull(), Status.LIVE)
+        .when(F.expr("is_known or not is_new"), Status.DELETED)
+    )
+    return rows.select(
+        "pair", "identity", F.lit(1).cast("bigint").alias("occurrence"), status.alias("status"), "content",
+        F.expr("is_pending is true or is_waiting is true").alias("is_pending"), F.col("members.member").alias("items"),
+        F.get("members", 0)["edit_id"].alias("edit_id"),
+    ).where("status is not null")  # fmt: skip
+
+
+@rule(f"{DECISIONS}, version struct<folder:string,item:string,base:string,pending_at:timestamp,{_PROPERTIES.replace(' ', ':')}>")
+def with_recorded_versions(actions: DataFrame, *, versions: DataFrame) -> DataFrame:
+    """Add the version that each file's author saw."""
+    version = F.max_by(F.struct("folder", "item", "base", "pending_at", "properties"), F.struct("is_pending", "made_at"))
+    seen = versions.groupBy("pair", F.col("edit_id").alias("recorded_edit_id")).agg(version.alias("version"))
+    return actions.join(seen, ["pair", "recorded_edit_id"], "left")
+
+
+@rule(f"{DECISIONS}, size bigint, mtime_ns bigint")
+def writes(actions: DataFrame, *, named: DataFrame) -> DataFrame:
+    """Add what is needed to write each file. A version that came from no file gets the time of its edit."""
+    mtime = F.coalesce(F.col("properties")[MTIME].try_cast("bigint"), F.try_multiply(F.unix_micros("made_at"), F.lit(1000)))
+    files = named.groupBy("pair", "identity").agg(
+        F.max("size").alias("size"), F.min_by(mtime, F.struct(*_member_order())).alias("mtime_ns")
+    )
+    return actions.withColumn("hash", F.col("content")).join(files, ["pair", "identity"])
+
+
+@rule(like="named")
+def contested(named: DataFrame) -> DataFrame:
+    """Return the live versions of the items that have a conflict, even one with a deletion."""
+    return named.where("is_contested")

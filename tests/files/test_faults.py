@@ -1,0 +1,165 @@
+"""One store and a directory that is restored, unreadable, full or changed during a pass."""
+
+import errno
+import json
+import os
+import re
+import shlex
+import shutil
+import threading
+
+import pytest
+
+from pfspark import cli
+from pfspark.errors import RefusedError
+from pfspark.lake import Lake
+from pfspark.sync.files import disk, events
+from tests.support.file_sync import contents, put
+from tests.support.syncs import Killed, items, lake_with_stores, sync
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+
+
+@pytest.fixture
+def lake(spark, tmp_path):
+    with lake_with_stores(tmp_path / "lake", spark, "A") as created:
+        yield created
+
+
+@pytest.fixture
+def tree(tmp_path):
+    (tmp_path / "tree").mkdir()
+    return tmp_path / "tree"
+
+
+def test_empty_or_restored_root_is_refused_until_a_reset(lake, tree, tmp_path, caplog):
+    put(tree, {"d/updated": "1", "d/diverged": "1", "d/deleted": "deleted"})
+    sync(lake, tree)
+    backup = shutil.copytree(tree, tmp_path / "backup")
+    put(tree, {"d/updated": "2", "d/diverged": "2", "d/later": "later"})
+    (tree / "d/deleted").unlink()
+    assert sync(lake, tree, delete=True) == {"pulled": 3, "deleted": 1}  # of edits that are all still pending
+    undo = re.search(r"Deleted 1 file\. To undo that, run `pfspark (.+)`", caplog.text)[1]
+    lake.round()
+
+    copy = shutil.copytree(tree, tmp_path / "copy", copy_function=shutil.copy)
+    assert sync(lake, copy, delete=True) == {"known": 3}
+    with pytest.raises(RefusedError, match="is older than the last sync"):
+        sync(lake, tree, delete=True)
+    shutil.rmtree(copy)
+    copy.mkdir()
+    version = lake._context.version()
+    with pytest.raises(RefusedError, match=r"is missing.*mount it"):
+        sync(lake, copy, delete=True)
+    shutil.copytree(backup, copy, dirs_exist_ok=True)
+    put(copy, {"d/diverged": "3"})
+    with pytest.raises(RefusedError, match=r"is older than the last sync.*--reset"):
+        sync(lake, copy, delete=True)
+    assert lake._context.version() == version
+
+    assert sync(lake, copy, delete=True, reset=True) == {"pulled": 1, "pushed": 2, "known": 1}
+    assert cli.run([*shlex.split(undo), "--lake", lake.where]) == 0
+    lake.round()
+    assert sync(lake, copy, delete=True) == {"pushed": 2, "known": 3}
+    named = {re.sub(r"A-\d+", "ID", name): text for name, text in contents(copy / "d").items()}
+    assert named == {"updated": "2", "diverged": "2", "diverged (conflict ID)": "3", "later": "later", "deleted": "deleted"}
+
+
+def test_faults_of_single_files_block_no_others_and_lose_nothing(lake, tree, monkeypatch):
+    put(tree, dict.fromkeys(("locked/deep/f", "full", "raced", "growing", "removed", "fine"), "old"))
+    sync(lake, tree)
+    for name in ("full", "raced", "fine"):
+        lake.modify("A", "/Shared", name, f"new {name}")
+    lake.delete("A", "/Shared", "removed")
+    lake.round()
+    put(tree, {"growing": "half"})
+    scandir, read_file, write, remove, reported = os.scandir, disk.read_file, disk.write, disk.remove, []
+
+    def refusing_scandir(path):
+        if os.fsdecode(path).endswith("locked"):
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+        return scandir(path)
+
+    def read_while_growing(path):
+        content = read_file(path)
+        if path.endswith(b"growing"):
+            put(tree, {"growing": "whole file"})
+        return content
+
+    def write_to_a_busy_disk(directory, name, *args):
+        if name == b"raced":
+            put(tree, {"raced": "by a user"})
+        with monkeypatch.context() as full:
+            if name == b"full":
+                full.setattr(os, "fsync", no_space)
+            return write(directory, name, *args)
+
+    def no_space(descriptor):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", lambda path=".": refusing_scandir(path) if isinstance(path, bytes) else scandir(path))
+        patch.setattr(disk, "read_file", read_while_growing)
+        patch.setattr(disk, "write", write_to_a_busy_disk)
+        patch.setattr(disk, "remove", lambda *args: (put(tree, {"removed": "by a user"}), remove(*args)))
+        assert sync(lake, tree, delete=True, left_out=lambda *each: reported.append(each)) == {
+            "pushed": 1,
+            "known": 1,
+            "unkept": 6,
+        }
+    assert (
+        sum("Permission denied" in reason for _, reason in reported) == 2
+        and ("/Shared", "'full': No space left on device") in reported
+    )
+    assert (contents(tree)["full"], contents(tree)["fine"]) == ("old", "new fine") and ".pfspark.tmp" not in os.listdir(tree)
+    for _ in range(2):  # the round refuses the edits of the files that a client of the same store has changed
+        sync(lake, tree, delete=True)
+        lake.round()
+    assert "unkept" not in sync(lake, tree, delete=True)
+    texts = sorted(filter(None, contents(tree).values()))
+    assert texts == ["by a user", "by a user", "new fine", "new full", "new raced", "old", "whole file"]
+
+
+def test_idle_pass_needs_no_spark_and_reads_no_file(lake, tree, monkeypatch, capsys):
+    def no_spark():
+        raise AssertionError("Spark was started")
+
+    put(tree, {"a/f": "1", "b/f": "2", "b/skipped.tmp": "3"})
+    (tree / "b/link").symlink_to("f")
+    lake.post("A", "/Shared", b"from the lake", name="written")
+    lake.round()
+    command = ["sync", str(tree), "--store", "A", "--folder", "/Shared", "--direction", "both", "--exclude", "*.tmp"]
+    assert cli.run([*command, "--lake", lake.where, "--json"]) == 1
+    assert [json.loads(line)["pulled"] for line in capsys.readouterr().out.splitlines()] == [0, 1, 1]
+    read, read_file, tables = [], disk.read_file, lake._context.tables
+    monkeypatch.setattr(disk, "read_file", lambda path: read.append(os.path.basename(path)) or read_file(path))
+    for step in (lake.round, lambda: None):
+        version, reported = tables.version("imap_mapping"), []
+        with Lake.open(f"file:{lake.where}", no_spark) as cold:
+            assert sync(cold, tree, exclude="*.tmp", left_out=lambda *each, to=reported: to.append(each)) == {
+                "known": 3,
+                "unkept": 1,
+            }
+        assert (tables.version("imap_mapping"), len(reported)) == (version, 1)
+        step()
+        sync(lake, tree, exclude="*.tmp")
+    assert read == []
+
+
+def test_watch_follows_both_sides_and_releases_the_writer_lock(lake, tree, spark, monkeypatch):
+    monkeypatch.setattr(events, "SCAN_INTERVAL_S", 600)
+    steps = iter(range(100))
+
+    def on_pass(counts):
+        if next(steps) == 0:
+            threading.Timer(0.5, put, (tree, {"new/f": "from the directory"})).start()
+        elif (tree / "back").exists():
+            raise Killed
+        elif counts.get("/Shared/new", {}).get("known") and not lake.status()["edits"]:
+            with Lake.open(lake.where, spark) as other:
+                other.post("A", "/Shared", b"from the lake", name="back")
+                other.round()
+
+    with pytest.raises(Killed):
+        sync(lake, tree, watch=True, on_pass=on_pass)
+    assert items(lake) == {"": ["back"], "new": ["f"]}
