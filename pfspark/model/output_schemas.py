@@ -508,7 +508,7 @@ pushed | bigint | number of emails appended, or files written
 known | bigint | number of emails or files at the target that the lake already had
 deleted | bigint | number of emails or files deleted from the folder
 expunged | bigint | number of emails or files removed from the target
-unkept | bigint | number of emails, files, items, mailboxes, directories and deletions that were left out; these are listed on stderr
+unkept | bigint | number of emails, files, items, folders and deletions that were left out; these are listed on stderr
 """),
         _record(
             "export", "the result of an export", "export, demo", """

@@ -38,7 +38,7 @@ class Containers:
         self._unpair(pairs)
 
     def _exists(self, path: Path) -> bool:
-        return self._pairing.survey.shows(self._session.target, path)
+        return self._pairing.survey.shows(path)
 
     def _unpair(self, pairs: Collection[Pair]) -> None:
         self._session.mapping.write(tombstone(MappingKind.MAILBOX, pair.id) for pair in pairs)
@@ -49,11 +49,13 @@ class Containers:
         """Create the missing containers, parents first. `to_write` has the number of entries that each pair is to get."""
         session, pairing, noun = self._session, self._pairing, self._session.target.container_noun
         missing = {pair.path: pair for pair in pairing.pairs.values() if pair.name is None and not pair.is_vanished}
-        wanted = {
-            path
-            for path, pair in missing.items()
-            if pair.id in to_write or (pair.id in session.active and not (self._exists(path) or self._tree.is_removed(path)))
-        }
+        vanishing = {parent for pair in session.active.values() if pair.is_vanished for parent in _ancestors(pair.path)}
+
+        def is_due(pair: Pair) -> bool:
+            is_unneeded = self._exists(pair.path) or self._tree.is_removed(pair.path) or pair.path in vanishing
+            return pair.id in to_write or (pair.id in session.active and not is_unneeded)
+
+        wanted = {path for path, pair in missing.items() if is_due(pair)}
         wanted |= {parent for path in wanted for parent in _ancestors(path) if not self._exists(parent)}
         rows = []
         try:
@@ -64,7 +66,7 @@ class Containers:
                     session.leave_out(pair, f"the {noun} cannot be created: {error}", to_write.get(pair.id, 1))
                     continue
                 pair.token, pair.first_new = container.token, container.first_new
-                pairing.survey.names.add(pair.name)
+                pairing.survey.add(pair.name)
                 rows.append(session.pair_row(pair))
                 if old := pairing.vanished.pop(pair.path, None):
                     rows.append(tombstone(MappingKind.MAILBOX, old["id"]))
@@ -81,15 +83,15 @@ class Containers:
         for pair in sorted(pairing.pairs.values(), key=lambda pair: pair.path, reverse=True):
             if not (pair.name and pair.path and self._tree.is_removed(pair.path)) or pair.path in needed or pair.notices:
                 continue
-            counts, prefix = session.counts[session.label(pair.path)], pair.name + session.target.delimiter
-            if counts["known"] or counts["pulled"] or any(name.startswith(prefix) for name in pairing.survey.names):
+            counts = session.counts[session.label(pair.path)]
+            if counts["known"] or counts["pulled"] or pairing.survey.has_children(session.target.path(pair.name)):
                 continue
             try:
                 session.target.remove_container(pair.name)
             except TargetRefusedError as error:
                 session.report(pair.path, f"the {session.target.container_noun} {pair.name!r} cannot be removed: {error}")
                 continue
-            pairing.survey.names.discard(pair.name)
+            pairing.survey.remove(pair.name)
             removed.append(pair)
         self._unpair(removed)
         self.removed.update(pair.id for pair in removed)

@@ -69,14 +69,12 @@ class Renames:
         return True
 
     def _move_folder(self, pair: Pair) -> None:
-        old, new, target = pair.path, self._container_path(pair), self._session.target
+        old, new = pair.path, self._container_path(pair)
         if reason := self._refusal(new):
             raise RefusedError(reason)
         # A parent that cannot hold entries has no pair, so its rename shows only in the names of its children.
         paired = {each.path for each in self._pairs.values()}
-        while old[-1] == new[-1] and not (
-            old[:-1] in paired or self._survey.shows(target, old[:-1]) or new[:-1] in self._tree.by_path
-        ):
+        while old[-1] == new[-1] and not (old[:-1] in paired or self._survey.shows(old[:-1]) or new[:-1] in self._tree.by_path):
             old, new = old[:-1], new[:-1]
         self._tree.move(old, new)
         for each in self._pairs.values():
@@ -87,11 +85,10 @@ class Renames:
             each.path = path
 
     def _rename_container(self, pair: Pair) -> None:
-        survey, old = self._survey, pair.name or ""
+        old = pair.name or ""
         rename = [(old, self._session.target.rename(old, pair.path))]
         self._applied += rename
-        survey.names = {self._renamed(name, rename) for name in survey.names}
-        survey.containers = {self._renamed(name, rename): each for name, each in survey.containers.items()}
+        self._survey.rename(lambda name: self._renamed(name, rename))
         for each in self._pairs.values():
             each.name = self._renamed(each.name or "", rename)
 

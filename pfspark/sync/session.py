@@ -185,9 +185,15 @@ class Session:
     def post_time(self, folder: str) -> datetime:
         """Return the time for posts to a folder, which follows its pending creation."""
         if folder not in self._times:
-            with self.context.pinned():
-                self._times[folder] = self.context.default_time(self.org, self.store, folder)
+            self._times[folder] = self.context.default_time(self.org, self.store, folder)
         return self._times[folder]
+
+    def prepare_posts(self, pairs: Collection[str]) -> None:
+        """Find the `post_time` of these pairs with one look at the lake, before there are many pending edits to search."""
+        if pairs and not self.options.dry_run:
+            with self.context.pinned():
+                for pair in pairs:
+                    self.post_time(self.active[pair].folders[0])
 
     def revision(self, action: Action, edit_id: str, item: Mapping[str, Any]) -> Row:
         """Return an edit of one of the `decisions.ITEMS`, which follows its pending edits."""

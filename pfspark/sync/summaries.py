@@ -75,9 +75,8 @@ class Summaries:
                     self._deferred[name] = summary
                 else:
                     obsolete.discard(name)
-                    yield current(
-                        MappingKind.SUMMARY, self._id(name), root=session.root_key, folder=name, stamp=json.dumps(summary)
-                    )
+                    if (stamp := json.dumps(summary)) != json.dumps(self._stored.get(name)):
+                        yield current(MappingKind.SUMMARY, self._id(name), root=session.root_key, folder=name, stamp=stamp)
         yield from (tombstone(MappingKind.SUMMARY, self._id(name)) for name in obsolete)
 
     def _id(self, folder_name: str) -> str:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
@@ -43,23 +42,57 @@ class Container(NamedTuple):
     first_new: int
 
 
-@dataclass
 class Survey:
     """The containers of a target that are not excluded, by name.
 
     Attributes:
-        names: All of them, including mere parents that cannot hold entries.
+        names: All of them, including mere parents that cannot hold entries. Change them with the methods.
         containers: Those that could be read.
         unreadable: The reason for each that could not. They and their folders are left as they are.
     """
 
-    names: set[str] = field(default_factory=set)
-    containers: dict[str, Container] = field(default_factory=dict)
-    unreadable: dict[str, str] = field(default_factory=dict)
+    def __init__(self, path: Callable[[str], Path]) -> None:
+        """`path` is `Target.path`."""
+        self._path = path
+        self.names: set[str] = set()
+        self.containers: dict[str, Container] = {}
+        self.unreadable: dict[str, str] = {}
+        self._by_path: dict[Path, str] = {}
+        self._descendants = Counter[Path]()
 
-    def shows(self, target: Target, path: Path) -> bool:
+    def add(self, name: str) -> None:
+        """Add a name."""
+        if name not in self.names:
+            self.names.add(name)
+            self._by_path[path := self._path(name)] = name
+            self._descendants.update(path[:depth] for depth in range(len(path)))
+
+    def remove(self, name: str) -> None:
+        """Remove a name."""
+        self.names.remove(name)
+        self._by_path.pop(path := self._path(name), None)
+        self._descendants.subtract(path[:depth] for depth in range(len(path)))
+
+    def rename(self, renamed: Callable[[str], str]) -> None:
+        """Follow a rename."""
+        moved = [name for name in self.names if renamed(name) != name]
+        for name in moved:
+            self.remove(name)
+        for name in moved:
+            self.add(renamed(name))
+        self.containers = {renamed(name): each for name, each in self.containers.items()}
+
+    def name_of(self, path: Path) -> str | None:
+        """Return the name that has a path."""
+        return self._by_path.get(path)
+
+    def has_children(self, path: Path) -> bool:
+        """Return whether there are names below a path."""
+        return self._descendants[path] > 0
+
+    def shows(self, path: Path) -> bool:
         """Return whether the target has a path, at least as a parent of others, or it is the root."""
-        return not path or any(target.path(name)[: len(path)] == path for name in self.names)
+        return not path or path in self._by_path or self.has_children(path)
 
 
 class Target(ABC):

@@ -33,7 +33,7 @@ class Notices(list):
         """Assert that each pattern matches one notice, and that there are no others."""
         assert sorted(index for each in self for index, pattern in enumerate(patterns) if re.search(pattern, each)) == [
             *range(len(patterns))
-        ] and len(self) == len(patterns), self
+        ] and len(self) == len(patterns), "\n".join(self)
         self.clear()
 
 
@@ -65,7 +65,7 @@ def test_unreadable_and_unlisted_mail_blocks_nothing_and_is_not_taken_for_delete
         if b" LIST " in command:
             return without_mailbox(send(command), "Unlisted")
         if re.search(rb"FETCH 4 .*BODY", command) and in_mailbox(proxy, "Bad"):
-            return answer(command, "OK")
+            return answer(command, "OK Done")
         return send(command)
 
     proxy.fault, notices = faults, Notices()
@@ -88,6 +88,7 @@ def test_unreadable_and_unlisted_mail_blocks_nothing_and_is_not_taken_for_delete
         sync(lake, proxy, delete=True)
     proxy.fault = lambda command, send: send(command)
     assert sync(lake, proxy, delete=True) == {"pulled": 1, "known": 9, "deleted": 1}
+    lake.round()
     assert cli.run([*shlex.split(undo), "--lake", lake.where]) == 0
     lake.round()
     assert sync(lake, proxy, delete=True) == {"known": 10, "pushed": 4}
@@ -134,7 +135,8 @@ def test_failed_appends_leave_one_copy_and_block_no_other_mail(lake, server, pro
     assert sync(lake, proxy, left_out=notices) == {"pushed": 6, "unkept": 10}
     notices.take(
         "Closed: 2 emails not pushed.*NOPERM", "Cut: 2 emails.*may have stored", "Deduplicated: .*only one copy",
-        "'Large 1': the server refused", "'Limit 1'.*limit is 2,000", "Partial: 2 emails.*may have stored", "Quota: 1 email.*quota",
+        "'Large 1': the server refused", "'Limit 1'.*limit is 2,000", "Partial: 2 emails.*may have stored",
+        "Quota: 1 email.*quota",
     )  # fmt: skip
     lake.delete("A", "/Shared/Cut", "Cut 1")
     lake.round()

@@ -68,7 +68,7 @@ class DirectoryTarget(Target):
 
     def survey(self, recorded: Collection[str]) -> Survey:
         """Walk the tree. The entries that are skipped are in doubt, and so is every directory that was below one of them."""
-        root, self._survey = self._disk.root, Survey()
+        root, self._survey = self._disk.root, Survey(self.path)
         self._stamps, self._skipped = defaultdict[str, dict[str, str | None]](dict), defaultdict[str, dict[str, str]](dict)
 
         def name_of(path: bytes) -> str:
@@ -105,7 +105,8 @@ class DirectoryTarget(Target):
         first_new = MATCHED if recorded and not self._session.options.reset else MATCHING
         for name in {name_of(each.path) for each in tree.directories} - self._survey.unreadable.keys():
             self._survey.containers[name] = self._container(name)._replace(first_new=first_new)
-        self._survey.names = {*self._survey.containers, *self._survey.unreadable}
+        for name in (*self._survey.containers, *self._survey.unreadable):
+            self._survey.add(name)
         return self._survey
 
     def _container(self, name: str) -> Container:
@@ -119,7 +120,7 @@ class DirectoryTarget(Target):
 
     def _name(self, path: Path) -> str:
         """Return the name of the directory for a path, below the directories that exist."""
-        parent = next((name for name in self._survey.names if self.path(name) == path[:-1]), None) if path[1:] else ROOT
+        parent = self._survey.name_of(path[:-1])
         level = item_name(next(file_names(unescape_name(path[-1]), "", is_directory=True)))
         return f"{parent or self._name(path[:-1])}/{level}"
 
@@ -134,8 +135,8 @@ class DirectoryTarget(Target):
         self._begin_changes()
         with _as_refusal():
             for depth in range(1, len(path)):
-                if not self._survey.shows(self, path[:depth]):
-                    self._survey.names.add(self.create(path[:depth])[0])
+                if not self._survey.shows(path[:depth]):
+                    self._survey.add(self.create(path[:depth])[0])
             self._disk.rename_directory(name, new)
         for listings in (self._stamps, self._skipped):
             moved = {renamed(each, name, new, "/"): entries for each, entries in listings.items()}
@@ -223,6 +224,8 @@ class DirectoryTarget(Target):
         """Advance the marker before anything is recorded that an earlier copy of the tree lacks."""
         if self._session.options.reset or any(totals[step] for step in Step if step not in (Step.NONE, Step.WAIT)):
             self._begin_changes()
+        if self._session.options.pulls:
+            self._session.prepare_posts(totals[Step.POST])
         for pair, amount in totals[Step.KEEP].items():
             logger.warning(
                 "The directory %r has %s that was deleted from %s. Such a file is neither pulled nor removed until it is edited.",
@@ -310,7 +313,6 @@ class DirectoryTarget(Target):
 
     def remove_container(self, name: str) -> None:
         """Remove a directory, unless it has entries, even excluded ones."""
-        self._begin_changes()
         with _as_refusal():
             self._disk.remove_directory(name)
 

@@ -106,9 +106,8 @@ class Pull:
 
     def _pull(self, unrecorded: Relation) -> None:
         session, done = self._session, 0
-        if session.options.pulls and not session.options.dry_run:  # before there are many pending edits to search
-            for pair in session.lookup.values(unrecorded, "pair"):
-                session.post_time(session.active[pair].folders[0])
+        if session.options.pulls:
+            session.prepare_posts(session.lookup.values(unrecorded, "pair"))
         for batch in self._batches(unrecorded):
             self._commit(batch)
             session.reports.progress(done := done + len(batch), unrecorded.estimated_rows)

@@ -60,7 +60,7 @@ class ImapTarget(Target):
                 self._rename_back(name)
         if interrupted or {*recorded} - listed.keys():
             listed = {name: each for name, each in listed.items() if name not in interrupted} | server.mailboxes(self._names)
-        self._survey = survey = Survey()
+        self._survey = survey = Survey(self.path)
         for name in sorted({*listed, *recorded}):
             if self.is_excluded(self.path(name)):
                 continue
@@ -68,10 +68,10 @@ class ImapTarget(Target):
                 if listed.get(name, True):
                     self._mailboxes.statuses[name] = status = server.status(name)
                     survey.containers[name] = _container(status)
-                survey.names.add(name)
+                survey.add(name)
             except ImapRefusedError as error:
                 if name in listed:
-                    survey.names.add(name)
+                    survey.add(name)
                     survey.unreadable[name] = error.response
             session.renew()
         if not (survey.names or recorded or session.options.pushes):
@@ -117,11 +117,11 @@ class ImapTarget(Target):
 
     def _under_accepted_name(self, path: Path, command: Callable[[str], None]) -> str:
         """Run a command with the mailbox name for a path, escaping more of the name if the server refuses it."""
-        names = self._names
-        existing = {names.path(name): name for name in self._survey.names} | {(): names.root}
-        depth = next(depth for depth in range(max(0, len(path) - 1), -1, -1) if path[:depth] in existing)
+        names, survey = self._names, self._survey
+        depth = next((depth for depth in range(len(path) - 1, 0, -1) if survey.name_of(path[:depth])), 0)
+        parent = survey.name_of(path[:depth]) or names.root
         plain, cautious = (
-            names.delimiter.join([existing[path[:depth]], *(names.level(name, is_cautious=each) for name in path[depth:])])
+            names.delimiter.join([parent, *(names.level(name, is_cautious=each) for name in path[depth:])])
             for each in (False, True)
         )
         with _as_refusal():
