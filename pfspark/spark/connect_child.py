@@ -2,16 +2,19 @@
 
 It is a clone of the user's session, whose settings do not change. Older clients cannot clone a session, and serverless compute
 refuses the settings. Small steps then run in the user's session, which takes about twice as long.
+
+The child ends with its parent. PySpark has no notification for that, so a thread checks the parent.
 """
 
 from __future__ import annotations
 
+import atexit
 import logging
+import time
 from collections.abc import Callable
-from contextlib import suppress
-from threading import Lock
+from threading import Lock, Thread
 from typing import TYPE_CHECKING, Any, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from pyspark.errors import PySparkException
 
@@ -24,7 +27,8 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _CHILDREN: WeakKeyDictionary[SparkSession, SparkSession | None] = WeakKeyDictionary()
-_LOCK = Lock()
+_LOCK, _CLOSE_LOCK = Lock(), Lock()
+CHECK_INTERVAL_S = 0.5
 
 
 def run(spark: SparkSession, query: Callable[[SparkSession], T]) -> T:
@@ -43,6 +47,7 @@ def run(spark: SparkSession, query: Callable[[SparkSession], T]) -> T:
             logger.info("Replacing the child session, which the server has closed: %r", error)
             with _LOCK:
                 _CHILDREN.pop(spark, None)
+            _close(child)
     return query(spark)
 
 
@@ -57,8 +62,29 @@ def _clone(parent: Any) -> SparkSession | None:
     except (PySparkException, RpcError, AttributeError, TypeError) as error:  # TypeError: the channel cannot be copied
         logger.info("Small steps run in the supplied session, because it cannot have a child with other settings: %r", error)
         if child is not None:
-            with suppress(PySparkException):  # the server also removes it when it is idle
-                child.client.release_session()
+            _close(child)
         return None
+    atexit.register(_close, child)  # runs before the client's own handler, which retries a stopped server for ten minutes
+    Thread(target=_close_after, args=(ref(parent), child), name="pfspark-connect-child", daemon=True).start()
     session: SparkSession = child
     return session
+
+
+def _close_after(parent: ref[Any], child: Any) -> None:
+    while not (child.is_stopped or getattr(parent(), "is_stopped", True)):
+        time.sleep(CHECK_INTERVAL_S)
+    _close(child)
+
+
+def _close(child: Any) -> None:
+    """End a child with one attempt. If that fails, the server removes it when it is idle."""
+    from grpc import RpcError
+
+    with _CLOSE_LOCK:
+        if not child.is_stopped:
+            child.client.set_retry_policies([])
+            try:
+                child.client.release_session()
+            except (PySparkException, RpcError) as error:
+                logger.info("Could not release the child session: %r", error)
+            child.client.close()

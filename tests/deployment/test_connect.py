@@ -119,7 +119,7 @@ def test_catalog_ledger_of_format_1_opens_and_a_missing_one_logs_nothing(service
 
 
 CHILD_SESSION = """
-import json, sys
+import json, sys, time
 from pyspark.sql import SparkSession
 from pfspark.spark import connect_child
 from pfspark.spark.small import SINGLE_PARTITION
@@ -133,6 +133,17 @@ def setting():
 seen = [setting(), spark.conf.get(name)]
 connect_child.run(spark, lambda child: child.client.release_session())
 seen += [setting(), setting()]
+
+other = SparkSession.builder.remote(sys.argv[1]).create()
+child = connect_child.run(other, lambda session: session)
+other.stop()
+while not child.is_stopped:
+    time.sleep(0.1)
+try:
+    SparkSession.builder.remote(f"{sys.argv[1]}/;session_id={child.session_id}").create().range(1).count()
+except Exception as error:
+    seen.append("SESSION_CLOSED" in str(error))
+
 connect_child._CHILDREN.clear()
 SINGLE_PARTITION["spark.sql.warehouse.dir"] = "a static setting, which the server refuses"
 print(json.dumps([*seen, setting(), spark.range(3).count()]))
@@ -140,10 +151,10 @@ print(json.dumps([*seen, setting(), spark.range(3).count()]))
 
 
 @pytest.mark.integration
-def test_child_session_has_its_own_settings_and_is_replaced_or_omitted_if_the_server_requires(service: str) -> None:
+def test_child_session_has_its_own_settings_ends_with_its_parent_and_is_replaced_or_omitted(service: str) -> None:
     done = python(CHILD_SESSION, service, cwd=ROOT)
     assert done.returncode == 0, done.stderr
-    assert json.loads(done.stdout.splitlines()[-1]) == ["-1", "7", "7", "-1", "7", 3]
+    assert json.loads(done.stdout.splitlines()[-1]) == ["-1", "7", "7", "-1", True, "7", 3]
 
 
 def use_directory_lake(directory: Path) -> dict[str, Any]:
