@@ -503,19 +503,20 @@ class TableIO(WithAliases):
         raise AssertionError("the last attempt returns or raises")
 
     def compact_small_files(self) -> None:
-        """Compact the local ledger and round tables once the ledger has many files. Rows and history are unchanged.
+        """Compact the local ledger, round tables and bodies once the ledger has many files. Rows and history are unchanged.
 
         Each round adds one file to the ledger and to most other tables, so the ledger's file count represents them all. A lookup
-        across 2,000 files takes seconds.
+        across 2,000 files takes seconds, and every pull reads the bodies of a small lake.
         """
         if (table_dir := self.local_path(LEDGER)) and delta_rs.file_count(table_dir) > MAX_LEDGER_FILES:
             with self.threads() as threads:
-                folders = [table_dir.parent / name for name in (LEDGER, *ROUND_TABLES)]
+                folders = [table_dir.parent / name for name in (LEDGER, *ROUND_TABLES, "content")]
                 list(threads.map(self._compact, filter(Path.is_dir, folders)))  # older formats have fewer tables
 
     def _compact(self, table_dir: Path) -> None:
         self._add_missing_properties(table_dir.name)
-        with self._durable(table_dir.name):
+        lock = self._append_lock(table_dir.name) if table_dir.name == "content" else contextlib.nullcontext()
+        with lock, self._durable(table_dir.name):
             delta_rs.compact(table_dir)
 
     def count(self, name: str) -> int:

@@ -221,7 +221,7 @@ def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSessi
 @pytest.mark.data_loss
 @pytest.mark.integration
 def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    """User tables are not compacted. Current and past query results match those of an uncompacted lake."""
+    """Of the user tables, only `content` is compacted. Current and past query results match those of an uncompacted lake."""
     files: list[int] = []
 
     def run_rounds(name: str, max_files: int) -> tuple[Path, list[str]]:
@@ -242,7 +242,7 @@ def test_long_run_compacts_round_tables(copy_new_lake: LakeCopier, spark: SparkS
     assert max(files) == 3 and sum(after < before for before, after in pairwise(files)) == 2
     uncompacted, others = run_rounds("uncompacted", 100)
     assert lines == others and max(files) > 5
-    for name in ("receipts", "messages", "state"):
+    for name in ("receipts", "messages", "state", "content"):
         assert 1 <= delta_rs.file_count(path / name) < 4 < delta_rs.file_count(uncompacted / name)
     assert delta_rs.file_count(path / "edits") == delta_rs.file_count(uncompacted / "edits") > 5
     assert Tables.open(spark, path).snapshot().broken_links() == 0
