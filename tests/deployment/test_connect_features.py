@@ -161,6 +161,12 @@ def test_imap_sync_pulls_pushes_and_expunges(imap_sync):
     assert imap_sync.subjects == {"Sales": ["b", "posted", "streamed"]}
 
 
+@pytest.mark.exhaustive(variant_of="tests/deployment/test_connect_features.py::test_imap_sync_pulls_pushes_and_expunges")
+def test_directory_sync_pulls_and_pushes(directory_sync):
+    assert directory_sync.target == directory_sync.source and len(directory_sync.target) >= 2
+    assert [counts["known"] for counts in directory_sync.counts.values()] == [1, 1]
+
+
 @pytest.mark.data_loss
 def test_lease_keeps_a_second_imap_sync_out(imap_sync):
     assert imap_sync.second_sync_codes == [4]

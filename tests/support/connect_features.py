@@ -350,6 +350,20 @@ def imap_sync(story, seen):
         seen.subjects = subjects(target)
 
 
+@feature({"/Files": ONE})
+def directory_sync(story, seen):
+    """Pull one directory and push it to another."""
+    source = write_files(story.directory / "shared", {"Büro/a.txt": b"a", "b": b"b"})
+    (target := story.directory / "other share").mkdir()
+    story.lake.sync_files(source, "PFS1", "/Files")
+    yield After.ROUND_1
+    for _ in range(2):
+        seen.counts = story.lake.sync_files(target, "PFS1", "/Files", direction="both", delete=True)
+    seen.source, seen.target = (
+        {name: each for name, each in contents(root).items() if ".pfspark" not in str(name)} for root in (source, target)
+    )
+
+
 @feature({"/Public": BOTH})
 def public_api(story, seen):
     """A client whose private API has changed opens the lake, flushes and reads."""
