@@ -1,16 +1,19 @@
-"""A first pull from Dovecot and a pass with nothing to do, compared with mbsync. No timing is asserted.
+"""A first pull from Dovecot, a pass with nothing to do and one with a new mail, beside mbsync. No timing is asserted.
 
 pytest --bench -s tests/bench/test_imap.py [-k command] [--bench-items 5000] [--bench-bytes 1000]
 
-It needs Debian's `dovecot-imapd` and `isync`. mbsync pulls the same indexed mailbox into an empty Maildir, with its default
-durability. The round that ingests the pulled mail runs between the two passes and is not timed.
+It needs Debian's `dovecot-imapd` and `isync`. mbsync pulls the same 20 indexed mailboxes into empty Maildirs, with its default
+durability. The rounds that ingest the pulled mail are not timed, nor is the pass after each, which finds the folders changed.
 """
 
 from __future__ import annotations
 
 import os
+import threading
+import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -21,12 +24,13 @@ from pyspark.sql import SparkSession
 from pfspark.lake import Lake
 from tests.bench.test_queries import timed
 from tests.support import imap_server
+from tests.support.hosts import TWO, Sites
 from tests.support.imap_server import PASSWORD, Server
 from tests.support.mail_corpus import Corpus
 from tests.support.processes import python
+from tests.support.syncs import Killed, lake_with_stores, mail, subjects, sync
 
-MAILS, STORE, FOLDER = 50_000, "A", "/Shared"
-NO_CHANGES = {"pushed": 0, "deleted": 0, "expunged": 0, "unkept": 0}
+MAILS, MAILBOXES, STORE, FOLDER = 50_000, 20, "A", "/Shared"
 MAIN_WITH_STATUS = """
 from pathlib import Path
 from pfspark.__main__ import main
@@ -38,17 +42,18 @@ print(Path("/proc/self/status").read_text())
 
 
 class Source(NamedTuple):
-    """A server whose root mailbox contains a corpus."""
+    """A server whose mailboxes contain a corpus."""
 
     server: Server
     corpus: Corpus
 
 
 class Passes(NamedTuple):
-    """The seconds of a first pull, and of a second pass with nothing to do."""
+    """The seconds of a first pull, of a pass with nothing to do, and of one with a new mail."""
 
     first: float
     idle: float
+    new_mail: float
 
 
 @contextmanager
@@ -56,8 +61,15 @@ def filled_server(spark: SparkSession, directory: Path, mails: int, size: int) -
     with imap_server.running() as server:
         corpus = Corpus.generate(spark, directory, mails, size)
         for batch in corpus.batches():
-            server.append("", *(body for _, body in batch))
+            bodies = [body for _, body in batch]
+            for number in range(MAILBOXES):
+                server.append(f"box {number}", *bodies[number::MAILBOXES])
         yield Source(server, corpus)
+
+
+@pytest.fixture(autouse=True)
+def password(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PFSPARK_IMAP_PASSWORD", PASSWORD)
 
 
 @pytest.fixture(scope="module")
@@ -81,24 +93,28 @@ def mbsync(source: Source, tmp_path_factory: pytest.TempPathFactory) -> Passes:
     first, _ = timed(lambda: source.server.mbsync(directory))
     os.sync()
     idle, _ = timed(lambda: source.server.mbsync(directory))
-    assert sum(len(os.listdir(directory / "Public" / name)) for name in ("cur", "new")) == source.corpus.mails
-    print(f"\nmbsync, {source.corpus.mails:,} mails: first pull {first:.1f} s, nothing to do {idle:.2f} s")
-    return Passes(first, idle)
+    assert len([*directory.glob("Public/*/[cn][ue][rw]/*")]) == source.corpus.mails
+    with new_mail(source):
+        return Passes(first, idle, timed(lambda: source.server.mbsync(directory))[0])
+
+
+@contextmanager
+def new_mail(source: Source) -> Iterator[None]:
+    source.server.append("box 0", mail("one more"))
+    yield
+    source.server.expunge("box 0", "one more")
 
 
 def test_pull_by_command(spark: SparkSession, tmp_path: Path, source: Source, fifth: Source, mbsync: Passes) -> None:
-    """Each pass is a new process, which starts its own JVM."""
+    """Each pass is a new process, which starts its own JVM if it needs one."""
     passes, peak = pull_by_command(spark, tmp_path / "all", source)
     report("pfspark sync", source, passes, mbsync)
     _, smaller_peak = pull_by_command(spark, tmp_path / "fifth", fifth)
     print(f"Python's peak memory: {peak:,} MB, and {smaller_peak:,} MB for {fifth.corpus.mails:,} mails")
 
 
-def test_pull_in_warm_session(
-    spark: SparkSession, tmp_path: Path, source: Source, fifth: Source, mbsync: Passes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pull_in_warm_session(spark: SparkSession, tmp_path: Path, source: Source, fifth: Source, mbsync: Passes) -> None:
     """A fifth of the mails, pulled into another lake, warms the session."""
-    monkeypatch.setenv("PFSPARK_IMAP_PASSWORD", PASSWORD)
     pull_in_session(spark, tmp_path / "warm-up", fifth)
     report("Lake.sync_imap", source, pull_in_session(spark, tmp_path / "all", source), mbsync)
 
@@ -108,43 +124,68 @@ def pull_by_command(spark: SparkSession, path: Path, source: Source) -> tuple[Pa
     args = ("sync", source.server.url, "--store", STORE, "--folder", FOLDER)
     env = {"PFSPARK_LAKE": str(path), "PFSPARK_IMAP_PASSWORD": PASSWORD, "PFSPARK_ENGINE": "off"}
 
-    def sync(_: Lake) -> int:
+    def run(_: Lake) -> int:
         done = python(MAIN_WITH_STATUS, *args, **env)
         assert done.returncode == 0, done.stderr[-3000:]
         return int(done.stdout.rpartition("VmHWM:")[2].split()[0]) // 1024
 
-    passes, (peak, _) = pull_twice(spark, path, source, sync)
+    passes, (peak, *_) = pull_thrice(spark, path, source, run)
     return passes, peak
 
 
 def pull_in_session(spark: SparkSession, path: Path, source: Source) -> Passes:
-    passes, (first, idle) = pull_twice(spark, path, source, lambda lake: lake.sync_imap(source.server.url, STORE, FOLDER))
-    assert first == {FOLDER: {"pulled": source.corpus.mails, "known": 0, **NO_CHANGES}}
-    assert idle == {FOLDER: {"pulled": 0, "known": source.corpus.mails, **NO_CHANGES}}
+    passes, results = pull_thrice(spark, path, source, lambda lake: sync(lake, source.server, STORE, "pull"))
+    mails = source.corpus.mails
+    assert results == [{"pulled": mails}, {"known": mails}, {"known": mails, "pulled": 1}]
     return passes
 
 
-def pull_twice(spark: SparkSession, path: Path, source: Source, sync: Callable[[Lake], object]) -> tuple[Passes, list]:
-    """Return the times and results of two passes into a new lake. After each, the store must have one item per mail."""
-    seconds, results = [], []
-    with Lake.create(path, spark) as lake:
-        lake.organization(profile="modern")
-        lake.store(STORE, site="Redmond")
-        lake.folder_create(STORE, FOLDER, replicas=[STORE])
+def pull_thrice(spark: SparkSession, path: Path, source: Source, pull: Callable[[Lake], object]) -> tuple[Passes, list]:
+    """Return the times and results of the passes into a new lake."""
+    with lake_with_stores(path, spark, STORE) as lake:
+        os.sync()
+        passes = [timed(partial(pull, lake))]
         lake.round()
-    for _ in Passes._fields:
-        with Lake.open(path, spark) as lake:
-            os.sync()
-            elapsed, result = timed(partial(sync, lake))
-            lake.round()
-            assert lake.items(STORE, FOLDER).count() == source.corpus.mails
-        seconds.append(elapsed)
-        results.append(result)
-    return Passes(*seconds), results
+        assert lake.items(STORE).count() == source.corpus.mails
+        sync(lake, source.server, STORE, "pull")
+        passes.append(timed(partial(pull, lake)))
+        with new_mail(source):
+            passes.append(timed(partial(pull, lake)))
+    seconds, results = zip(*passes, strict=True)
+    return Passes(*seconds), [*results]
 
 
 def report(label: str, source: Source, passes: Passes, mbsync: Passes) -> None:
     print(f"\n{label}, {source.corpus.mails:,} mails")
-    for name, seconds, baseline in zip(("first pull", "nothing to do"), passes, mbsync, strict=True):
-        print(f"{name}: {seconds:.1f} s, {seconds / baseline:.2f} times the {baseline:.2f} s of mbsync")
+    for name, seconds, baseline in zip(("first pull", "nothing to do", "one new mail"), passes, mbsync, strict=True):
+        print(f"{name}: {seconds:.2f} s, {seconds / baseline:.2f} times the {baseline:.2f} s of mbsync")
     print(f"Load average: {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
+
+
+def test_mail_from_one_watching_site_to_another(two_hosts: Sites, spark: SparkSession) -> None:
+    """Both syncs share a warm session. The first mail also creates its mailbox."""
+    stop = threading.Event()
+
+    def watch(host: str, server: Server) -> None:
+        def on_pass(counts: object) -> None:
+            if stop.is_set():
+                raise Killed
+
+        with suppress(Killed):
+            two_hosts[host].sync_imap(server.url, TWO[host][0], "/Sales", direction="both", watch=True, on_pass=on_pass)
+
+    def deliver(subject: str) -> None:
+        first.append("New", mail(subject))
+        deadline = time.monotonic() + 180
+        while subject not in subjects(second).get("New", ()):
+            assert time.monotonic() < deadline
+            time.sleep(0.5)
+
+    with imap_server.running() as first, imap_server.running() as second, ThreadPoolExecutor() as threads:
+        watchers = [threads.submit(watch, host, server) for host, server in zip(TWO, (first, second), strict=True)]
+        try:
+            seconds = [timed(partial(deliver, f"mail {number}"))[0] for number in range(4)]
+        finally:
+            stop.set()
+        assert [each.result() for each in watchers] == [None, None]
+    print("\nSeconds from one mailbox to the other:", ", ".join(f"{each:.0f}" for each in seconds))
