@@ -55,7 +55,8 @@ def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFra
     evaluator, clock = state.evaluator, clock_rows(clocks)
     state.table("in_flight").materialized()
     unscoped = _read_tables(state, SCHEMAS, state.relation) | {"clock": clock}
-    if all(unscoped[name].is_cached and unscoped[name].estimated_rows <= UNSCOPED_ROWS for name in BY_FOLDER):
+    large = {name for name in BY_FOLDER if not unscoped[name].is_cached or unscoped[name].estimated_rows > UNSCOPED_ROWS}
+    if not large or (large == {"changes"} and unscoped["changes"].can_fetch):  # each of its readers has a `pushdown`
         return evaluator.run_all(nodes, unscoped)
 
     round_scope = evaluator.run_all(find_scope(), unscoped)

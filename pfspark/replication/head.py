@@ -11,9 +11,6 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
-from pyspark.sql import DataFrame
-from pyspark.sql import functions as F
-
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.constants import MIN_TIME
 from pfspark.model.units import time_before
@@ -151,11 +148,11 @@ class Head:
         if ids.is_empty:
             return ids
         windows = Relation.of(memory := list(self.edit_memory()), "org string, since timestamp")
-        is_recent = partial(_ingested_after, since=min((each["since"] for each in memory), default=MIN_TIME))
+        since = min((each["since"] for each in memory), default=MIN_TIME)
 
         def candidates(rows: Relation) -> Relation:
-            recent = rows.select(INGESTED) if rows.is_cached else rows.select(INGESTED).filtered(is_recent)
-            return evaluator.matching(recent, ids) if ids.is_cached or ids.estimated_rows <= PUSHED_KEYS else recent
+            recent = rows.select(INGESTED) if rows.is_cached else rows.select(INGESTED).where(lambda column: column("at") > since)
+            return evaluator.matching(recent, ids).fetched() if ids.is_cached or ids.estimated_rows <= PUSHED_KEYS else recent
 
         times_with_hosts = {org: now for org, now in round_times.items() if org in self.hosts}
         duplicates = scheduling.duplicate_edit_ids(
@@ -195,7 +192,3 @@ class Head:
             self.state.replace(name, Relation.of(self.directory[name], SCHEMAS[name]))
         self.hosts = topology.by_organization(self.directory)
         self.state.replace("remote", topology.remote_stores(self.hosts))
-
-
-def _ingested_after(rows: DataFrame, *, since: datetime) -> DataFrame:
-    return rows.where(F.col("at") > F.lit(since))

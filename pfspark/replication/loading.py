@@ -67,7 +67,7 @@ def scan(snapshot: Snapshot, name: str) -> Relation:
         rows = snapshot.arrow(name)
         if rows is not None and limits.can_cache(rows):
             return Relation.of(rows, schema)
-    return Relation(lambda _spark: snapshot.read(name), schema=schema)
+    return Relation(lambda _spark: snapshot.read(name), schema=schema, fetch=snapshot.fetcher(name))
 
 
 def rebuild(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) -> dict[str, Relation]:

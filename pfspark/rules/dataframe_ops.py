@@ -9,9 +9,9 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.keys import ORIGIN_KEY, REPLICA_KEY
-from pfspark.spark.dag import Pushdown, rule
+from pfspark.spark.dag import Between, Pushdown, rule
 
-BY_RANGES = Pushdown("changes", "ranges", ORIGIN_KEY, "cn", lambda row: (row["cn_min"], row["cn_max"]))
+BY_RANGES = Pushdown("changes", "ranges", ORIGIN_KEY, {"cn": lambda row: Between(row["cn_min"], row["cn_max"])})
 
 
 @rule(drives=("changed",), amends="view")

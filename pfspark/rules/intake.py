@@ -6,6 +6,9 @@ a folder that is created in the same round. `item_edits` then validates the item
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
@@ -33,7 +36,7 @@ from pfspark.model.constants import (
 from pfspark.model.keys import EDIT_ORDER, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.model.table import CHANGE_COUNTS
 from pfspark.rules import edit_refs
-from pfspark.spark.dag import rule
+from pfspark.spark.dag import Pushdown, rule
 
 BITS = 64
 """The number of change numbers in one bitmap word."""
@@ -49,7 +52,12 @@ def with_references(edits: DataFrame) -> DataFrame:
     return edits.where(F.exists(_targets(), lambda target: target.startswith("@")))
 
 
-@rule("object_ids", needs=("changes", "edits"))
+def _referenced_edits(edit: Mapping[str, Any]) -> list[str]:
+    targets = edit["folder"], edit["item"], dict(edit["properties"] or ()).get(PARENT)
+    return [target[1:] for target in targets if target and target.startswith("@")]
+
+
+@rule("object_ids", needs=("changes", "edits"), pushdown=Pushdown("changes", "edits", ("org",), {"edit_id": _referenced_edits}))
 def referenced_ids(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
     """Return the object ID for each `@edit_id` that `edits` use as their folder, parent or item.
 

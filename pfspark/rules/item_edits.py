@@ -6,6 +6,8 @@ consecutive change numbers (R31).
 
 from __future__ import annotations
 
+from operator import itemgetter
+
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
@@ -15,7 +17,7 @@ from pfspark.model.keys import EDIT_ORDER, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY, 
 from pfspark.model.table import PREDECESSOR
 from pfspark.rules import edit_refs
 from pfspark.spark import dag
-from pfspark.spark.dag import rule
+from pfspark.spark.dag import Pushdown, rule
 
 SAMPLES_PER_BLOCK = 128
 """The sampled edits from which the start of one block is chosen. More of them make the blocks more even."""
@@ -23,7 +25,9 @@ MAX_BLOCKS = 128
 """The most blocks of one replica. Each edit is compared with the bounds of all of them."""
 
 
-@rule(like="changes", needs=("changes", "edits"))
+@rule(
+    like="changes", needs=("changes", "edits"), pushdown=Pushdown("changes", "edits", FOLDER_KEY, {"object": itemgetter("item")})
+)
 def item_history(changes: DataFrame, edits: DataFrame) -> DataFrame:
     """Return the existing changes of the items that `edits` target."""
     items = edits.select(*FOLDER_KEY, F.col("item").alias("object"))

@@ -7,9 +7,9 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.constants import BIGINT_LIMIT, Action, Reason
-from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY
+from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, FOLDER_KEY, REPLICA_KEY
 from pfspark.rules.edit_refs import is_by_name
-from pfspark.spark.dag import rule
+from pfspark.spark.dag import Pushdown, rule
 
 _ITEM, _NAME = (*REPLICA_KEY, "item"), (*REPLICA_KEY, "name")
 _POSITION = "struct<at:timestamp,place:bigint,edit_id:string>"
@@ -22,11 +22,15 @@ def by_name(edits: DataFrame) -> DataFrame:
     return edits.where(is_by_name())
 
 
-@rule(like="changes", needs=("changes", "edits"))
-def named_history(changes: DataFrame, edits: DataFrame) -> DataFrame:
-    """Return the changes of the items that have, or once had, the name of one of the `edits`."""
+@rule(
+    "org string, folder string, item string",
+    needs=("changes", "edits"),
+    pushdown=Pushdown("changes", "edits", (*FOLDER_KEY, "name")),
+)
+def named_items(changes: DataFrame, edits: DataFrame) -> DataFrame:
+    """Return the items that have, or once had, the name of one of the `edits`."""
     named = changes.join(edits.select(*FOLDER_KEY, "name"), [*FOLDER_KEY, "name"], "left_semi")
-    return changes.join(named.select(*OBJECT_KEY), list(OBJECT_KEY), "left_semi")
+    return named.select(*FOLDER_KEY, F.col("object").alias("item")).distinct()
 
 
 @rule("org string, edit_id string, items array<string>, is_unchanged boolean", needs=("edits",))

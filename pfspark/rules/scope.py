@@ -15,7 +15,7 @@ from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, REPLICA_KEY
 from pfspark.rules import agenda as tasks
 from pfspark.rules import ancestors, intake
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.dag import rule
+from pfspark.spark.dag import Pushdown, rule
 
 FOLDERS = "org string, folder string"
 MENTIONS = f"{FOLDERS}, may_move boolean, changes_hierarchy boolean"
@@ -75,7 +75,10 @@ def orgs_with_hierarchy_work(mentions: DataFrame) -> DataFrame:
     return mentions.where("changes_hierarchy").select("org")
 
 
-@rule(MENTIONS, needs=("references",))
+_BY_EDIT_ID = Pushdown("changes", "references", ("org",), {"edit_id": lambda row: row["folder"][1:]})
+
+
+@rule(MENTIONS, needs=("references",), pushdown=_BY_EDIT_ID)
 def resolve_references(references: DataFrame, *, changes: DataFrame) -> DataFrame:
     """Resolve `@edit_id` references: return the object that each edit changed, and the folder that contains it."""
     edits = references.select("org", F.expr("substring(folder, 2)").alias("edit_id"), "may_move")

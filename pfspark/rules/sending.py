@@ -22,7 +22,7 @@ from pfspark.model.constants import (
 )
 from pfspark.model.keys import CHANGE_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.rules.suspension import is_suspended_content
-from pfspark.spark.dag import rule
+from pfspark.spark.dag import Pushdown, rule
 
 LIMITS = ("schedule", "size_limit", "priority")
 """The folder properties that govern its replication messages."""
@@ -186,7 +186,10 @@ def with_predecessors(changes: DataFrame) -> DataFrame:
     return changes.where(F.col("action").isin(*REVISION_ACTIONS))
 
 
-@rule(like="changes", needs=("changes", "items"))
+_OF_ITEMS = Pushdown("changes", "items", OBJECT_KEY, {"action": lambda _row: [*map(str, REVISION_ACTIONS)]})
+
+
+@rule(like="changes", needs=("changes", "items"), pushdown=_OF_ITEMS)
 def revisions(changes: DataFrame, *, items: DataFrame) -> DataFrame:
     """Return the modifications and deletions of the given `items` (org, folder, object)."""
     return with_predecessors(changes).join(items.select(*OBJECT_KEY), list(OBJECT_KEY), "left_semi")

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cached_property, wraps
+from types import MappingProxyType
 from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from pyspark.sql import DataFrame
@@ -31,22 +32,27 @@ BLOCK_ROWS = 1 << 15
 _PHASE: ContextVar[str] = ContextVar("_PHASE", default="")
 
 
+class Between(NamedTuple):
+    """The values from `low` to `high`, inclusive."""
+
+    low: int
+    high: int
+
+
 class Pushdown(NamedTuple):
-    """A range join in a rule, from which `spark.pushdown` derives a filter. Rows that fail it must not affect the result.
+    """A join in a rule, from which `spark.pushdown` derives a filter. Rows that fail it must not affect the result.
 
     Attributes:
         table: The parameter to filter.
         keys: The parameter to which it is joined.
         equal: The columns that are equal in both.
-        column: The column of `table` that lies within the bounds.
-        bounds: Returns the lowest and the highest value for a row of `keys`.
+        others: For other columns of `table`, what matches a row of `keys`: a value, one of a list, or a `Between`.
     """
 
     table: str
     keys: str
     equal: tuple[str, ...]
-    column: str
-    bounds: Callable[[Mapping[str, Any]], tuple[int, int]]
+    others: Mapping[str, Callable[[Mapping[str, Any]], object]] = MappingProxyType({})
 
 
 @dataclass(frozen=True)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import reduce
 from itertools import islice
+from operator import and_
 from threading import Lock
 from typing import Any, cast
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
@@ -17,7 +20,7 @@ from pfspark.spark.arrow_keys import semi_join
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer, fetch_if_small
 from pfspark.spark.conversion import Session
 from pfspark.spark.dag import Node, node
-from pfspark.spark.relation import Relation, conformed
+from pfspark.spark.relation import Fetched, Relation, Unfetched, conformed
 from pfspark.spark.scheduler import collect, evaluate, result_schema
 from pfspark.spark.traversal import steps
 
@@ -119,7 +122,11 @@ class Evaluator:
 
     def cache_if_small(self, relation: Relation) -> Relation:
         """Return a lazy relation as cached rows if it is within the limits, and unchanged otherwise."""
-        rows = fetch_if_small(relation.frame(self.spark)) if relation.count is None else None
+        if relation.count is not None or (fetched := relation.try_fetch()) is Unfetched.TOO_LARGE:
+            return relation
+        if isinstance(fetched, Relation):
+            return fetched
+        rows = fetch_if_small(relation.frame(self.spark))
         return relation if rows is None else Relation.of(rows, relation.columns)
 
     def matching(self, relation: Relation, keys: Relation) -> Relation:
@@ -130,15 +137,27 @@ class Evaluator:
         if relation.is_cached and keys.is_cached:
             return Relation.of(semi_join(relation.rows, keys.rows, on), relation.columns)
         pushed = self.collect(keys) if keys.count is not None and keys.count <= PUSHED_KEYS else None
+        values = {name: pushed[name].unique().drop_null().to_pylist() for name in on} if pushed is not None else {}
+        if not all(values.values()):
+            return Relation.empty(relation.columns)
+        narrowed = relation
+        if values and relation.rows is None:
+            narrowed = relation.where(lambda column: reduce(and_, (column(name).isin(values[name]) for name in on)))
 
         def build(spark: SparkSession) -> DataFrame:
-            rows = relation.frame(spark)
-            if pushed is not None:
-                for name in on:
-                    rows = rows.where(F.col(name).isin(pushed[name].unique().drop_null().to_pylist()))
-            return rows.join(keys.frame(spark), on, "left_semi").select(*relation.columns.names)
+            return narrowed.frame(spark).join(keys.frame(spark), on, "left_semi").select(*relation.columns.names)
 
-        return Relation(build, schema=relation.schema, scratch=relation.scratch | keys.scratch)
+        def fetch(row_filter: pc.Expression, names: Sequence[str]) -> Fetched:
+            assert narrowed.fetch is not None
+            rows = narrowed.fetch(row_filter, [*dict.fromkeys((*names, *on))])
+            if rows is Unfetched.TOO_LARGE and sum(len(each) > 1 for each in values.values()) > 1:  # few of them may match
+                return Unfetched.NEEDS_SPARK
+            return rows if isinstance(rows, Unfetched) else semi_join(rows, pushed, on).select(names)
+
+        can_fetch = bool(values) and narrowed.fetch is not None
+        return Relation(
+            build, schema=relation.schema, scratch=relation.scratch | keys.scratch, fetch=fetch if can_fetch else None
+        )
 
     def collect(self, result: Relation | DataFrame) -> pa.Table:
         """Collect a relation or node that is known to be small, such as one row per organization.

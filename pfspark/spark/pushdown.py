@@ -3,37 +3,47 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import reduce
 from typing import Any
 
-import pyarrow.compute as pc
-from pyspark.sql import functions as F
-
-from pfspark.spark.dag import Pushdown
-from pfspark.spark.relation import Relation
+from pfspark.model.keys import FOLDER_KEY
+from pfspark.spark.dag import Between, Pushdown
+from pfspark.spark.relation import Columns, Relation
 
 MAX_PUSHED_ROWS = 100
 """The maximum number of rows that become a filter."""
 
 
 def narrowed(table: Relation, keys: Relation, join: Pushdown) -> Relation:
-    """Drop the rows of `table` that match no row of `keys`, if these are few and on the driver."""
-    if keys.rows is None or not 0 < keys.rows.num_rows <= MAX_PUSHED_ROWS:
+    """Drop the rows of `table` that match no row of `keys`, and fetch the others if possible.
+
+    Of many keys, only the folders become a filter. Keys that are not on the driver become none.
+    """
+    if keys.rows is None or keys.is_empty:
         return table
-    rows = keys.rows.to_pylist()
+    rows = keys.rows
+    if rows.num_rows > MAX_PUSHED_ROWS:
+        join = Pushdown(join.table, join.keys, tuple(name for name in join.equal if name in FOLDER_KEY))
+        if (rows := rows.group_by(list(join.equal)).aggregate([])).num_rows > MAX_PUSHED_ROWS:
+            return table
+    candidates = (
+        {name: row[name] for name in join.equal} | {name: of(row) for name, of in join.others.items()} for row in rows.to_pylist()
+    )
+    wanted = [each for each in candidates if None not in each.values() and [] not in each.values()]
+    if not wanted:
+        return Relation.empty(table.schema) if table.schema else table
 
-    def matches(column: Callable[[str], Any], row: Mapping[str, Any]) -> Any:
-        low, high = join.bounds(row)
-        within = (column(join.column) >= low) & (column(join.column) <= high)
-        return reduce(operator.and_, (column(name) == row[name] for name in join.equal), within)
+    def matches(column: Columns, values: Mapping[str, object]) -> Any:
+        return reduce(operator.and_, (_matches(column(name), value) for name, value in values.items()))
 
-    def matches_any_key(column: Callable[[str], Any]) -> Any:
-        return any_of([matches(column, row) for row in rows])
+    return table.where(lambda column: any_of([matches(column, values) for values in wanted])).fetched()
 
-    if table.rows is not None:
-        return Relation.of(table.rows.filter(matches_any_key(pc.field)), table.columns)
-    return Relation(lambda spark: table.frame(spark).where(matches_any_key(F.col)), schema=table.schema, scratch=table.scratch)
+
+def _matches(column: Any, value: object) -> Any:
+    if isinstance(value, Between):
+        return (column >= value.low) & (column <= value.high)
+    return any_of([column == each for each in value]) if isinstance(value, list) else column == value
 
 
 def any_of(conditions: Sequence[Any]) -> Any:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from functools import cached_property
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from enum import Enum, auto
+from functools import cached_property, partial
 from threading import Lock
-from typing import Any, cast
+from typing import Any, TypeAlias, cast
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import BooleanType, LongType, StructField, StructType
@@ -16,6 +18,22 @@ from pfspark.aliases import WithAliases
 from pfspark.spark import limits
 from pfspark.spark.conversion import arrow, empty_table, local_frame, struct
 from pfspark.spark.dag import Node
+
+
+class Unfetched(Enum):
+    """Why rows were not fetched."""
+
+    TOO_LARGE = auto()
+    """They exceed the limits of the cache."""
+    NEEDS_SPARK = auto()
+
+
+Fetched: TypeAlias = pa.Table | Unfetched
+Fetch: TypeAlias = Callable[[pc.Expression, Sequence[str]], Fetched]
+"""Returns some columns of the rows that match a filter, without a Spark job."""
+Columns: TypeAlias = Callable[[str], Any]
+Condition: TypeAlias = Callable[[Columns], Any]
+"""Builds a filter from a function that returns a column, with the operators that Spark and Arrow share."""
 
 
 class Relation(WithAliases):
@@ -27,6 +45,7 @@ class Relation(WithAliases):
         count: The number of rows, if they are cached or materialized.
         estimated_rows: The row count of the largest table that must be read to produce it. An unknown size counts as large.
         scratch: The materialized results that it reads, which are released when nothing references them.
+        fetch: Reads a part of a relation that is not computed yet, if its storage allows that.
         fused: The inline step that it stands for, which is computed inside the plans that read it.
     """
 
@@ -39,10 +58,11 @@ class Relation(WithAliases):
         count: int | None = None,
         estimated_rows: int = limits.MAX_ROWS,
         scratch: Iterable[object] = (),
+        fetch: Fetch | None = None,
         fused: Node | None = None,
     ) -> None:
         """`build` returns the DataFrame for a session, and is called only when a plan needs it."""
-        self.rows, self.schema, self.fused = rows, schema, fused
+        self.rows, self.schema, self.fetch, self.fused = rows, schema, fetch, fused
         self.count: int | None = count if rows is None else rows.num_rows
         self.estimated_rows = estimated_rows if self.count is None else self.count
         self.scratch = frozenset(scratch)
@@ -88,6 +108,11 @@ class Relation(WithAliases):
         """Whether the rows are on the driver and within the cache limits."""
         return self.rows is not None and limits.is_within_cache(self.rows.num_rows, self.nbytes)
 
+    @property
+    def can_fetch(self) -> bool:
+        """Whether a few of its rows can usually be read without Spark."""
+        return self.rows is not None or self.fetch is not None
+
     @cached_property
     def nbytes(self) -> int:
         """The size of the rows on the driver. Arrow visits every buffer to compute it."""
@@ -107,12 +132,30 @@ class Relation(WithAliases):
         if self.rows is not None:
             return Relation.of(self.rows, schema)
         return Relation(
-            lambda spark: self.frame(spark).select(*schema.names), schema=schema, count=self.count, scratch=self.scratch
-        )
+            lambda spark: self.frame(spark).select(*schema.names), schema=schema, count=self.count, scratch=self.scratch,
+            fetch=self.fetch,
+        )  # fmt: skip
 
-    def filtered(self, apply_filter: Callable[[DataFrame], DataFrame]) -> Relation:
-        """Return a lazy relation of the rows that a function keeps. Its filter lets a scan skip files."""
-        return Relation(lambda spark: apply_filter(self.frame(spark)), schema=self.schema, scratch=self.scratch)
+    def where(self, condition: Condition) -> Relation:
+        """Return the rows that meet a condition. It lets a scan skip files."""
+        if self.rows is not None:
+            return Relation.of(self.rows.filter(condition(pc.field)), self.columns)
+        fetch = self.fetch
+        return Relation(
+            lambda spark: self.frame(spark).where(condition(F.col)), schema=self.schema, scratch=self.scratch,
+            fetch=fetch and (lambda row_filter, names: fetch(row_filter & condition(pc.field), names)),
+        )  # fmt: skip
+
+    def try_fetch(self) -> Relation | Unfetched:
+        """Return the relation as cached rows, without a Spark job."""
+        if self.fetch is None or not limits.cache_rows():
+            return Unfetched.NEEDS_SPARK
+        rows = self.fetch(pc.scalar(True), self.columns.names)
+        return rows if isinstance(rows, Unfetched) else Relation.of(rows, self.columns)
+
+    def fetched(self) -> Relation:
+        """Return the result of `try_fetch`, or else this relation. Steps on cached rows need fewer jobs and no planning."""
+        return self if isinstance(result := self.try_fetch(), Unfetched) else result
 
     def with_constant(self, name: str, value: bool | int) -> Relation:
         """Add a column that has the same value in every row."""
@@ -140,7 +183,18 @@ class Relation(WithAliases):
             schema=self.schema,
             count=count,
             scratch=self.scratch | aligned.scratch,
+            fetch=partial(_fetch_both, self, aligned) if count is None and self.can_fetch and aligned.can_fetch else None,
         )
+
+
+def _fetch_both(first: Relation, second: Relation, row_filter: pc.Expression, names: Sequence[str]) -> Fetched:
+    parts, schema = [], StructType([first.columns[name] for name in names])
+    for each in (first, second):
+        rows = each.fetch(row_filter, names) if each.fetch else each.rows.filter(row_filter)  # type: ignore[union-attr]
+        if isinstance(rows, Unfetched):
+            return rows
+        parts.append(conformed(rows, schema))
+    return pa.concat_tables(parts).combine_chunks() if limits.can_cache(*parts) else Unfetched.TOO_LARGE
 
 
 class ArrowTables(Mapping[str, pa.Table]):

@@ -28,7 +28,7 @@ from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, Session, struct, to_arrow
 from pfspark.spark.dag import Node, node
 from pfspark.spark.probes import Probe, plan_probes
-from pfspark.spark.pushdown import narrowed
+from pfspark.spark.pushdown import MAX_PUSHED_ROWS, narrowed
 from pfspark.spark.relation import Relation, conformed
 from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.step import Input, Step
@@ -38,6 +38,8 @@ from pfspark.spark.watchdog import report_progress
 
 MAX_CONCURRENT_STEPS = 8
 """Maximum number of steps that run at once. It exceeds the core count, because a small step spends most time on planning."""
+NARROWED_ROWS = 1_000
+"""The rows above which a filter of an input costs less than sending all of it to a step."""
 SMALL_BYTES = 16 << 20
 """Largest input of a small step, which is sent to the executor as part of its only task."""
 
@@ -62,7 +64,7 @@ def evaluate(
             return execution.execute(outputs)
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
-            execution.results.clear()  # releases scratch data now instead of at the next garbage collection
+            execution.release()  # releases scratch data now instead of at the next garbage collection
 
 
 def collect(spark: Session, relation: Relation) -> pa.Table:
@@ -122,6 +124,8 @@ class Execution:
         self._unbatched: dict[Node, Step] = {}
         """The small steps that wait for the next batch."""
         self._batch_is_running = False
+        self._narrowed: dict[tuple[Node, Node], Relation] = {}
+        """The part of an input that a step needs, by step and input."""
 
     def execute(self, outputs: Mapping[str, DataFrame]) -> dict[str, Relation]:
         """Materialize the output nodes and the steps that they depend on."""
@@ -138,6 +142,11 @@ class Execution:
             for future in done:
                 self._running.pop(future)(future.result())
         return {name: self._outputs[node(each)] for name, each in outputs.items()}
+
+    def release(self) -> None:
+        """Drop the intermediate results."""
+        self.results.clear()
+        self._narrowed.clear()
 
     def _submit(self, work: Callable[[], Any], callback: Callable[[Any], None]) -> None:
         self._running[self._pool.submit(work)] = callback
@@ -170,12 +179,37 @@ class Execution:
                 self._await(step, amended)
         elif pending := self._pending(step):
             self._await(step, pending)
+        elif table := self._table_to_narrow(step):
+            self._submit(partial(self._narrow, step), partial(self._continue_with, step, table))
         elif step.rule.inline and step not in self._requested:
             self.complete(step, self._fused(step))
         elif not is_classic(self._session()) and (small_step := self._small_step(step)):
             self._unbatched[step] = small_step
         else:
             self._submit(partial(self._materialize, step, self._fused(step)), partial(self.complete, step))
+
+    def _table_to_narrow(self, step: Node) -> Node | None:
+        """Return the large input of a step that its `pushdown` has yet to reduce."""
+        if step.rule is None or step.rule.pushdown is None:
+            return None
+        [table] = step.inputs_for([step.rule.pushdown.table])
+        return table if self.results[table].estimated_rows > NARROWED_ROWS and (step, table) not in self._narrowed else None
+
+    def _narrow(self, step: Node) -> Relation:
+        assert step.rule is not None and step.rule.pushdown is not None
+        table, keys = step.inputs_for([step.rule.pushdown.table, step.rule.pushdown.keys])
+        rows, few = self.results[table], self.results[keys]
+        if few.fused and few.estimated_rows <= MAX_PUSHED_ROWS:
+            few = self._materialize(keys, few)
+        return narrowed(rows, few, step.rule.pushdown)
+
+    def _continue_with(self, step: Node, table: Node, rows: Relation) -> None:
+        self._narrowed[step, table] = rows
+        self._ready.append(step)
+
+    def _result(self, step: Node, of_input: Node) -> Relation:
+        """Return an input as a step reads it."""
+        return self._narrowed.get((step, of_input)) or self.results[of_input]
 
     def _submit_batch(self) -> None:
         count = batches.fitting([*self._unbatched.values()])
@@ -265,11 +299,8 @@ class Execution:
 
     def _fused(self, step: Node) -> Relation:
         """Return the step as a lazy relation, to be fused into the plans that read it."""
-        estimated_rows, inputs = self._estimated_rows(step.inputs), {each: self.results[each] for each in step.inputs}
-        if step.rule and (pushdown := step.rule.pushdown):
-            table, keys = step.inputs_for([pushdown.table, pushdown.keys])
-            if inputs[table].rows is None:
-                inputs[table] = narrowed(inputs[table], inputs[keys], pushdown)
+        inputs = {each: self._result(step, each) for each in step.inputs}
+        estimated_rows = max((each.estimated_rows for each in inputs.values()), default=0)
         return Relation(
             lambda spark: step.call(lambda each: inputs[each].frame(spark)), estimated_rows=estimated_rows, fused=step
         )
@@ -290,7 +321,7 @@ class Execution:
 
     def _leaves(self, step: Node) -> list[Relation]:
         """Return the inputs of a step and of the inline rules fused into it, each once."""
-        inputs = (self.results[each] for each in step.inputs)
+        inputs = (self._result(step, each) for each in step.inputs)
         return [*dict.fromkeys(leaf for result in inputs for leaf in (self._leaves(result.fused) if result.fused else [result]))]
 
     def _small_step(self, step: Node) -> Step | None:
@@ -308,17 +339,17 @@ class Execution:
 
     def _key(self, step: Node, leaves: Sequence[Relation]) -> Hashable:
         def of_input(each: Node) -> Hashable:
-            result = self.results[each]
+            result = self._result(step, each)
             return self._key(result.fused, leaves) if result.fused else (Input, leaves.index(result))
 
         assert step.rule is not None
         return step.rule.body, *step.arguments(of_input).items()
 
     def _build(self, step: Node, built: dict[Relation, DataFrame]) -> DataFrame:
-        for result in map(self.results.__getitem__, step.inputs):
+        for result in map(partial(self._result, step), step.inputs):
             if result.fused and result not in built:
                 built[result] = self._build(result.fused, built)
-        return cast(DataFrame, step.call(lambda each: built[self.results[each]]))
+        return cast(DataFrame, step.call(lambda each: built[self._result(step, each)]))
 
     def _input(self, step: Node) -> Relation:
         return cast(Relation, step.bindings["relation"]) if step.bindings else self._sources[step.name]

@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
@@ -207,7 +208,7 @@ def dataset(table_dir: Path, version: int | None = None, row_filter: pc.Expressi
     with attempt("open", table_dir), open_plain(table_dir, version) as table:
         # delta-rs opens files as Python objects. An Arrow thread that releases one during shutdown aborts the process.
         files = fs.SubTreeFileSystem(str(table_dir), fs.LocalFileSystem())
-        columns = None if row_filter is None else pa.schema(_referenced(pa.schema(table.schema().to_arrow()), row_filter))
+        columns = None if row_filter is None else pa.schema(referenced(pa.schema(table.schema().to_arrow()), row_filter))
         return table.to_pyarrow_dataset(filesystem=files, schema=columns)
     return None
 
@@ -220,11 +221,11 @@ def scan(source: ds.Dataset, schema: pa.Schema, row_filter: pc.Expression | None
     read by Python threads instead, which use a different wait mechanism.
     """
     with attempt("scan", source.filesystem.base_path):
-        needed = pa.schema([*schema, *(each for each in _referenced(source.schema, row_filter) if each.name not in schema.names)])
+        needed = pa.schema([*schema, *(each for each in referenced(source.schema, row_filter) if each.name not in schema.names)])
         fragments = [*source.get_fragments(filter=row_filter)]
 
         def read_one(fragment: ds.ParquetFileFragment) -> pa.Table:
-            return _filter(read_file(fragment.filesystem.base_path + fragment.path, needed), row_filter).select(schema.names)
+            return filtered(read_file(fragment.filesystem.base_path + fragment.path, needed), row_filter).select(schema.names)
 
         return _read(read_one, fragments, schema)
     return None
@@ -238,7 +239,7 @@ def _read(read_one: Callable[[T], pa.Table], files: Sequence[T], schema: pa.Sche
         return pa.concat_tables([schema.empty_table(), *threads.map(read_one, files)])
 
 
-def _filter(rows: pa.Table, row_filter: pc.Expression | None) -> pa.Table:
+def filtered(rows: pa.Table, row_filter: pc.Expression | None) -> pa.Table:
     """Filter like `Table.filter`, but in the calling thread."""
     if row_filter is None:
         return rows
@@ -249,14 +250,14 @@ def _filter(rows: pa.Table, row_filter: pc.Expression | None) -> pa.Table:
     return acero.Declaration.from_sequence(steps).to_table(use_threads=False)
 
 
-def _referenced(columns: pa.Schema, row_filter: pc.Expression | None) -> list[pa.Field]:
+def referenced(columns: pa.Schema, row_filter: pc.Expression | None) -> list[pa.Field]:
     """Return the columns that the filter may reference. A false positive only costs reading that column."""
     words = set() if row_filter is None else {*re.findall(r"\w+", str(row_filter))}
     return [field for field in columns if field.name in words]
 
 
-def read_file(path: Path | str, schema: pa.Schema) -> pa.Table:
-    """Read a Parquet file with the given schema. Missing columns are null, and Arrow's errors propagate."""
+def read_file(path: Path | str, schema: pa.Schema, row_group: int | None = None) -> pa.Table:
+    """Read a Parquet file or a row group with the given schema. Missing columns are null, and Arrow's errors propagate."""
     import pyarrow.fs as fs
     import pyarrow.parquet as pq
 
@@ -267,7 +268,8 @@ def read_file(path: Path | str, schema: pa.Schema) -> pa.Table:
     ):
         stored = file.schema_arrow.names
         present = [name for name in schema.names if name in stored]
-        return _conform(file.read(present, use_threads=file.metadata.num_rows > PARALLEL_READ_ROWS), schema)
+        read = file.read if row_group is None else partial(file.read_row_group, row_group)
+        return _conform(read(present, use_threads=file.metadata.num_rows > PARALLEL_READ_ROWS), schema)
 
 
 def is_within(table_dir: Path, version: int | None, max_rows: int, max_bytes: int) -> bool:

@@ -22,8 +22,9 @@ from pfspark.errors import LakeError
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark import limits
-from pfspark.spark.conversion import empty_frame, local_frame, rows_of, schema_of, struct
-from pfspark.storage import delta_log, delta_rs, table_creation
+from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct
+from pfspark.spark.relation import Fetch, Fetched
+from pfspark.storage import delta_log, delta_rs, fetching, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, ROUND_TABLES, USER_TABLES, AsOf, LedgerRow, RestoredStore
 from pfspark.storage.table_io import TableIO
@@ -81,13 +82,7 @@ class Snapshot(WithAliases):
             return rows_of(name, ()).select(list(columns or STORED_TABLES[name].names))
         if self.tables.local_path(name) is None:  # checked first, because resolving the version may need Spark
             return None
-        filters = [] if keep is None else [keep]
-        if name in (*ROUND_TABLES, LEDGER):
-            filters.append(pc.field("round") <= self.row.round)
-        if name in OPTIONAL_TABLES and self.is_past:
-            filters.append(pc.field("at") <= self.row.ended)
-        if name in ROUND_TABLES and self.uncommitted_rounds:
-            filters.append(~pc.field("round").isin(sorted(self.uncommitted_rounds)))
+        filters = [*([] if keep is None else [keep]), *self._commit_filters(name)]
         if name in ROUND_TABLES and self.uncommitted_rounds is None:
             return self._committed_rows(name, reduce(operator.and_, filters), columns or TABLES[name].names)
         if name == LEDGER:
@@ -96,6 +91,26 @@ class Snapshot(WithAliases):
             if columns and {*columns} <= {*LOOKUP_COLUMNS}:
                 return ledger.rows.filter(reduce(operator.and_, filters)).select(list(columns))
         return self.tables.arrow(name, self.version(name), reduce(operator.and_, filters) if filters else None, columns)
+
+    def _commit_filters(self, name: str) -> Iterator[pc.Expression]:
+        """Yield the filters that select the committed rows, unless there are too many uncommitted rounds to list."""
+        if name in (*ROUND_TABLES, LEDGER):
+            yield pc.field("round") <= self.row.round
+        if name in OPTIONAL_TABLES and self.is_past:
+            yield pc.field("at") <= self.row.ended
+        if name in ROUND_TABLES and self.uncommitted_rounds:
+            yield ~pc.field("round").isin(sorted(self.uncommitted_rounds))
+
+    def fetcher(self, name: str) -> Fetch | None:
+        """Return the function that reads a few committed rows of a table of any size without Spark, if there is one."""
+        if (table_dir := self.tables.local_path(name)) is None or (name in ROUND_TABLES and self.uncommitted_rounds is None):
+            return None
+
+        def fetch(keep: pc.Expression, columns: Sequence[str]) -> Fetched:
+            row_filter = reduce(operator.and_, self._commit_filters(name), keep)
+            return fetching.fetch(table_dir, self.version(name), row_filter, arrow_schema_of(name, columns))
+
+        return fetch
 
     def _committed_rows(self, name: str, keep: pc.Expression, columns: Sequence[str]) -> pa.Table | None:
         """Read the committed rows with delta-rs when there are too many uncommitted rounds to list.

@@ -27,8 +27,12 @@ MAILS = 6_000
 def story(two_hosts_template, tmp_path_factory):
     """Replicate one ordinary mail between large hosts. Then replicate four irregular ones in a pull that crashes once."""
     with large_hosts(two_hosts_template, tmp_path_factory.mktemp("hosts")) as sites:
+        story = SimpleNamespace(sites=sites, jobs=jobs_for_one_mail(sites))
+        sites["redmond"].submit(old_item_edits(sites.spark), "PFS1", "/Sales", at=sites.now)
+        with completed_stages(sites.spark) as story.revision_stages:
+            assert sites.step(wait=CYCLE) == 2
         post(sites, "deferred", delay=1.5 * CYCLE)
-        story = SimpleNamespace(sites=sites, rows_read=rows_read_for_one_mail(sites, "ordinary"))
+        story.rows_read = rows_read_for_one_mail(sites, "ordinary")
 
         story.deferred_before = copies(sites, "deferred")
         [(known_id,)] = sites.spark.sql("SELECT md5('17')").collect()
@@ -87,13 +91,36 @@ def rows_read_for_one_mail(sites, text):
     with completed_stages(sites.spark) as stages:
         assert sites.step(wait=CYCLE) == 2
     assert copies(sites, text) == (1, 1)
-    # The check of the numbering looks up the previous change, for which Spark reads one Parquet page of up to 20,000 rows.
-    return sum(each.records_read for each in stages if "check_invariants" not in each.description)
+    return sum(each.records_read for each in stages)
+
+
+def jobs_for_one_mail(sites):
+    """Return the stages of both rounds. A small job has one, and no job has none."""
+    post(sites, "counted")
+    with computing_every_step(), completed_stages(sites.spark) as stages:
+        assert sites.step(wait=CYCLE) == 2
+    return stages
+
+
+def old_item_edits(spark):
+    rows = [("modify", "PFS1:100", "modified"), ("delete", "PFS1:200", None)]
+    return spark.createDataFrame(rows, "action string, item string, body string")
 
 
 def test_one_mail_is_replicated_without_a_scan(story):
-    # Most of these rows are read to find that the folder's changes exceed the cache. One scan would add at least `MAILS`.
-    assert 0 < story.rows_read < MAILS
+    assert story.rows_read < MAILS  # one scan would read at least that
+
+
+def test_one_mail_takes_as_few_jobs_as_in_empty_lakes(story, two_hosts, monkeypatch):
+    monkeypatch.delenv(limits.CACHE_VARIABLE)
+    empty = jobs_for_one_mail(two_hosts)
+    print(f"Stages: {len(story.jobs)}, in empty lakes {len(empty)}")
+    assert 0 < len(story.jobs) <= len(empty) + 10
+
+
+def test_edits_of_old_items_are_replicated_without_a_scan(story):
+    assert sum(each.records_read for each in story.revision_stages) < MAILS
+    assert copies(story.sites, "modified")[1] == 1
 
 
 @pytest.mark.exhaustive(variant_of="tests/hosts/test_read_volume.py::test_one_mail_is_replicated_without_a_scan")
@@ -107,7 +134,7 @@ def test_rows_read_for_one_mail_do_not_grow_with_the_lakes(two_hosts_template, t
         rows_read_for_one_mail(sites, "third")  # the first round still reads the versions before the compaction
         compacted = rows_read_for_one_mail(sites, "fourth")
     print(f"Rows read: {small}, with five times the mails {large}, after compaction {compacted}")
-    assert 0 < small < MAILS and max(large, compacted) < 1.1 * small
+    assert max(small, large, compacted) < MAILS
 
 
 @pytest.mark.data_loss

@@ -21,12 +21,13 @@ def ranges(*bounds):
     return Relation.of([{**ORIGIN, "store": "PFS1", "cn_min": low, "cn_max": high} for low, high in bounds], RANGES)
 
 
-def test_cached_rows_are_narrowed_only_by_few_keys(monkeypatch):
+def test_cached_rows_are_narrowed_by_few_keys_or_by_their_folders(monkeypatch):
     assert pushdown.narrowed(STORED, ranges((1, 1), (4, 9)), BY_RANGES).rows.to_pylist() == [
         {**ORIGIN, "cn": n} for n in (1, 4, 5)
     ]
     monkeypatch.setattr(pushdown, "MAX_PUSHED_ROWS", 1)
-    assert pushdown.narrowed(STORED, ranges((1, 1), (4, 9)), BY_RANGES) is STORED
+    with_other_folder = STORED.union(Relation.of([{**ORIGIN, "folder": "PFS1:2", "cn": 1}], CHANGES))
+    assert pushdown.narrowed(with_other_folder, ranges((1, 1), (4, 9)), BY_RANGES).rows == STORED.rows
 
 
 def test_spark_connect_can_encode_the_longest_filter():

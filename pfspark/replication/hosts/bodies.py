@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -16,7 +17,7 @@ from pfspark.rules import transfer
 from pfspark.spark import labels, limits
 from pfspark.spark.conversion import struct
 from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.relation import Columns, Relation
 from pfspark.storage.snapshot import Snapshot
 
 HASHES = struct(transfer.HASHES)
@@ -33,14 +34,14 @@ def content_of(snapshot: Snapshot) -> Relation:
 
 def stored_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -> Relation:
     """Return those of the hashes for which a lake has a row in `content`, without reading the bodies."""
-    return evaluator.matching(content_of(snapshot).select(HASHES), hashes)
+    return evaluator.matching(content_of(snapshot).select(HASHES), hashes).fetched()
 
 
 def lacking_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -> Relation:
     """Return those of the hashes for which a lake has no row in `content`."""
     if hashes.is_empty or (content := content_of(snapshot).select(HASHES)).is_empty:
         return hashes
-    present = content if hashes.estimated_rows > PUSHED_KEYS else evaluator.matching(content, hashes)
+    present = content if hashes.estimated_rows > PUSHED_KEYS else evaluator.matching(content, hashes).fetched()
     return evaluator.run(transfer.absent_bodies(hashes.node, present=present.node))
 
 
@@ -92,14 +93,14 @@ def copy_from_period(
     if not locations.num_rows:
         return hashes
     recent = own if own.is_cached else _added_between(own, pc.min(locations["at"]).as_py(), MAX_TIME)
-    stored = evaluator.matching(recent.select(HASHES), hashes)
+    stored = evaluator.matching(recent.select(HASHES), hashes).fetched()
     lacking = evaluator.run(transfer.absent_bodies(hashes.node, present=stored.node))
     return _copy_located(evaluator, candidates, locations, target, lacking, dry_run=dry_run)
 
 
 def _locate(evaluator: Evaluator, content: Relation, hashes: Relation) -> pa.Table:
     """Return the times and sizes of a few bodies."""
-    return evaluator.collect(evaluator.matching(content.select(SIZED_LOCATIONS), hashes).node)
+    return evaluator.collect(evaluator.matching(content.select(SIZED_LOCATIONS), hashes).fetched().node)
 
 
 def _copy_located(
@@ -119,7 +120,7 @@ def _copy_materialized(
     evaluator: Evaluator, candidates: Relation, target: Snapshot, hashes: Relation, *, dry_run: bool
 ) -> Relation:
     """Materialize the intact bodies with these hashes and append them. Return the other hashes."""
-    verified = _verified(evaluator.matching(candidates, hashes).node, datetime.now(UTC))
+    verified = _verified(evaluator.matching(candidates, hashes).fetched().node, datetime.now(UTC))
     intact = evaluator.run(evaluator.plan(verified).select(HASHES).node if dry_run else verified)
     if not dry_run and not intact.is_empty:
         target.tables.append("content", evaluator.writable(intact))
@@ -131,7 +132,7 @@ def _verify_and_append(evaluator: Evaluator, bodies: DataFrame, target: Snapshot
     now = datetime.now(UTC)
     with labels.labelled(evaluator.spark, f"{labels.prefix()}: append: content"):
         target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
-    return content_of(target).filtered(lambda rows: rows.where(F.col("at") == F.lit(now))).select(HASHES)
+    return Relation.lazy(content_of(target).frame(evaluator.spark).where(F.col("at") == F.lit(now)).select("hash"))
 
 
 def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
@@ -140,4 +141,10 @@ def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
 
 def _added_between(content: Relation, first: datetime | None, last: datetime | None) -> Relation:
     """Hashes are random, so they cannot exclude files, but the times at which the bodies were added can."""
-    return content.filtered(lambda rows: rows.where(F.col("at").between(F.lit(first), F.lit(last)) | F.col("at").isNull()))
+
+    def condition(column: Columns) -> Any:
+        at = column("at")
+        is_undated = at.is_null() if isinstance(at, pc.Expression) else at.isNull()
+        return is_undated if first is None or last is None else is_undated | ((at >= first) & (at <= last))
+
+    return content.where(condition)

@@ -8,9 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
-import pyarrow.compute as pc
 from pyspark.sql import DataFrame
-from pyspark.sql import functions as F
 
 from pfspark.model.constants import Entry, Flag, MessageType, Reason
 from pfspark.replication.hosts.access import PeerError, is_local_failure, open_files, read_peer
@@ -212,7 +210,4 @@ def copy_from(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: 
 
 def _rounds_after(snapshot: Snapshot, name: str, after: int) -> Relation:
     """Return the committed rows of the rounds after `after`."""
-    rows = scan(snapshot, name)
-    if rows.rows is not None:
-        return Relation.of(rows.rows.filter(pc.field("round") > after), rows.columns)
-    return rows.filtered(lambda frame: frame.where(F.col("round") > after))
+    return scan(snapshot, name).where(lambda column: column("round") > after).fetched()

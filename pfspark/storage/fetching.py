@@ -1,0 +1,89 @@
+"""Fetch a few rows of a large local table without Spark, whose scan of a Delta table always takes several jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from pfspark.spark import limits
+from pfspark.spark.relation import Fetched, Unfetched
+from pfspark.storage import delta_rs
+from pfspark.storage.delta_rs_cache import open_plain
+from pfspark.storage.fallback import attempt
+
+if TYPE_CHECKING:
+    import pyarrow.dataset as ds
+    import pyarrow.parquet as pq
+
+MAX_SEARCHED_ROWS = 1_000_000
+"""The most rows whose filter columns are read. Beyond that, Spark is faster, because it has Bloom filters and more threads."""
+MAX_DECODED_BYTES = 4 * limits.MAX_BYTES
+"""The most bytes of the row groups that have a match. Arrow decodes all of a row group to return one of its rows."""
+
+
+def fetch(table_dir: Path, version: int | None, row_filter: pc.Expression, schema: pa.Schema) -> Fetched:
+    """Return the rows that match a filter. Statistics exclude files and row groups, and the filter's columns exclude more."""
+    import pyarrow.parquet as pq
+
+    with attempt("fetch rows of", table_dir):
+        source = _files(table_dir, version, row_filter)
+        searched = matches = decoded = 0
+        found: list[tuple[str, int]] = []
+        for fragment in source.get_fragments(filter=row_filter):
+            path = fragment.path
+            for group in _row_groups(fragment, row_filter, source.schema):
+                if (searched := searched + group.num_rows) > MAX_SEARCHED_ROWS:
+                    return Unfetched.NEEDS_SPARK
+                if count := delta_rs.filtered(delta_rs.read_file(path, source.schema, group.id), row_filter).num_rows:
+                    if (matches := matches + count) > limits.cache_rows():
+                        return Unfetched.TOO_LARGE
+                    decoded += _size(pq.read_metadata(path).row_group(group.id), schema)
+                    found.append((path, group.id))
+        if decoded > MAX_DECODED_BYTES:
+            return Unfetched.NEEDS_SPARK
+        needed = pa.schema([*schema, *(each for each in source.schema if each.name not in schema.names)])
+        groups = (delta_rs.filtered(delta_rs.read_file(path, needed, group), row_filter) for path, group in found)
+        rows = pa.concat_tables([schema.empty_table(), *(each.select(schema.names) for each in groups)]).combine_chunks()
+        return rows if limits.can_cache(rows) else Unfetched.TOO_LARGE
+    return Unfetched.NEEDS_SPARK
+
+
+def _files(table_dir: Path, version: int | None, row_filter: pc.Expression) -> ds.Dataset:
+    """Return the files of a table with the bounds of the filter's columns."""
+    import pyarrow.dataset as ds
+    import pyarrow.fs as fs
+
+    with open_plain(table_dir, version) as table:
+        columns = pa.schema(delta_rs.referenced(pa.schema(table.schema().to_arrow()), row_filter))
+        actions = pa.table(table.get_add_actions(flatten=True))
+    wanted = {"path", *(f"{kind}.{name}" for kind in ("min", "max", "null_count") for name in columns.names)}
+    files = actions.select([name for name in actions.column_names if name in wanted]).to_pylist()
+    parquet, local = ds.ParquetFileFormat(), fs.LocalFileSystem()
+    fragments = [parquet.make_fragment(str(table_dir / each["path"]), local, _bounds(each, columns)) for each in files]
+    return ds.FileSystemDataset(fragments, columns, parquet, local)
+
+
+def _bounds(file: Mapping[str, Any], columns: pa.Schema) -> pc.Expression:
+    """Return what the statistics guarantee. Spark truncates the latest time of a file to milliseconds."""
+    bounds = pc.scalar(True)
+    for column in columns:
+        low, high, nulls = (file.get(f"{kind}.{column.name}") for kind in ("min", "max", "null_count"))
+        if low is not None and high is not None and nulls == 0:
+            high = high + timedelta(milliseconds=1) if isinstance(high, datetime) else high
+            value = pc.field(column.name)
+            bounds &= value.is_valid() & (value >= pa.scalar(low, column.type)) & (value <= pa.scalar(high, column.type))
+    return bounds
+
+
+def _row_groups(fragment: ds.ParquetFileFragment, row_filter: pc.Expression, columns: pa.Schema) -> list[ds.RowGroupInfo]:
+    return [*(fragment.subset(row_filter, columns) if fragment.num_row_groups > 1 else fragment).row_groups]
+
+
+def _size(group: pq.RowGroupMetaData, schema: pa.Schema) -> int:
+    chunks = map(group.column, range(group.num_columns))
+    return sum(each.total_uncompressed_size for each in chunks if each.path_in_schema.partition(".")[0] in schema.names)

@@ -1,0 +1,47 @@
+"""A fetch returns the rows that Spark would, and opens only the files that may hold them."""
+
+from datetime import UTC, datetime, timedelta
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pytest
+
+from pfspark.spark import limits
+from pfspark.spark.relation import Unfetched
+from pfspark.storage import fetching
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+
+START = datetime(2026, 1, 5, tzinfo=UTC)
+NUMBERS = pa.schema([("n", pa.int64())])
+LONG = "x" * 40
+
+
+@pytest.fixture(scope="module")
+def table(spark, tmp_path_factory):
+    """Three files of ten rows. Spark truncates their statistics: times to milliseconds, and text to 32 characters."""
+    path = tmp_path_factory.mktemp("fetching") / "table"
+    time = f"if(id = 25, null, timestamp_micros({int(START.timestamp()) * 10**6} + id)) as at"
+    spark.range(0, 30, 1, 3).selectExpr("id as n", time, f"concat('{LONG}', id) as text").write.format("delta").save(str(path))
+    return path
+
+
+@pytest.mark.parametrize(
+    ("row_filter", "expected"),
+    [
+        (pc.field("at") >= START + timedelta(microseconds=28), [28, 29]),
+        (pc.field("at").is_null() | (pc.field("at") <= START), [0, 25]),
+        (pc.field("text").isin([f"{LONG}7", f"{LONG}19"]), [7, 19]),
+        (pc.field("n") > 29, []),
+    ],
+)
+def test_truncated_statistics_hide_no_row(table, row_filter, expected):
+    assert sorted(fetching.fetch(table, None, row_filter, NUMBERS)["n"].to_pylist()) == expected
+
+
+def test_only_files_within_the_bounds_count_toward_the_limits(table, monkeypatch):
+    monkeypatch.setattr(fetching, "MAX_SEARCHED_ROWS", 10)
+    assert fetching.fetch(table, None, pc.field("n") == 12, NUMBERS).num_rows == 1
+    assert fetching.fetch(table, None, pc.field("text") == f"{LONG}12", NUMBERS) is Unfetched.NEEDS_SPARK
+    monkeypatch.setenv(limits.CACHE_VARIABLE, "5")
+    assert fetching.fetch(table, None, pc.field("n") >= 0, NUMBERS) is Unfetched.TOO_LARGE
