@@ -49,7 +49,7 @@ class Containers:
         """Create the missing containers, parents first. `to_write` has the number of entries that each pair is to get."""
         session, pairing, noun = self._session, self._pairing, self._session.target.container_noun
         missing = {pair.path: pair for pair in pairing.pairs.values() if pair.name is None and not pair.is_vanished}
-        vanishing = {parent for pair in session.active.values() if pair.is_vanished for parent in _ancestors(pair.path)}
+        vanishing = {parent for pair in pairing.pairs.values() if pair.is_vanished for parent in _ancestors(pair.path)}
 
         def is_due(pair: Pair) -> bool:
             is_unneeded = self._exists(pair.path) or self._tree.is_removed(pair.path) or pair.path in vanishing

@@ -13,7 +13,7 @@ from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import check_edit, start_batch, submit_batch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import stable_names
-from pfspark.model.constants import NAME, PARENT, REMOVED, Action
+from pfspark.model.constants import MAX_FOLDER_DEPTH, NAME, PARENT, REMOVED, Action
 from pfspark.model.paths import unescape_name
 from pfspark.query import pending
 from pfspark.query.related_folders import RelatedFolders
@@ -100,7 +100,9 @@ class FolderTree:
         by_anchor = defaultdict[Path, list[Path]](list)
         for path in paths:
             anchor = next(path[:depth] for depth in range(len(path), -1, -1) if path[:depth] in self.by_path)
-            if anchor != path:
+            if session.label(path).count("/") > MAX_FOLDER_DEPTH:  # it would fail the batch of its anchor
+                refused[path] = f"the hierarchy can have only {MAX_FOLDER_DEPTH} levels"
+            elif anchor != path:
                 by_anchor[anchor].append(path)
         for anchor, wanted in by_anchor.items():
             relative = [tuple(map(unescape_name, path[len(anchor) :])) for path in wanted]

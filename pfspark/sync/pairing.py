@@ -37,6 +37,8 @@ class Pairing:
         self._left_alone = {*self.survey.unreadable}
         """The containers that are not paired although they are recorded, or may be."""
         self._excluded: set[str] = set()
+        self._replaced: list[str] = []
+        """The IDs of the pairs whose records have become invalid."""
         self._left_folders: set[Path | None] = set()
         self._deleted_folders: set[Path] = set()
         for name, reason in sorted(self.survey.unreadable.items()):
@@ -49,8 +51,8 @@ class Pairing:
             if summaries.has_target_changed(row["folder"], name, self.survey.containers[name])
         }
         for name in self._target.invalid(changed):
-            session.replaced.append(matched.pop(name)["id"])
-        session.replaced += [row["id"] for row in rows if session.options.reset]
+            self._replaced.append(matched.pop(name)["id"])
+        self._replaced += [row["id"] for row in rows if session.options.reset]
         self._keep(matched)
         renames = Renames(session, tree, self.survey, self.pairs, self._refusal_to_create)
         if not session.options.dry_run:
@@ -60,7 +62,7 @@ class Pairing:
         self._pair_new_folders()
         to_save = [pair for pair in self.pairs.values() if pair.name and (pair.row is None or renames.is_changed(pair))]
         session.mapping.write(
-            [*(tombstone(MappingKind.MAILBOX, each) for each in session.replaced), *map(session.pair_row, to_save)]
+            [*(tombstone(MappingKind.MAILBOX, each) for each in self._replaced), *map(session.pair_row, to_save)]
         )
         self.pairs = {pair.id: pair for pair in self.pairs.values() if self._find_folders(pair)}
 
@@ -108,7 +110,7 @@ class Pairing:
                     remedy = f"Delete the {target.container_noun} {name!r}, exclude it, or create the folder again"
                     session.report(own_path, f"the folder was deleted or moved out of {session.root_path}. {remedy}")
             elif path is None or path in paired:
-                session.replaced.append(row["id"])
+                self._replaced.append(row["id"])
             elif target.is_excluded(path):
                 self._left_alone.add(name)
                 self._excluded.add(name)
@@ -153,7 +155,7 @@ class Pairing:
 
     def _keep_vanished(self, gone: list[Row]) -> None:
         """Let the absence of a container travel only if another one shows that the tree is intact."""
-        session, tree, options, noun = self._session, self._tree, self._session.options, self._target.container_noun
+        tree, options, noun = self._tree, self._session.options, self._target.container_noun
         travels = options.delete_folders and options.pulls and any(pair.row for pair in self.pairs.values())
         paired = {pair.path for pair in self.pairs.values()}
         for row in gone:
@@ -164,10 +166,11 @@ class Pairing:
                 or row["mailbox"] in self.survey.containers
                 or (not travels and tree.is_removed(path))
             ):
-                session.replaced.append(row["id"])
+                self._replaced.append(row["id"])
                 continue
             paired.add(path)
-            if self._target.is_excluded(path):
+            if self._target.is_excluded(path) or self._target.may_hide(path):
+                self._left_folders.add(path)
                 continue
             if travels and path:
                 self.pairs[row["id"]] = Pair(row["id"], path, folder_name=row["folder"], row=row, is_vanished=True)

@@ -65,9 +65,8 @@ def _run(session: Session, deferred: Deferred) -> None:
     session.root_key = json.dumps([session.root_name, target.open(session)], ensure_ascii=False)
     summaries = Summaries(session, tree, deferred)
     pairing = Pairing(session, tree, summaries)
-    for pair in pairing.pairs.values():
-        is_skipped = summaries.skips(pair, pairing.survey.containers.get(pair.name or ""))
-        (session.skipped if is_skipped else session.active)[pair.id] = pair
+    session.skipped = {pair.id: pair for pair in summaries.skipped(pairing.pairs.values(), pairing.survey.containers)}
+    session.active = {pair.id: pair for pair in pairing.pairs.values() if pair.id not in session.skipped}
     containers = Containers(session, tree, pairing)
     if session.active:
         _apply(session, containers, pairing.unread())
@@ -91,7 +90,7 @@ def _apply(session: Session, containers: Containers, unread: Collection[str]) ->
     decided = target.compare(unread)
     results = session.evaluator.run_all({"actions": decisions.actions(decided), "totals": decisions.totals(decided)})
     actions, totals = results["actions"], _totals(session, results["totals"])
-    target.prepare(totals)
+    target.prepare(actions, totals)
     for rows in session.pages(actions, Step.RECORD, Step.KEEP, pairs=totals[Step.RECORD] + totals[Step.KEEP]):
         session.record(rows)
     for rows in session.pages(actions, Step.FORGET, pairs=totals[Step.FORGET]):

@@ -48,6 +48,7 @@ class Pair:
         is_vanished: Whether its container is gone, and that is to travel.
         notices: What this pass left out, with the amounts.
         needs_retry: Whether another pass could achieve more, even if neither side changes.
+        affects_others: Whether what it left out can hold back the deletions of other pairs.
     """
 
     id: str
@@ -62,6 +63,7 @@ class Pair:
     is_vanished: bool = False
     notices: list[tuple[str, int]] = field(default_factory=list)
     needs_retry: bool = False
+    affects_others: bool = False
 
 
 @dataclass
@@ -75,7 +77,6 @@ class Session:
         root_key: Identifies the two roots in the mapping.
         active: The pairs of which a side has changed, by ID.
         skipped: The others.
-        replaced: The IDs of the pairs whose records have become invalid in this pass.
         counts: The `COUNTS` by folder path.
         submitted: The number of item edits of this pass, by folder.
         has_edits: Whether this pass has submitted any edit.
@@ -96,7 +97,6 @@ class Session:
     root_key: str = ""
     active: dict[str, Pair] = field(default_factory=dict)
     skipped: dict[str, Pair] = field(default_factory=dict)
-    replaced: list[str] = field(default_factory=list)
     counts: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
     submitted: Counter[str] = field(default_factory=Counter)
     has_edits: bool = False
@@ -106,6 +106,12 @@ class Session:
     def evaluator(self) -> Evaluator:
         """Runs the rules."""
         return self.lookup.evaluator
+
+    @property
+    def round(self) -> int:
+        """The last round that the pass has read."""
+        assert self.lookup.snapshot is not None
+        return self.lookup.snapshot.row.round
 
     def label(self, path: Path) -> str:
         """Return the full path of a folder."""

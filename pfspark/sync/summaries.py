@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from pfspark.model.constants import ITEM_ACTIONS, Entry, MappingKind
@@ -22,6 +22,7 @@ class Summary(NamedTuple):
     lake: str
     known: int
     notices: list[tuple[str, int]]
+    affects_others: bool
 
 
 Deferred = dict[str, Summary]
@@ -50,15 +51,19 @@ class Summaries:
         summary = self._summaries.get(folder_name)
         return summary is None or summary.target != _target_digest(name, container)
 
-    def skips(self, pair: Pair, container: Container | None) -> bool:
-        """Repeat the last result of a pair if it still holds, and return whether it does."""
-        summary, digests = self._summaries.get(pair.folder_name), (_target_digest(pair.name, container), self._lake_digest(pair))
-        if summary is None or pair.is_vanished or (summary.target, summary.lake) != digests:
-            return False
-        self._session.count(pair.path, "known", summary.known)
-        for reason, amount in summary.notices:
-            self._session.leave_out(pair, reason, amount, is_lasting=True)
-        return True
+    def skipped(self, pairs: Collection[Pair], containers: Mapping[str, Container]) -> list[Pair]:
+        """Return the pairs whose last result still holds, and repeat it. One that affects others is skipped only with all."""
+        valid = {}
+        for pair in pairs:
+            digests = _target_digest(pair.name, containers.get(pair.name or "")), self._lake_digest(pair)
+            if (summary := self._summaries.get(pair.folder_name)) and (summary.target, summary.lake) == digests:
+                valid[pair.id] = summary
+        skipped = [pair for pair in pairs if pair.id in valid and (len(valid) == len(pairs) or not valid[pair.id].affects_others)]
+        for pair in skipped:
+            self._session.count(pair.path, "known", valid[pair.id].known)
+            for reason, amount in valid[pair.id].notices:
+                self._session.leave_out(pair, reason, amount, is_lasting=True)
+        return skipped
 
     def updates(self, pairs: Iterable[Pair], containers: Mapping[str, Container | None]) -> Iterator[Row]:
         """Yield the rows to write after a pass. `containers` has the result of `Target.conclude` for each changed pair."""
@@ -69,7 +74,8 @@ class Summaries:
                 obsolete.discard(name)
             elif (container := containers[pair.id]) or pair.name is None:
                 known = sum(session.counts[session.label(pair.path)][each] for each in ("known", "pulled", "pushed"))
-                summary = Summary(_target_digest(pair.name, container), self._lake_digest(pair), known, pair.notices)
+                digests = _target_digest(pair.name, container), self._lake_digest(pair)
+                summary = Summary(*digests, known, pair.notices, pair.affects_others or pair.needs_retry)
                 self._deferred.pop(name, None)
                 if pair.needs_retry:
                     self._deferred[name] = summary
@@ -87,7 +93,7 @@ class Summaries:
         session, tree, options = self._session, self._tree, self._session.options
         refs = {ref for folder in pair.folders for ref in (folder, tree.names[folder])}
         return _digest(
-            pair.name and pair.id, pair.path, tree.is_removed(pair.path), pair.subfolders,
+            pair.row and pair.id, pair.is_vanished, pair.path, tree.is_removed(pair.path), pair.subfolders,
             [(folder, self._last_rounds[folder]) for folder in pair.folders],
             sum(self._pending[ref] + session.submitted[ref] for ref in refs),
             options.direction, options.exclude, options.delete, options.delete_folders, options.max_delete,

@@ -137,6 +137,10 @@ class Target(ABC):
     def is_excluded(self, path: Path) -> bool:
         """Return whether a folder or one of its ancestors is excluded."""
 
+    def may_hide(self, path: Path) -> bool:
+        """Return whether something that could not be read may be the container of a path, or its parent."""
+        return False
+
     def invalid(self, changed: Mapping[str, Row]) -> Iterable[str]:
         """Return those of the changed containers, given with their rows of the mapping, whose records no longer apply."""
         return ()
@@ -149,14 +153,14 @@ class Target(ABC):
     def compare(self, unread: Collection[str]) -> DataFrame:
         """Return the `decisions.decide` of the session's active pairs. The `unread` containers have entries but no pair."""
 
-    def prepare(self, totals: Mapping[str, Counter[str]]) -> None:  # noqa: B027
-        """Learn the number of entries by step and pair, before any decision is carried out."""
+    def prepare(self, actions: Relation, totals: Mapping[str, Counter[str]]) -> None:  # noqa: B027
+        """Learn the decisions, and their number by step and pair, before any is carried out."""
 
     def submit(self, actions: Relation) -> None:  # noqa: B027
         """Carry out the posts and modifications, unless `compare` had to do so while it read the entries."""
 
     def items_to_delete(self, row: Row) -> Sequence[Row]:
-        """Return the `decisions.ITEMS` whose deletion deletes an entry and nothing else."""
+        """Return the `decisions.ITEMS` whose deletion deletes an entry and nothing else, or none to postpone that."""
         return [*row["items"]]
 
     @abstractmethod

@@ -57,7 +57,8 @@ def test_empty_or_restored_root_is_refused_until_a_reset(lake, tree, tmp_path, c
         sync(lake, copy, delete=True)
     assert lake._context.version() == version
 
-    assert sync(lake, copy, delete=True, reset=True) == {"pulled": 1, "pushed": 2, "known": 1}
+    assert sync(lake, copy, "A", "pull", delete=True, reset=True) == {"pulled": 1, "known": 1}
+    assert sync(lake, copy, delete=True) == {"pushed": 2, "known": 2}
     assert cli.run([*shlex.split(undo), "--lake", lake.where]) == 0
     lake.round()
     assert sync(lake, copy, delete=True) == {"pushed": 2, "known": 3}
@@ -118,6 +119,21 @@ def test_faults_of_single_files_block_no_others_and_lose_nothing(lake, tree, mon
     assert "unkept" not in sync(lake, tree, delete=True)
     texts = sorted(filter(None, contents(tree).values()))
     assert texts == ["by a user", "by a user", "new fine", "new full", "new raced", "old", "whole file"]
+
+
+def test_hidden_too_deep_and_vanished_directories_delete_nothing_and_come_to_rest(lake, tree, tmp_path):
+    put(tree, {"old/linked/f": "1", "vanished/f": "2", "/".join("d" * 32) + "/f": "too deep"})
+    assert sync(lake, tree) == {"pulled": 2, "unkept": 1}
+    (tree / "old/linked").rename(tmp_path / "elsewhere")
+    (tree / "old/linked").symlink_to(tmp_path / "elsewhere")
+    shutil.rmtree(tree / "vanished")
+    lake.folder_rename("A", "/Shared/old", "new")
+    versions = []
+    for _ in range(3):
+        assert sync(lake, tree, delete=True, max_delete=0).keys() == {"unkept"}
+        versions.append(lake._context.tables.version("imap_mapping"))
+    assert versions[1] == versions[2]
+    assert sync(lake, tree, delete=True)["deleted"] == 1 and (tree / "new/linked").is_symlink()
 
 
 def test_idle_pass_needs_no_spark_and_reads_no_file(lake, tree, monkeypatch, capsys):

@@ -13,7 +13,7 @@ from pfspark.config.process import current_umask
 from tests.support.file_sync import contents, put
 from tests.support.syncs import exchange, lake_with_stores, mail, sync
 
-pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.filterwarnings("ignore::pfspark.errors.NameWarning")]
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.filterwarnings("ignore:The folder .* only by case")]
 
 NAMES = ["Büro", unicodedata.normalize("NFD", "Büro"), "büro", os.fsdecode(b"B\xfcro"), "100%uDCFC", "a%2Fb", " x "]
 JUNK = ["~$plan.docx", ".~lock.plan.odt#", ".DS_Store", "._plan", "Thumbs.db", "desktop.ini"]
@@ -172,6 +172,7 @@ def test_equal_files_of_two_sites_are_one(story):
 
 def test_directory_and_file_replace_each_other(story):
     assert (story.second[1]["to file"], story.second[1]["to directory/f"]) == ("now a file", "inner 2")
+    assert [name for tree in story.second for name in tree if name.startswith("to ") and "(" in name] == []
 
 
 def test_links_are_listed_and_never_followed(story):

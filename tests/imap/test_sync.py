@@ -16,6 +16,7 @@ from pfspark.sync import bodies
 from pfspark.sync.imap import pull
 from pfspark.sync.mapping import MappingTable
 from tests.support import imap_server
+from tests.support.lakes import run_at
 from tests.support.syncs import Killed, cut_every, items, mail, subjects, sync
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("spark")]
@@ -67,6 +68,9 @@ def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypat
     monkeypatch.setattr("pfspark.sync.imap.connection.COMMAND_UIDS", 6)
     write = MappingTable.write
 
+    def kill():
+        raise Killed
+
     def killed_before_mapping(self, rows):
         rows = list(rows)
         if any(row["kind"] == MappingKind.MESSAGE for row in rows):
@@ -75,8 +79,8 @@ def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypat
 
     with server.proxied() as proxy:
         proxy.fault = cut_every(7, rb"UID FETCH")
-        with monkeypatch.context() as patch, pytest.raises(Killed):  # after the edits of the first batch
-            patch.setattr(MappingTable, "write", killed_before_mapping)
+        with monkeypatch.context() as patch, pytest.raises(Killed):  # between the records and the edits of the second batch
+            patch.setattr(lake._context.tables, "hook", run_at(("before content", 2), kill))
             sync(lake, proxy)
         assert sync(lake, proxy) == {"known": 12, "pulled": 18}
     lake.round()

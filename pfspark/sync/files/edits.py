@@ -42,7 +42,7 @@ class Edits:
         for row in rows:
             if self._session.options.dry_run:
                 self._session.count(self._session.active[row["pair"]].path, "pulled")
-            elif content := read(row):
+            elif (row["shown"] != Shown.UNCHANGED or self.items(row)) and (content := read(row)):
                 batch.append((row, *content))
                 size += len(content[0])
             if size >= limits.MAX_BYTES or len(batch) >= BATCH_FILES:
@@ -86,10 +86,16 @@ class Edits:
         return edit | {"name": name, "written": datetime.now(UTC)}
 
     def items(self, row: Row) -> list[Row]:
-        """Return the items that a file stands for. A conflict among them is split first, so that each has one file."""
-        for item in row["items"]:
-            if versions := self._conflicts.pop((item["folder"], item["item"]), None):
-                self._split(versions)
+        """Return the items that a file stands for. A conflict among them is split first, so that each has one file.
+
+        That supersedes all versions that the store has. If a round may have brought another, nothing is split or returned.
+        """
+        session = self._session
+        for key in {(item["folder"], item["item"]) for item in row["items"]} & self._conflicts.keys():
+            if session.context.tables.snapshot().row.round != session.round:
+                session.leave_out(session.active[row["pair"]], f"{row['identity']!r}: its conflict is left for the next pass")
+                return []
+            self._split(self._conflicts.pop(key))
         items = (self._successors.get((item["folder"], item["base"]), item) for item in row["items"])
         return [*{(item["folder"], item["item"]): item for item in items}.values()]
 

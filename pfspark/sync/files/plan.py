@@ -13,7 +13,7 @@ from pfspark.query.documents import id_order, is_mail
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items
 from pfspark.spark.dag import rule
-from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Status
+from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Recorded, Status
 
 FOLDERS = "folder string, pair string, store string"
 LISTING = "pair string, identity string, occurrence bigint, stamp string, doubt string"
@@ -100,6 +100,21 @@ def named(versions: DataFrame, *, names: DataFrame) -> DataFrame:
     return versions.where("is_live").join(names, _CONTENT)
 
 
+@rule(amends="named", needs=("named", "records"))
+def with_recorded_names(named: DataFrame, *, records: DataFrame, listing: DataFrame) -> DataFrame:
+    """Keep the recorded name of a version whose file a user has deleted, so that it does not return under its new name."""
+    name = ["pair", "identity"]
+    unrecorded = named.join(records, name, "left_anti").select(*name, "edit_id")
+    deleted = records.join(listing, name, "left_anti").join(named, name, "left_anti")
+    old_names = (
+        deleted.select("pair", "edit_id", F.col("identity").alias("old_name"))
+        .join(unrecorded, ["pair", "edit_id"])
+        .groupBy(*name)
+        .agg(F.min("old_name").alias("old_name"))
+    )
+    return named.join(old_names, name, "left").withColumn("identity", F.coalesce("old_name", "identity")).select(*named.columns)
+
+
 @rule("pair string, identity string, stamp string")
 def unread(listing: DataFrame, *, records: DataFrame) -> DataFrame:
     """Return the files whose stamp no record has."""
@@ -131,7 +146,7 @@ def shown(named: DataFrame, records: DataFrame, found: DataFrame, *, versions: D
     """Return what the store shows under each file name.
 
     A name counts as deleted if the store has its recorded version but shows that no longer, or under another name. If the store
-    lacks that version, as during a backfill, it shows nothing there unless it agrees with the file.
+    lacks that version, as during a backfill, it shows nothing that could replace the file.
     """
     item = F.struct("folder", "item", "base", "pending_at")
     members = F.sort_array(F.collect_list(F.struct(*_member_order(), item.alias("member"), F.col("edit_id"))))
@@ -141,14 +156,15 @@ def shown(named: DataFrame, records: DataFrame, found: DataFrame, *, versions: D
         .agg(F.first("hash").alias("content"), members.alias("members"), F.bool_or("is_pending").alias("is_pending"))
     )
     by_edit = versions.groupBy("pair", "edit_id").agg(F.bool_or(F.col("pending_at").isNotNull()).alias("is_waiting"))
+    is_known = F.col("is_waiting").isNotNull() | (F.col("recorded") == Recorded.KEPT)
     recorded = (
         records.join(by_edit, ["pair", "edit_id"], "left")
         .groupBy("pair", "identity")
-        .agg(F.bool_and(F.col("is_waiting").isNotNull()).alias("is_known"), F.bool_or("is_waiting").alias("is_waiting"))
+        .agg(F.bool_and(is_known).alias("is_known"), F.bool_or("is_waiting").alias("is_waiting"))
     )
     files = found.select("pair", "identity", "is_new", F.col("content").alias("file_content"))
     rows = live.join(recorded, ["pair", "identity"], "full").join(files, ["pair", "identity"], "full")
-    is_behind = F.expr("is_known is false and not content <=> file_content")
+    is_behind = F.expr("is_known is false and file_content is not null and not content <=> file_content")
     status = (
         F.when(is_behind, F.lit(None))
         .when(F.col("content").isNotNull(), Status.LIVE)

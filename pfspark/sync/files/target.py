@@ -21,6 +21,7 @@ from pfspark.model.constants import MAX_BODY_BYTES
 from pfspark.model.paths import escape_name, unescape_name
 from pfspark.model.units import counted
 from pfspark.query import pending_items, store_state
+from pfspark.query.lookup import Contains
 from pfspark.rules import items
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
@@ -99,6 +100,7 @@ class DirectoryTarget(Target):
             ancestors = ("/".join(levels[:depth]) for depth in range(2, len(levels) + 1))
             if reason := next((skipped[each] for each in ancestors if each in skipped), None):
                 self._survey.unreadable[name] = reason
+        self._skipped_paths = set(map(self.path, skipped))
         for name, reason in skipped.items():
             parent, _, entry = name.rpartition("/")
             self._skipped[parent][entry] = reason
@@ -128,6 +130,10 @@ class DirectoryTarget(Target):
         """Return whether a default or given pattern matches a file or directory, or one of its ancestors."""
         patterns = self._session.options.exclude
         return any(_IS_EXCLUDED(path[depth - 1]) or matches(patterns, path[:depth]) for depth in range(1, len(path) + 1))
+
+    def may_hide(self, path: Path) -> bool:
+        """Return whether the path or one of its parents was skipped."""
+        return any(path[:depth] in self._skipped_paths for depth in range(1, len(path) + 1))
 
     def rename(self, name: str, path: Path) -> str:
         """Rename a directory."""
@@ -162,7 +168,8 @@ class DirectoryTarget(Target):
         unhashed = evaluator.run(plan.unread(listing, records=records.node))
         hashes = evaluator.spooled(self._hashes(unhashed), plan.HASHES)
         names = evaluator.spooled(self._file_names(evaluator.run(plan.contents(versions.node))), plan.NAMES)
-        self._named = evaluator.run(plan.named(versions.node, names=names.node))
+        named = plan.named(versions.node, names=names.node)
+        self._named = evaluator.run(plan.with_recorded_names(named, records=records.node, listing=listing))
         self._edits = Edits(session, evaluator.records(plan.contested(self._named.node), ["folder", "base"]))
         matched = Relation.of(
             ({"pair": each.id} for each in session.active.values() if each.first_new == MATCHING), "pair string"
@@ -172,7 +179,9 @@ class DirectoryTarget(Target):
 
     def _listing(self, pair: Pair) -> Iterator[Row]:
         key, directory = {"pair": pair.id, "occurrence": 1}, pair.name or ""
-        yield from (key | {"identity": name, "stamp": stamp} for name, stamp in self._stamps[directory].items())
+        for name, stamp in self._stamps[directory].items():
+            is_excluded = self._session.options.exclude and self._is_file_excluded(pair, file_name(name))
+            yield key | {"identity": name, "stamp": stamp, "doubt": "" if is_excluded else None}
         for name, reason in sorted(self._skipped[directory].items()):
             if f"{directory}/{name}" not in self._survey.unreadable:  # which is listed already
                 self._session.leave_out(pair, f"{name!r}: {reason}", is_lasting=True)
@@ -217,13 +226,18 @@ class DirectoryTarget(Target):
             for row in rows:
                 candidates = file_names(unescape_item_name(row["name"]), row["label"], is_loser=row["is_loser"])
                 taken.add(name := next(each for each in candidates if each not in taken))
-                is_excluded = self.is_excluded((*pair.path, escape_name(decoded(name))))
-                yield row | {"identity": item_name(name), "is_excluded": is_excluded}
+                yield row | {"identity": item_name(name), "is_excluded": self._is_file_excluded(pair, name)}
 
-    def prepare(self, totals: Mapping[str, Counter[str]]) -> None:
+    def _is_file_excluded(self, pair: Pair, name: bytes) -> bool:
+        """Test both paths of a pair, which differ while a rename has not traveled."""
+        paths = {pair.path, self.path(pair.name) if pair.name and self._session.options.exclude else pair.path}
+        return any(self.is_excluded((*path, escape_name(decoded(name)))) for path in paths)
+
+    def prepare(self, actions: Relation, totals: Mapping[str, Counter[str]]) -> None:
         """Advance the marker before anything is recorded that an earlier copy of the tree lacks."""
         if self._session.options.reset or any(totals[step] for step in Step if step not in (Step.NONE, Step.WAIT)):
             self._begin_changes()
+        self._outdated = self._session.lookup.values(actions, "pair", action=Step.WRITE, stamp=Contains(":"))
         if self._session.options.pulls:
             self._session.prepare_posts(totals[Step.POST])
         for pair, amount in totals[Step.KEEP].items():
@@ -317,8 +331,9 @@ class DirectoryTarget(Target):
             self._disk.remove_directory(name)
 
     def conclude(self, pair: Pair) -> Container | None:
-        """Return the listing with this pass's changes."""
-        if self._session.options.pulls:
+        """Return the listing with this pass's changes. The match by content ends once it has dealt with every file."""
+        options = self._session.options
+        if options.pulls and not pair.needs_retry and (options.pushes or pair.id not in self._outdated):
             pair.first_new = MATCHED
         return self._container(pair.name or "")
 

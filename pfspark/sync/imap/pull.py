@@ -74,7 +74,7 @@ class Pull:
         unrecorded = evaluator.run(plan.unrecorded(listing.node, links=links.node, lost=to_repost.node))
         self._links = evaluator.run(decisions.except_records(links.node, others=lost.node))
         if not unrecorded.is_empty:
-            self._aliases = session.lookup.where(records, recorded=Recorded.INTENDED).union(session.records(session.replaced))
+            self._intentions = session.lookup.where(records, "stamp", "identity", recorded=Recorded.INTENDED)
             self._pull(unrecorded)
         if self._unread:
             cause = f"the mail may have been moved to the mailbox {min(self._unread)!r}, which is not synchronized"
@@ -170,9 +170,15 @@ class Pull:
             self._doubts.append({"arrival": message.stamp and arrival_of(message.stamp), "doubt": doubt})
 
     def _commit(self, batch: list[Row]) -> None:
-        """Commit the bodies, then the edits, then the records. If that is interrupted, the next pass finds the edits."""
+        """Commit the records, then the bodies and edits. After an interruption, the next pass finds that the edits are lost.
+
+        It could not find that if an earlier edit had the same original ID, so such a message is recorded last.
+        """
         session, evaluator, links, copies = self._session, self._session.evaluator, self._links.node, self.copies.node
-        fetched = plan.as_appended(Relation.of(batch, plan.FETCHED).node, aliases=self._aliases.node, copies=copies)
+        aliases = self._intentions
+        if not all(message["is_new"] for message in batch):  # an earlier pairing of the mailbox may have appended them
+            aliases = session.lookup.where(session.mapping.stored, "stamp", "identity")
+        fetched = plan.as_appended(Relation.of(batch, plan.FETCHED).node, aliases=aliases.node, copies=copies)
         assigned = evaluator.run(plan.assign(fetched, links=links, copies=copies)).node
         attempts = duplicates.attempts(session.context, session.org, evaluator.run(plan.new_ids(assigned)).node)
         shown = plan.with_former(plan.of_keys(copies, keys=assigned), assigned=assigned, attempts=attempts)
@@ -191,9 +197,10 @@ class Pull:
                 state = Recorded.KEPT if row["action"] == Step.KEEP else Recorded.SYNCHRONIZED
                 flags = {"is_present": True, "is_earlier": False, "is_posted": is_posted}
                 recorded.append(row | flags | {"kind": MappingKind.MESSAGE, "recorded": state})
+        session.record(row for row in recorded if not row["is_posted"] or row["next_id"] == row["original_id"])
         if posts and session.options.pulls:
             self._post(posts)
-        session.record(recorded)
+        session.record(row for row in recorded if row["is_posted"] and row["next_id"] != row["original_id"])
         self._links = self._links.union(Relation.of(recorded, plan.LINKS))
         if self._links.rows is None:  # the driver keeps no more than the cache limits allow
             self._links = evaluator.spilled(self._links)

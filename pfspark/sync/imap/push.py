@@ -88,6 +88,7 @@ class Push:
             content, _, received_at = prepared
             if limit and len(content) > limit:
                 self._leave_out(pair, row, f"it has {len(content):,} bytes, and the server's limit is {limit:,}", is_lasting=True)
+                pair.affects_others = True
             elif size_stamp(len(content), received_at) in self._unreadable.get(pair.id, ()):
                 self._leave_out(pair, row, "it may be one of the messages that the server cannot read")
             else:
