@@ -56,7 +56,9 @@ def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFra
     state.table("in_flight").materialized()
     unscoped = _read_tables(state, SCHEMAS, state.relation) | {"clock": clock}
     large = {name for name in BY_FOLDER if not unscoped[name].is_cached or unscoped[name].estimated_rows > UNSCOPED_ROWS}
-    if not large or (large == {"changes"} and unscoped["changes"].can_fetch):  # each of its readers has a `pushdown`
+    # Each reader of `changes` has a `pushdown`, which needs its keys on the driver.
+    can_fetch = unscoped["changes"].can_fetch and unscoped["edits"].is_cached and unscoped["in_flight"].is_cached
+    if not large or (large == {"changes"} and can_fetch):
         return evaluator.run_all(nodes, unscoped)
 
     round_scope = evaluator.run_all(find_scope(), unscoped)

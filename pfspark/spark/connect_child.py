@@ -46,8 +46,8 @@ def run(spark: SparkSession, query: Callable[[SparkSession], T]) -> T:
             # The server closes a session that has been idle, even while its parent is in use.
             logger.info("Replacing the child session, which the server has closed: %r", error)
             with _LOCK:
-                _CHILDREN.pop(spark, None)
-            _close(child)
+                if _CHILDREN.get(spark) is child:  # its client stays open until the end, because other threads may be using it
+                    del _CHILDREN[spark]
     return query(spark)
 
 

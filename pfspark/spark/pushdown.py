@@ -20,7 +20,7 @@ def narrowed(table: Relation, keys: Relation, join: Pushdown) -> Relation:
 
     Of many keys, only the folders become a filter. Keys that are not on the driver become none.
     """
-    if keys.rows is None or keys.is_empty:
+    if keys.rows is None:
         return table
     rows = keys.rows
     if rows.num_rows > MAX_PUSHED_ROWS:

@@ -28,7 +28,7 @@ from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, Session, struct, to_arrow
 from pfspark.spark.dag import Node, node
 from pfspark.spark.probes import Probe, plan_probes
-from pfspark.spark.pushdown import MAX_PUSHED_ROWS, narrowed
+from pfspark.spark.pushdown import narrowed
 from pfspark.spark.relation import Relation, conformed
 from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.step import Input, Step
@@ -193,13 +193,16 @@ class Execution:
         if step.rule is None or step.rule.pushdown is None:
             return None
         [table] = step.inputs_for([step.rule.pushdown.table])
-        return table if self.results[table].estimated_rows > NARROWED_ROWS and (step, table) not in self._narrowed else None
+        rows = self.results[table]
+        if rows.fused and all(leaf.is_cached for leaf in self._leaves(rows.fused)):  # a filter would make it a lazy plan
+            return None
+        return table if rows.estimated_rows > NARROWED_ROWS and (step, table) not in self._narrowed else None
 
     def _narrow(self, step: Node) -> Relation:
         assert step.rule is not None and step.rule.pushdown is not None
         table, keys = step.inputs_for([step.rule.pushdown.table, step.rule.pushdown.keys])
         rows, few = self.results[table], self.results[keys]
-        if few.fused and few.estimated_rows <= MAX_PUSHED_ROWS:
+        if few.fused and self._small_step(few.fused):
             few = self._materialize(keys, few)
         return narrowed(rows, few, step.rule.pushdown)
 

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 MAX_SEARCHED_ROWS = 1_000_000
 """The most rows whose filter columns are read. Beyond that, Spark is faster, because it has Bloom filters and more threads."""
+MAX_PRUNING_COST = 2_000_000
+"""The most files times characters of a filter. Arrow takes about a second to compare that many with the statistics."""
 MAX_DECODED_BYTES = 4 * limits.MAX_BYTES
 """The most bytes of the row groups that have a match. Arrow decodes all of a row group to return one of its rows."""
 
@@ -32,6 +34,8 @@ def fetch(table_dir: Path, version: int | None, row_filter: pc.Expression, schem
 
     with attempt("fetch rows of", table_dir):
         source = _files(table_dir, version, row_filter)
+        if not source.schema.names or len(source.files) * len(str(row_filter)) > MAX_PRUNING_COST:
+            return Unfetched.NEEDS_SPARK
         searched = matches = decoded = 0
         found: list[tuple[str, int]] = []
         for fragment in source.get_fragments(filter=row_filter):

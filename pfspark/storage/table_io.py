@@ -514,6 +514,8 @@ class TableIO(WithAliases):
                 list(threads.map(self._compact, filter(Path.is_dir, folders)))  # older formats have fewer tables
 
     def _compact(self, table_dir: Path) -> None:
+        if not self._fits_in_one_row_group(table_dir.name):
+            return
         self._add_missing_properties(table_dir.name)
         lock = self._append_lock(table_dir.name) if table_dir.name == "content" else contextlib.nullcontext()
         with lock, self._durable(table_dir.name):
