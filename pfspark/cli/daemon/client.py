@@ -71,7 +71,7 @@ def needs_spark(args: Sequence[str]) -> bool:
     if not args or args[0].startswith("-") or not LONG_RUNNING_FLAGS.isdisjoint(args) or {"-h", "--help"} & {*args}:
         return False
     as_of = any(arg.split("=")[0] == "--as-of" for arg in args)
-    is_bounded = any(arg.split("=")[0] in ("--until", "--until-quiet") for arg in args)
+    is_bounded = any(arg.split("=")[0] in ("--until", "--until-quiet", "--flush") for arg in args)
     return (
         args[0] in SPARK_COMMANDS
         or (args[0] in TIME_TRAVEL_COMMANDS and as_of)

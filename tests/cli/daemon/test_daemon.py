@@ -471,6 +471,7 @@ def test_needs_spark_is_decided_from_arguments(monkeypatch: pytest.MonkeyPatch) 
     for args, needs in {
         "why --all": True, "gaps -h": False, "items": True, "items --as-of 3": True, "modify x": True, "post x": False,
         "state": True, "state --as-of 3": True, "run": False, "run --until 2h": True, "run --until-quiet": True,
+        "run --flush": True, "sync x": True, "sync x --watch": False,
         "run --until 2h --metrics-port 1": False, "log events": True, "log rounds": False, "log rounds --as-of=3": True,
         "folder list": True, "folder create x": False, "log events --follow": False, "log events -f --store PFS1": False,
         "sql x": True, "status --watch": False, "store add PFS1 Redmond": False, "--no-engine gaps": False, "": False,
