@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cached_property, wraps
-from types import MappingProxyType
 from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from pyspark.sql import DataFrame
@@ -39,7 +38,8 @@ class Between(NamedTuple):
     high: int
 
 
-class Pushdown(NamedTuple):
+@dataclass(frozen=True, eq=False)
+class Pushdown:
     """A join in a rule, from which `spark.pushdown` derives a filter. Rows that fail it must not affect the result.
 
     Attributes:
@@ -52,7 +52,7 @@ class Pushdown(NamedTuple):
     table: str
     keys: str
     equal: tuple[str, ...]
-    others: Mapping[str, Callable[[Mapping[str, Any]], object]] = MappingProxyType({})
+    others: Mapping[str, Callable[[Mapping[str, Any]], object]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -306,7 +306,7 @@ def test_every_command_has_typed_arguments() -> None:
     assert found[0] == sales | {"count": 3, "size": 51_200, "item": None}
     assert found[1] == sales | {"count": 1, "size": 1024, "item": "a"}
     assert found[2] == sales | {"store": "PFS2", "item": "a", "item_ref": 2, "size": 7, "base": None}
-    assert found[3] == sales | {"store": "PFS2", "item": "PFS1:12", "item_ref": "PFS1:12"}
+    assert found[3] == sales | {"store": "PFS2", "item": "PFS1:12", "item_ref": "PFS1:12", "base": None}
     assert found[4] == sales | {"properties": {"age_limit": 720 * HOUR, "size_limit": 1024**2, "note": "x"}}
     assert found[5] == sales | {"properties": {"age_limit": None, "schedule": "never"}}
     assert found[6] == {"store": "PFS1", "folder": "/Sales/North", "folder_ref": ("initial", 1), "replica": "PFS2"}
