@@ -138,7 +138,7 @@ def play(url: str, directory: Path, names: Collection[str]) -> dict[str, SimpleN
 
 
 def main(url: str, directory: str, *names: str) -> None:
-    """Play the features."""
+    """Play the features, and exit without finalizers. In that of a session that was not stopped, gRPC can wait forever."""
     features = {name: each for name, each in FEATURES.items() if name in names}
     seen = {name: SimpleNamespace(error="The feature waits for a stage that has passed.") for name in features}
     folders = {path: stores for each in features.values() for path, stores in each.folders.items()}
@@ -153,7 +153,8 @@ def main(url: str, directory: str, *names: str) -> None:
         exit_code = 1
     for each in steps.values():
         each.close()  # stops the servers of a feature that is still waiting
-    sys.exit(exit_code)
+    sys.stderr.flush()
+    os._exit(exit_code)
 
 
 def _run(story: Story, steps: Mapping[str, Iterator[After]], seen: Mapping[str, SimpleNamespace]) -> None:
