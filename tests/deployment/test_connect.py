@@ -135,7 +135,9 @@ connect_child.run(spark, lambda child: child.client.release_session())
 seen += [setting(), setting()]
 
 other = SparkSession.builder.remote(sys.argv[1]).create()
+other.range(1).count()  # the server knows a session from its first request
 child = connect_child.run(other, lambda session: session)
+assert child is not other
 other.stop()
 while not child.is_stopped:
     time.sleep(0.1)
