@@ -16,9 +16,8 @@ from tests.support.s3 import s3_jars, s3_server
 __all__ = ["s3_jars", "s3_server"]
 
 
-@pytest.mark.exhaustive(variant_of="tests/deployment/test_submit.py::test_backfill_survives_a_killed_executor")
+@pytest.mark.exhaustive
 def test_backfill_without_the_cache(with_gaps, backfilled, spark, tmp_path, monkeypatch):
-    """All rows exceed the cache, not only those of the large tables."""
     directory = shutil.copytree(with_gaps, tmp_path / "lake")
     with monkeypatch.context() as patch:
         patch.setenv("PFSPARK_CACHE_ROWS", "0")

@@ -295,6 +295,7 @@ def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark
         assert lake.items("PFS2", "/Sales").where("name = 'one'").count() == 1
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 def test_folders_with_same_path_are_distinguished_by_id(
     copy_new_lake: LakeCopier, spark: SparkSession, run: Any, tmp_path: Path

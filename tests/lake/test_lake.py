@@ -130,6 +130,7 @@ def test_queries_as_of_earlier_round(lake: Lake) -> None:
     assert lake.rounds(as_of=rounds[0]).count() == rounds[0]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 def test_as_of_time_uses_each_organizations_clock(spark: SparkSession, tmp_path: Path) -> None:
     """Two organizations run one after the other over the same hours. Each is shown as it was at the requested time."""

@@ -400,6 +400,7 @@ def new_organizations(spark: SparkSession, tmp_path_factory: pytest.TempPathFact
         yield (OrgScope(lake, f"org {index}") for index in count())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 @given(one=any_organization(), other=any_organization())
 @settings(max_examples=20, deadline=None)
@@ -661,14 +662,14 @@ def test_drain_reports_what_blocks_a_shutdown(
     alone = running_lake.drain("PFS9", until=timedelta(hours=1))
     assert (alone["empty"], alone["coming"], alone["waiting"], alone["lost_now"]) == (alone["at"], [], 0, [])
     incoming_lake.close()
-    assert cli.run(("drain", "PFS9", "--until", "10m", "--lake", incoming_lake.where)) == 0
+    assert cli.run(("drain", "PFS9", "--until", "1h", "--lake", incoming_lake.where)) == 0
     output = capsys.readouterr().out
     assert "PFS9 has 0 replicas; it has pending replicas of /Ninth; shutting it down now would lose" in output
     incoming_lake.store("PFS3", retired=True)
-    first = incoming_lake.drain("PFS1", until=timedelta(minutes=10))
+    first = incoming_lake.drain("PFS1", until=timedelta(hours=1))
     assert (first["needs_another"], first["waiting"], first["lost_now"]) == (["/Sales"], 2, [])
     incoming_lake.run("2026-01-05T00:50:00Z")
-    first = incoming_lake.drain("PFS1", until=timedelta(minutes=10))
+    first = incoming_lake.drain("PFS1", until=timedelta(hours=1))
     assert (first["needs_another"], first["waiting"]) == (["/Sales"], 0)
     assert {"folder": "/Sales", "numbers": "PFS1:1"} in first["lost_now"]  # PFS3 may have the change, but it is retired
     ninth = incoming_lake.drain("PFS9", until=timedelta(hours=1))

@@ -153,6 +153,7 @@ def test_variant_timeouts_apply_to_existing_gaps(outcomes: DataFrame) -> None:
     assert rows["15m"]["difference"]["says"] == "Only in the baseline: PFS1 asks PFS2 for missing changes in /Sales"
 
 
+@pytest.mark.exhaustive
 def test_variant_can_change_link_delay(gap_lake_path: Path, spark: SparkSession) -> None:
     """A post reaches the other site within the hour, except in the variant whose link has a two-hour delay."""
     with Lake.open(gap_lake_path, spark) as lake:

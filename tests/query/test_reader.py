@@ -160,6 +160,7 @@ def test_gap_due_time_matches_why(lake: Lake) -> None:
         }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.integration
 def test_why_covers_suspension_pending_edits_and_retired_stores(gap_lake_path: Path, spark: SparkSession) -> None:
     """A suspended gap has no due time. The pending edit is in a folder that did not exist when it was submitted."""

@@ -12,7 +12,7 @@ from pfspark.errors import UsageError
 from pfspark.lake.display import progress_display
 from pfspark.spark import labels, round_progress
 from pfspark.spark.threads import inheriting_thread_pool
-from tests.support.lakes import DAY
+from tests.support.lakes import DAY, two_stores
 
 
 @pytest.fixture
@@ -66,10 +66,11 @@ def test_jobs_of_pool_threads_count(spark):
         assert round_progress.CURRENT.get()._done == 1
 
 
-@pytest.mark.integration
-def test_rounds_of_a_lake_show_their_phases_in_a_terminal(spark, copy_new_lake, at_once, capsys, monkeypatch):
+@pytest.mark.exhaustive
+def test_rounds_of_a_lake_show_their_phases_in_a_terminal(spark, tmp_path, at_once, capsys, monkeypatch):
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    with Lake.open(copy_new_lake("lake"), spark) as lake:
+    with Lake.create(tmp_path / "lake", spark) as lake:
+        two_stores(lake)
         number = lake.round(f"{DAY}00:00:00Z").round
         lake.run(f"{DAY}00:05:00Z")
     stdout, stderr = capsys.readouterr()

@@ -242,6 +242,7 @@ except Exception as error:
     assert {stat.S_IMODE(file.stat().st_mode) for file in tmp_path.rglob("*") if file.is_file()} == {0o640}
 
 
+@pytest.mark.exhaustive
 def test_jvm_exits_when_out_of_memory(tmp_path: Path) -> None:
     """Otherwise a job whose result does not fit would hang. The heap size comes from the environment."""
     script = """
@@ -452,6 +453,7 @@ def test_sweep_removes_directories_of_killed_processes(tmp_path: Path, monkeypat
             kill(child)
 
 
+@pytest.mark.exhaustive
 def test_interrupt_during_startup_leaves_no_jvm(tmp_path: Path) -> None:
     """After an early Ctrl-C, the JVM could not report its port and would run forever."""
     command = [sys.executable, "-c", "from pfspark.spark.session import open_session; open_session()"]

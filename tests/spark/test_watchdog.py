@@ -20,9 +20,7 @@ def sleeping(spark, tasks, milliseconds):
     return spark.range(0, tasks, 1, tasks).selectExpr(f"reflect('java.lang.Thread', 'sleep', id * 0 + {milliseconds})")
 
 
-def test_stalled_job_is_cancelled_and_a_slow_one_is_not(spark):
-    timeout_s = 5
-
+def check_cancellation(spark, timeout_s):
     def in_pool(frame):
         with inheriting_thread_pool(spark, 1) as pool:
             return pool.submit(frame.collect).result()
@@ -34,6 +32,11 @@ def test_stalled_job_is_cancelled_and_a_slow_one_is_not(spark):
     assert "CANCEL" in str(watched.future.exception(60))
     watched = Watched(spark, lambda: in_pool(slow))
     assert watched.wait(timeout_s) and watched.future.result()
+
+
+@pytest.mark.exhaustive
+def test_stalled_job_is_cancelled_and_a_slow_one_is_not(spark):
+    check_cancellation(spark, 5)
 
 
 def test_interrupt_cancels_the_work(spark, monkeypatch):

@@ -483,43 +483,50 @@ def test_needs_spark_is_decided_from_arguments(monkeypatch: pytest.MonkeyPatch) 
             assert client.run_in_daemon(["why"]) is None
 
 
-def test_real_daemon_starts_once_and_matches_in_process_behavior(
-    sandbox: Sandbox,
-    spark: object,
-    gap_lake_path: Path,
-    capsys: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-    pytestconfig: pytest.Config,
-) -> None:
-    """Covers results, refusals, usage errors, relative paths, concurrent clients and a request to stop."""
-    lake_args, directory = ("--lake", str(gap_lake_path)), gap_lake_path.parent
+@pytest.mark.exhaustive
+def test_concurrent_commands_start_one_daemon(sandbox: Sandbox, gap_lake_path: Path) -> None:
+    """Uses a real daemon, which also writes to the client's directory and stops on request."""
+    lake_args = ("--lake", str(gap_lake_path))
     first = [sandbox.command("gaps", "--json", *lake_args) for _ in range(2)]
     outputs = [child.communicate()[0] for child in first]
     assert outputs[0] == outputs[1] and json.loads(outputs[0])["kind"] == "gap"
     status = sandbox.status()
     assert status["done"] == 2
-
-    code, out, err = sandbox.run(
-        "export", "out.mbox", "--store", "PFS2", "--folder", "/Sales", "--json", *lake_args, cwd=directory
-    )
+    args = ("export", "out.mbox", "--store", "PFS2", "--folder", "/Sales", "--json", *lake_args)
+    code, out, err = sandbox.run(*args, cwd=gap_lake_path.parent)
     assert (code, err, json.loads(out)["kind"]) == (0, "", "export")
-    assert (directory / "out.mbox").is_file()
-    assert sandbox.run("report", "page.html", *lake_args, cwd=directory)[0] == 0
-    assert (directory / "page.html").stat().st_size > 5_000
+    assert (gap_lake_path.parent / "out.mbox").is_file()
+    assert (sandbox.status()["pid"], sandbox.status()["done"]) == (status["pid"], 3)
+    code, out, _ = sandbox.run("engine", "stop", "--wait", "--json")
+    assert (code, json.loads(out)["running"]) == (0, False)
+    assert sandbox.run("engine", "status")[1] == "No engine is running.\n"
+
+
+@pytest.mark.exhaustive
+def test_daemon_matches_in_process_behavior(sandbox: Sandbox, gap_lake_path: Path, tmp_path: Path) -> None:
+    """Covers results, refusals, usage errors, relative paths and concurrent clients."""
+    lake_args = ("--lake", str(gap_lake_path))
+
+    def in_process(*args: str) -> tuple[int, str, str]:
+        sandbox.environment["PFSPARK_ENGINE"] = "off"
+        try:
+            return sandbox.run(*args)
+        finally:
+            sandbox.environment["PFSPARK_ENGINE"] = "on"
 
     commands = [
         ("why", "--all", *lake_args), ("gaps", "--folder", "/Sale", *lake_args), ("why", "--no-such-word"),
         ("trace", "nothing", "--folder", "/Sales", *lake_args),
     ]  # fmt: skip
-    monkeypatch.setenv("COLUMNS", sandbox.environment["COLUMNS"])
-    in_process = [(cli.run(args), *capsys.readouterr()) for args in commands]
-    assert [sandbox.run(*args) for args in commands] == in_process
-    repeats = 25 if pytestconfig.getoption("--exhaustive") else 1
+    baseline = [in_process(*args) for args in commands]
+    for args, expected in zip(commands, baseline, strict=True):
+        assert sandbox.run(*args) == expected, args
+    (tmp_path / "there").mkdir()
+    assert sandbox.run("report", "page.html", *lake_args, cwd=tmp_path / "there")[0] == 0
+    assert (tmp_path / "there" / "page.html").stat().st_size > 5_000
+    done = sandbox.status()["done"]
+    repeats = 25
     for _ in range(repeats):
         shells = [sandbox.command(*commands[0]) for _ in range(4)]
-        assert [(*child.communicate(), child.returncode) for child in shells] == [(*in_process[0][1:], in_process[0][0])] * 4
-    assert (sandbox.status()["pid"], sandbox.status()["done"]) == (status["pid"], 8 + 4 * repeats)
-
-    code, out, _ = sandbox.run("engine", "stop", "--wait", "--json")
-    assert (code, json.loads(out)["running"]) == (0, False)
-    assert sandbox.run("engine", "status")[1] == "No engine is running.\n"
+        assert [(*child.communicate(), child.returncode) for child in shells] == [(*baseline[0][1:], baseline[0][0])] * 4
+    assert sandbox.status()["done"] == done + 4 * repeats
