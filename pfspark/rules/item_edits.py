@@ -264,7 +264,8 @@ def _with_predecessors(changes: DataFrame) -> DataFrame:
     """Add `predecessors`: the versions that the store held before the round, and the item's previous change this round."""
     by_item = Window.partitionBy(*REPLICA_KEY, "object")
     previous_cn = F.lag("cn").over(by_item.orderBy(*EDIT_ORDER))
-    name = F.coalesce(F.last("name", ignorenulls=True).over(by_item.orderBy(*EDIT_ORDER)), "current_name", "object")
+    latest_name = F.last("name", ignorenulls=True).over(by_item.orderBy(*EDIT_ORDER))
+    name = F.coalesce(latest_name, "current_name", F.max("name").over(by_item), "object")
     chained = changes.withColumns({"previous_cn": previous_cn, "name": name})
     previous_change = F.when(F.col("previous_cn").isNull(), _no_predecessors()).otherwise(
         F.array(F.struct(F.col("label").alias("origin"), F.col("previous_cn").alias("cn")))
