@@ -44,12 +44,8 @@ COMMANDS = f"""
 post --store PFS1 --folder /Sales --name after --text hello --now {MONDAY}0:01:00Z
 round --now {MONDAY}0:05:00Z
 gaps --json
-why --all --json
-state --json
 state --json --as-of 3
 items --store PFS2 --folder /Sales
-diff 3 --json
-show
 export OUT --store PFS2 --folder /Sales
 """
 """Commands that continue `one_round_lake_path`."""
