@@ -83,7 +83,7 @@ settings.load_profile("reproducible")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("pfspark", "pfspark test selection and size")
-    group.addoption("--campaign-orgs", type=int, default=100, help="organizations per randomized test (default: 100)")
+    group.addoption("--campaign-orgs", type=int, help="organizations per randomized test (default: 50, or 100 with --exhaustive)")
     group.addoption("--campaign-rounds", type=int, default=14, help="30-minute rounds per randomized test (default: 14)")
     group.addoption("--why-orgs", type=int, default=2, help="generated organizations in the `why` tests (default: 2)")
     group.addoption("--seed", type=int, default=1, help="seed of the first generated organization (default: 1)")
@@ -109,6 +109,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Apply the options, and restore Ctrl-C, which xdist workers and their subprocesses would otherwise ignore."""
+    if config.option.campaign_orgs is None:
+        config.option.campaign_orgs = 100 if config.getoption("--exhaustive") else 50
     if config.getoption("--timeline"):
         config.pluginmanager.register(Timeline(config))
     if config.getoption("--without-native"):
