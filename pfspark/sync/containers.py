@@ -10,8 +10,8 @@ from pfspark.sync.decisions import Step
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.mapping import tombstone
 from pfspark.sync.pairing import Pairing
-from pfspark.sync.session import Pair, Session
-from pfspark.sync.target import Path, TargetRefusedError
+from pfspark.sync.session import Session
+from pfspark.sync.target import Pair, Path, TargetRefusedError
 
 
 class Containers:

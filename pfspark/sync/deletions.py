@@ -58,7 +58,7 @@ class Deletions:
         session, batch, deleted = self._session, f"sync-{uuid.uuid4().hex[:12]}", 0
         try:
             for page in session.pages(self._actions, Step.DELETE, pairs=self._amounts[Step.DELETE].keys() - self.skipped):
-                rows = [row | {"items": items} for row in page if (items := session.target.items_to_delete(row))]
+                rows: list[Row] = [{**row, "items": items} for row in page if (items := session.target.items_to_delete(row))]
                 items = [item for row in rows for item in row["items"]]
                 edits = (
                     session.revision(Action.DELETE, f"{SYNC_DELETION_PREFIX}{batch}#{uuid.uuid4().hex}", each) for each in items

@@ -10,9 +10,9 @@ from pfspark.model.constants import MappingKind
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.mapping import tombstone
 from pfspark.sync.renames import Renames
-from pfspark.sync.session import Pair, Session
+from pfspark.sync.session import Session
 from pfspark.sync.summaries import Summaries
-from pfspark.sync.target import Path, Row
+from pfspark.sync.target import Pair, Path, Row
 
 logger = logging.getLogger(__name__)
 

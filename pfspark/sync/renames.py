@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 
 from pfspark.errors import RefusedError
 from pfspark.sync.folders import FolderTree
-from pfspark.sync.session import Pair, Session
-from pfspark.sync.target import Path, Survey, TargetRefusedError
+from pfspark.sync.session import Session
+from pfspark.sync.target import Pair, Path, Survey, TargetRefusedError
 
 
 class Renames:

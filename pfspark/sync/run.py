@@ -31,7 +31,7 @@ from pfspark.sync.watch import watch
 
 
 def synchronize(
-    context: LakeContext, open_target: Callable[[], Target], org: str | None, store: str, folder: str, options: Options,
+    context: LakeContext, open_target: Callable[[], Target[Session]], org: str | None, store: str, folder: str, options: Options,
     reports: Reports,
 ) -> Counts:  # fmt: skip
     """See `Lake.sync_imap`."""

@@ -26,44 +26,9 @@ from pfspark.sync import decisions
 from pfspark.sync.decisions import Step
 from pfspark.sync.mapping import MappingTable, current, tombstone
 from pfspark.sync.options import Options, Reports
-from pfspark.sync.target import Path, Row, Target
+from pfspark.sync.target import Pair, Path, Row, Target
 
 COUNTS = ("pulled", "pushed", "known", "deleted", "expunged", "unkept")
-
-
-@dataclass
-class Pair:
-    """A container and its folder.
-
-    Attributes:
-        id: The ID of its records. A container gets a new one whenever they become invalid.
-        path: The folder's path below the root.
-        name: The container's name, or None while there is none.
-        token: The `Container.token`.
-        first_new: Tells the entries that `is_new` from the others. The target defines how.
-        folder_name: The name of the folder in edit IDs.
-        folders: The open folders at the path, starting with the one to post to. Sites can create one each.
-        subfolders: The names of their subfolders that are not marked as removed.
-        row: Its row in the mapping.
-        is_vanished: Whether its container is gone, and that is to travel.
-        notices: What this pass left out, with the amounts.
-        needs_retry: Whether another pass could achieve more, even if neither side changes.
-        affects_others: Whether what it left out can hold back the deletions of other pairs.
-    """
-
-    id: str
-    path: Path
-    name: str | None = None
-    token: int = 0
-    first_new: int = 0
-    folder_name: str = ""
-    folders: list[str] = field(default_factory=list)
-    subfolders: list[str] = field(default_factory=list)
-    row: Row | None = None
-    is_vanished: bool = False
-    notices: list[tuple[str, int]] = field(default_factory=list)
-    needs_retry: bool = False
-    affects_others: bool = False
 
 
 @dataclass
@@ -91,7 +56,7 @@ class Session:
     root_name: str
     options: Options
     reports: Reports
-    target: Target
+    target: Target[Session]
     mapping: MappingTable
     renew: Callable[[], None]
     root_key: str = ""

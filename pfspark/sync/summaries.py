@@ -11,8 +11,8 @@ from typing import NamedTuple
 from pfspark.model.constants import ITEM_ACTIONS, Entry, MappingKind
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.mapping import current, tombstone
-from pfspark.sync.session import Pair, Session
-from pfspark.sync.target import Container, Row
+from pfspark.sync.session import Session
+from pfspark.sync.target import Container, Pair, Row
 
 
 class Summary(NamedTuple):

@@ -5,21 +5,21 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
+
+from pyspark.sql import DataFrame
 
 from pfspark.errors import PfsparkError
 from pfspark.model.paths import unescape_name
-
-if TYPE_CHECKING:
-    from pyspark.sql import DataFrame
-
-    from pfspark.spark.relation import Relation
-    from pfspark.sync.session import Pair, Session
+from pfspark.spark.relation import Relation
 
 Path = tuple[str, ...]
 """The stored names of a folder and its ancestors below the root of a sync."""
 Row = dict[str, Any]
+S = TypeVar("S")
+"""The `session.Session`, which refers to its target."""
 
 
 class TargetRefusedError(Exception):
@@ -40,6 +40,41 @@ class Container(NamedTuple):
     signature: str
     entries: int
     first_new: int
+
+
+@dataclass
+class Pair:
+    """A container and its folder.
+
+    Attributes:
+        id: The ID of its records. A container gets a new one whenever they become invalid.
+        path: The folder's path below the root.
+        name: The container's name, or None while there is none.
+        token: The `Container.token`.
+        first_new: Tells the entries that `is_new` from the others. The target defines how.
+        folder_name: The name of the folder in edit IDs.
+        folders: The open folders at the path, starting with the one to post to. Sites can create one each.
+        subfolders: The names of their subfolders that are not marked as removed.
+        row: Its row in the mapping.
+        is_vanished: Whether its container is gone, and that is to travel.
+        notices: What this pass left out, with the amounts.
+        needs_retry: Whether another pass could achieve more, even if neither side changes.
+        affects_others: Whether what it left out can hold back the deletions of other pairs.
+    """
+
+    id: str
+    path: Path
+    name: str | None = None
+    token: int = 0
+    first_new: int = 0
+    folder_name: str = ""
+    folders: list[str] = field(default_factory=list)
+    subfolders: list[str] = field(default_factory=list)
+    row: Row | None = None
+    is_vanished: bool = False
+    notices: list[tuple[str, int]] = field(default_factory=list)
+    needs_retry: bool = False
+    affects_others: bool = False
 
 
 class Survey:
@@ -95,7 +130,7 @@ class Survey:
         return not path or path in self._by_path or self.has_children(path)
 
 
-class Target(ABC):
+class Target(ABC, Generic[S]):
     """An IMAP account or a directory. A pass calls the methods in the order of their definition.
 
     Attributes:
@@ -122,7 +157,7 @@ class Target(ABC):
     delimiter: str
 
     @abstractmethod
-    def open(self, session: Session) -> str:
+    def open(self, session: S) -> str:
         """Start a pass, and return the name of the root in the mapping."""
 
     @abstractmethod
@@ -153,10 +188,10 @@ class Target(ABC):
     def compare(self, unread: Collection[str]) -> DataFrame:
         """Return the `decisions.decide` of the session's active pairs. The `unread` containers have entries but no pair."""
 
-    def prepare(self, actions: Relation, totals: Mapping[str, Counter[str]]) -> None:  # noqa: B027
+    def prepare(self, actions: Relation, totals: Mapping[str, Counter[str]]) -> None:
         """Learn the decisions, and their number by step and pair, before any is carried out."""
 
-    def submit(self, actions: Relation) -> None:  # noqa: B027
+    def submit(self, actions: Relation) -> None:
         """Carry out the posts and modifications, unless `compare` had to do so while it read the entries."""
 
     def items_to_delete(self, row: Row) -> Sequence[Row]:
@@ -183,7 +218,7 @@ class Target(ABC):
     def conclude(self, pair: Pair) -> Container | None:
         """Return an active pair's container after this pass's changes, or None if it is not known to have had no others."""
 
-    def finish(self) -> None:  # noqa: B027
+    def finish(self) -> None:
         """End a pass."""
 
     @abstractmethod

@@ -30,7 +30,7 @@ RunPass = Callable[[Reports, Deferred], Session]
 
 
 def watch(
-    context: LakeContext, target: Target, run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool
+    context: LakeContext, target: Target[Session], run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool
 ) -> NoReturn:
     """Run until interrupted. The writer lock is held only during rounds."""
     passes, runner = _Passes(context, target, run_pass, reports), context.runner
@@ -64,7 +64,7 @@ def _run_rounds(context: LakeContext, results: Iterable[RoundResult]) -> int:
 class _Passes:
     """Decides when a pass runs, and reports each notice and failure once for as long as it lasts."""
 
-    def __init__(self, context: LakeContext, target: Target, run_pass: RunPass, reports: Reports) -> None:
+    def __init__(self, context: LakeContext, target: Target[Session], run_pass: RunPass, reports: Reports) -> None:
         self._context, self._target, self._run_pass, self._reports = context, target, run_pass, reports
         self._deferred: Deferred = {}
         self._notices: set[tuple[str, str]] = set()

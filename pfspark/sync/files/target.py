@@ -34,8 +34,8 @@ from pfspark.sync.files.edits import BATCH_FILES, Edits
 from pfspark.sync.files.events import Events
 from pfspark.sync.mapping import tombstone
 from pfspark.sync.renames import renamed
-from pfspark.sync.session import Pair, Session
-from pfspark.sync.target import Container, Path, Row, Survey, Target, TargetRefusedError, matches
+from pfspark.sync.session import Session
+from pfspark.sync.target import Container, Pair, Path, Row, Survey, Target, TargetRefusedError, matches
 
 logger = logging.getLogger(__name__)
 
@@ -49,7 +49,7 @@ _RESERVED = re.compile(r"%(2F|00)|\A%(2E)(?=\.?\Z)")
 """The escapes with which `file_names` writes the names that no directory can have."""
 
 
-class DirectoryTarget(Target):
+class DirectoryTarget(Target[Session]):
     """See `Target`. A renamed directory shows as the move of its files."""
 
     container_noun, entry_noun, content_column = "directory", "file", "hash"

@@ -33,8 +33,8 @@ from pfspark.sync.imap.copies import read_copies
 from pfspark.sync.imap.emptied import check_emptied
 from pfspark.sync.imap.mailboxes import Mailboxes
 from pfspark.sync.imap.messages import Fetched, arrival_of
-from pfspark.sync.session import Pair, Session
-from pfspark.sync.target import Row
+from pfspark.sync.session import Session
+from pfspark.sync.target import Pair, Row
 
 logger = logging.getLogger(__name__)
 

@@ -21,8 +21,8 @@ from pfspark.sync.imap.copies import envelope_of, item_label
 from pfspark.sync.imap.login import DisconnectedError
 from pfspark.sync.imap.mailboxes import Mailboxes
 from pfspark.sync.imap.messages import Outgoing, outgoing, size_stamp, stamp_of
-from pfspark.sync.session import Pair, Session
-from pfspark.sync.target import Row
+from pfspark.sync.session import Session
+from pfspark.sync.target import Pair, Row
 
 logger = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ from pfspark.sync.imap.mailboxes import Mailboxes
 from pfspark.sync.imap.pull import Pull
 from pfspark.sync.imap.push import Push
 from pfspark.sync.renames import renamed
-from pfspark.sync.session import Pair, Session
-from pfspark.sync.target import Container, Path, Row, Survey, Target, TargetRefusedError
+from pfspark.sync.session import Session
+from pfspark.sync.target import Container, Pair, Path, Row, Survey, Target, TargetRefusedError
 
 logger = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ REMOVING = " (being removed)"
 """Ends the name under which a mailbox is checked before it is deleted. No mail can arrive under that name."""
 
 
-class ImapTarget(Target):
+class ImapTarget(Target[Session]):
     """See `Target`."""
 
     container_noun, entry_noun, content_column = "mailbox", "email", "identity"
