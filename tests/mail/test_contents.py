@@ -44,6 +44,7 @@ def test_every_field_is_decoded(newline: bytes) -> None:
         ["jane@example.com", "bob@example.com"], ["a@example.com", "b@example.com"], ["c@example.com"],
         datetime(2026, 1, 5, 9, tzinfo=UTC), "Grüße\nà tous\n",
         [attachment("Prévisions de vente pour l'année prochaine, version définitive.pdf", "application/pdf", data)],
+        recipient_names=["Doe, Jane"],
     )  # fmt: skip
 
 
