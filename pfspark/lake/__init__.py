@@ -36,6 +36,7 @@ from pfspark.lake.importing.mail import Imports
 from pfspark.lake.items import Items
 from pfspark.lake.maintenance import Maintenance
 from pfspark.lake.queries import DataFrameQueries
+from pfspark.lake.recent_checks import with_reused_checks
 from pfspark.lake.record_queries import RecordQueries, status_records
 from pfspark.lake.replicas import Replicas
 from pfspark.lake.restores import Restores
@@ -64,6 +65,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 
 
 @accepts_released_keywords  # outermost, so that the types are checked under the current names
+@with_reused_checks
 @type_checked
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pfspark.errors import RefusedError, UsageError
+from pfspark.lake.recent_checks import recent
 from pfspark.model.constants import MAX_TIME, REPLICA_PREFIX, REVISION_ACTIONS
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.round_tokens import parse_round
@@ -62,7 +63,7 @@ class LakeContext:
 
         Each check of a catalog lake takes several queries. The block must not read what it has written.
         """
-        token = _PINNED.set((self, self._head()))
+        token = _PINNED.set((self, self.head()))
         try:
             yield
         finally:
@@ -72,8 +73,12 @@ class LakeContext:
         pinned = _PINNED.get()
         return pinned[1] if pinned and pinned[0] is self else None
 
-    def _head(self) -> Head:
-        return self._pinned_head() or self.runner.head()
+    def head(self) -> Head:
+        """Return the state after the last round, with the edits and directory changes made since."""
+        if head := self._pinned_head():
+            return head
+        head = recent(self.tables, "head", self.runner.head)
+        return head if self.runner.is_cached(head) else self.runner.head()
 
     def close(self) -> None:
         """Drop the cached state and release the writer lock. The instance remains usable."""
@@ -106,7 +111,7 @@ class LakeContext:
     def state(self, as_of: When = None, org: str | None = None) -> ReplicationState:
         """Return the replication state, now or as of a round or an organization's time. Tables are read on first use."""
         if as_of is None:
-            return self._head().state.copy()
+            return self.head().state.copy()
         snapshot = self.tables.snapshot(round_or_time(as_of), org)
         if self._past is None or self._past[0] != snapshot.row.digest:
             self._past = snapshot.row.digest, load_state(snapshot, self.runner.materializer)
@@ -114,7 +119,7 @@ class LakeContext:
 
     def current(self) -> Lookup:
         """Return a `Lookup` for the current state. The same instance is returned until the lake changes."""
-        head = self._head()
+        head = self.head()
         if self._latest is None or self._latest.evaluator is not head.state.evaluator or self._latest.snapshot != head.snapshot:
             self._latest = Lookup(head.state.copy(), head)
         return self._latest
@@ -163,9 +168,9 @@ class LakeContext:
         """Return the current rows of a directory table by key."""
         if snapshot is None and (head := self._pinned_head()):
             snapshot = head.snapshot
-        version = (
-            snapshot.user_table_versions[name] if snapshot and name in snapshot.user_table_versions else self.tables.version(name)
-        )
+        version = snapshot.user_table_versions.get(name) if snapshot else None
+        if version is None:
+            version = recent(self.tables, name, lambda: self.tables.version(name))
         if name not in self._entries or self._entries[name][0] != version:
             rows = latest(snapshot or self.tables.snapshot(), [name])[name].to_pylist()
             self._entries[name] = version, {tuple(row[key] for key in DIRECTORY[name]): row for row in rows}

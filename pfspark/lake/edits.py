@@ -252,7 +252,7 @@ def submission_attempts(context: LakeContext, org: str, matching: Callable[..., 
 
 def _lost_at_all_hosts(context: LakeContext, org: str, changes: Relation, receipts: Relation) -> Relation:
     """Return the IDs of the ingested edits that a restore lost or a withdrawal undid, given their changes and receipts."""
-    head, lookup = context.runner.head(), context.current()
+    head, lookup = context.head(), context.current()
     ingested = lookup.where(changes, *EDIT_KEY)
     if cursors.key(cursors.WITHDRAWN, org) in head.snapshot.row.cursors:  # a withdrawal leaves only the receipt
         ingested = ingested.union(lookup.where(receipts, *EDIT_KEY, outcome=Outcome.APPLIED))

@@ -65,7 +65,7 @@ class Sql:
         if org is not None:
             context.resolve_org(org)
         if as_of is None:
-            head = context.runner.head()
+            head = context.head()
             snapshot, state = head.snapshot, head.state.copy()
         else:
             snapshot = context.tables.snapshot(round_or_time(as_of), org)

@@ -180,6 +180,10 @@ class Runner:
         """Return the state after the last round, with the edits and directory changes made since."""
         return self._refresh()
 
+    def is_cached(self, head: Head) -> bool:
+        """Return whether this is the cached head. One that a failed round has changed, or that was reloaded, is not."""
+        return head is self._head
+
     def release_scratch(self) -> None:
         """Remove the scratch tables that are no longer referenced, as a round does when it ends."""
         self._scratch.release()

@@ -121,6 +121,8 @@ class TableIO(WithAliases):
         self._log_checks = damage.LogChecks()
         self._session_lock = Lock()
         self.hook = hook
+        self.write_count = 0
+        """Increases before the precondition of each append, and after each attempt to commit."""
         location = os.fspath(where)
         local = locations.unambiguous_local_folder(location) if callable(spark) else None
         local = local if local and delta_rs.can_access(local) else None
@@ -398,6 +400,7 @@ class TableIO(WithAliases):
         if isinstance(rows, DataFrame):
             self._add_missing_properties(name)
         with self._append_lock(name), self._cleanup_on_failure(name):
+            self.write_count += 1
             precondition()
             if self.uses_delta_rs and not isinstance(rows, DataFrame):
                 try:
@@ -586,7 +589,10 @@ class TableIO(WithAliases):
         if self.local_dir is not None:
             self.require_intact_log(name)
             durability.sync_if_behind(self.local_dir / name)
-        yield
+        try:
+            yield
+        finally:
+            self.write_count += 1
         self.sync(name)
 
     def sync(self, name: str) -> None:

@@ -12,6 +12,7 @@ from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.edits import start_batch
 from pfspark.lake.importing.mail_history import stable_names
+from pfspark.lake.recent_checks import reusing_checks
 from pfspark.lake.submission.bulk import writable_org
 from pfspark.model.units import counted
 from pfspark.spark.relation import Relation
@@ -44,6 +45,7 @@ def synchronize(
     with closing(open_target()) as target:
         scope = {"org": org, "store": store, "endpoint": target.endpoint}
 
+        @reusing_checks()  # a watching sync must see the change that started the pass
         def run_pass(renew: Renew, reports: Reports, deferred: Deferred) -> Session:
             lookup = context.current()
             mapping = MappingTable(context.tables, lookup, scope, dry_run=options.dry_run)

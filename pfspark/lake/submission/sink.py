@@ -9,6 +9,7 @@ from pyspark.sql import DataFrame
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When
+from pfspark.lake.recent_checks import reusing_checks
 from pfspark.lake.submission.bulk import Batch, stage, submit_rows, writable_org
 from pfspark.lake.submission.micro_batches import MicroBatch
 from pfspark.model.units import counted
@@ -45,6 +46,7 @@ class Sink:
         finally:
             self._context.runner.release_scratch()
 
+    @reusing_checks()
     def _submit(self, context: LakeContext, batch: DataFrame, number: int) -> None:
         known, query_id = MicroBatch(context, self._org, self._app_id, number), streaming_query_id(batch.sparkSession)
         rows = stage(context, batch, self._store, self._folder, org=self._org, at=self._at)
