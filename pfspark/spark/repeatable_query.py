@@ -6,7 +6,7 @@ import re
 from base64 import b64decode
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -20,6 +20,11 @@ if TYPE_CHECKING:
 
 CACHING_OPERATORS = re.compile("Broadcast|Subquery|InMemory")
 """Physical operators that keep the result of their first run."""
+OBSERVER_SETTINGS = {
+    "spark.ui.enabled": "true", "spark.eventLog.enabled": "false", "spark.extraListeners": "", "spark.plugins": "",
+    "spark.sql.queryExecutionListeners": "",
+}  # fmt: skip
+"""The settings through which users see SQL executions, with their defaults."""
 WRAPPERS = ("java.lang.RuntimeException", "org.apache.spark.SparkException: Exception thrown in awaitResult")
 
 
@@ -32,12 +37,20 @@ class QueryFactory:
         self._session, self._sessions = spark._jsparkSession, jvm.org.apache.spark.sql.SparkSession
         self._coalesce, self._to_seq = partial(execution.CoalesceExec, 1), jvm.PythonUtils.toSeq
         self._run_as_execution, self._action = execution.SQLExecution.withNewExecutionId, jvm.scala.Option.apply("collect")
+        self._run_with_settings = execution.SQLExecution.withSQLConfPropagated
+        self._context, self._no_coalescer = spark.sparkContext, jvm.scala.Option.empty()
         # Implements the Scala function `() => target.method()` without a callback into Python.
         self._function = partial(jvm.java.beans.EventHandler.create, jvm.scala.Function0._java_lang_class)
         self._async_actions = jvm.org.apache.spark.rdd.AsyncRDDActions
         progress_bar = self._session.sparkContext().progressBar()
         self._clear_progress_bar = progress_bar.get().finishAll if progress_bar.isDefined() else lambda: None
         register_output_converter(BYTES_TYPE, lambda encoded, _: b64decode(encoded))  # Py4J's own copies byte by byte
+
+    @cached_property
+    def is_observed(self) -> bool:
+        """Whether anything shows SQL executions. Otherwise a query runs as a bare job, which saves describing its plan."""
+        conf = self._context.getConf()
+        return any(conf.get(name, default).lower() not in ("false", "") for name, default in OBSERVER_SETTINGS.items())
 
     def prepare(self, frame: DataFrame) -> Callable[[], pa.Table]:
         """Return a function that runs the query as one Spark job and returns its rows."""
@@ -49,8 +62,7 @@ class QueryFactory:
                 rewritten = self._without_shuffles(plan) if "Exchange" in operators else None
                 batches = frame._jdf.toArrowBatchRdd(rewritten or plan)
             if "Shuffled" not in batches.toDebugString():  # otherwise the next run would read this run's shuffle output
-                actions = self._async_actions(batches, batches.elementClassTag())
-                return partial(self._collect, query, actions, arrow_schema(frame.schema))
+                return partial(self._collect, query, batches, batches.elementClassTag(), arrow_schema(frame.schema))
         return lambda: frame.select("*").toArrow()  # a new physical plan from the analyzed one
 
     def _without_shuffles(self, plan: Any) -> Any | None:
@@ -81,15 +93,20 @@ class QueryFactory:
         finally:
             self._sessions.setActiveSession(previous.get() if previous.isDefined() else None)
 
-    def _collect(self, query: Any, actions: Any, schema: pa.Schema) -> pa.Table:
+    def _collect(self, query: Any, rdd: Any, element_class: Any, schema: pa.Schema) -> pa.Table:
         """Run the job of a query and wait for its rows.
 
         `RDD.collect` would analyze the bytecode of two large classes and serialize the RDD twice more, which is a third of the
-        JVM's work in a small round. `collectAsync` does that once, for a small class.
+        JVM's work in a small round. `collectAsync` does that once, for a small class. A new coalesced RDD makes it cheaper still,
+        because it is serialized without its parent until the scheduler has asked for its dependencies.
         """
-        collect = self._function(actions, "collectAsync.get")  # needed for each run: it keeps the future of its first call
+        actions = self._async_actions(rdd.coalesce(1, False, self._no_coalescer, None), element_class)
+        collect = self._function(actions, "collectAsync.get")
         try:
-            batches = self._run_as_execution(query, self._action, collect)
+            if self.is_observed:
+                batches = self._run_as_execution(query, self._action, collect)
+            else:
+                batches = self._run_with_settings(self._session, collect)
         except Py4JJavaError as error:
             raise convert_exception(_unwrapped(error.java_exception)) from None
         self._clear_progress_bar()  # an asynchronous job leaves Spark's own on the console

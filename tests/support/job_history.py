@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 import pytest
 
+from pfspark.spark.repeatable_query import QueryFactory
 from tests.support.mutation import compute_every_step
 
 
@@ -37,6 +38,7 @@ def executed_queries(spark):
     try:
         with pytest.MonkeyPatch.context() as patch:
             compute_every_step(patch)
+            patch.setattr(QueryFactory, "is_observed", property(lambda _: True))  # as in a session with a UI
             yield queries
         context.listenerBus().waitUntilEmpty()
     finally:
