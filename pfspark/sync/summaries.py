@@ -42,7 +42,7 @@ class Summaries:
         self._pending = Counter(lookup.table("edits", "folder", action=ITEM_ACTIONS, **at_store)["folder"].to_pylist())
         self._last_rounds = defaultdict[str, list[object]](list)
         for table, matches in (("state", {"entry": (Entry.APPLIED, Entry.EMPTY)}), ("replicas", {})):
-            history = lookup.table(lookup.history(table, "folder", "round", "at", **at_store, **matches))
+            history = lookup.table(lookup.history(table, "folder", "round", "at", folder=tree.names, **at_store, **matches))
             for row in history.group_by("folder").aggregate([("round", "max"), ("at", "max")]).to_pylist():
                 self._last_rounds[row["folder"]].append(row)
 

@@ -95,7 +95,8 @@ class DirectoryTarget(Target[Session]):
                 else:
                     self._stamps[directory][item_name(os.path.basename(file.path))] = file.stamp
         skipped = {name_of(each.path): each.reason for each in tree.skipped}
-        for name in {*(name_of(each.path) for each in tree.directories), *recorded}:
+        directories = {name_of(each.path) for each in tree.directories}
+        for name in {*directories, *recorded}:
             levels = name.split("/")
             ancestors = ("/".join(levels[:depth]) for depth in range(2, len(levels) + 1))
             if reason := next((skipped[each] for each in ancestors if each in skipped), None):
@@ -105,7 +106,7 @@ class DirectoryTarget(Target[Session]):
             parent, _, entry = name.rpartition("/")
             self._skipped[parent][entry] = reason
         first_new = MATCHED if recorded and not self._session.options.reset else MATCHING
-        for name in {name_of(each.path) for each in tree.directories} - self._survey.unreadable.keys():
+        for name in directories - self._survey.unreadable.keys():
             self._survey.containers[name] = self._container(name)._replace(first_new=first_new)
         for name in (*self._survey.containers, *self._survey.unreadable):
             self._survey.add(name)
