@@ -47,7 +47,7 @@ def test_three_servers_agree_after_an_outage_a_deletion_and_lost_lakes(spark, tm
             for _ in range(3):
                 sites.step("redmond", "paris")
         sites.settle()
-        assert sync_at() == [{"known": 264, "pushed": 2}, {"known": 264, "pushed": 2}, {"known": 1, "pushed": 265}]
+        assert sync_at(delete=True) == [{"known": 264, "pushed": 2}, {"known": 264, "pushed": 2}, {"known": 1, "pushed": 265}]
         assert_agreement({"Archive": archive, "Sales/Büro": sorted(THREE)})
 
         def versions():

@@ -25,7 +25,7 @@ from pfspark.storage import ledger as ledger_module
 from pfspark.storage import tables as delta
 from pfspark.storage.delta_log import Log
 from pfspark.storage.failures import RewrittenError, is_blocked_by_catalog
-from pfspark.storage.ledger import HISTORY_TABLES, AsOf, LedgerRow, resolve_as_of
+from pfspark.storage.ledger import FORMAT, HISTORY_TABLES, AsOf, LedgerRow, resolve_as_of
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.snapshot import resolve_as_of_with_spark
 from pfspark.storage.tables import Tables
@@ -419,7 +419,7 @@ def test_create_rejects_occupied_location(lake: Tables, spark: SparkSession, tmp
 
 def test_lake_of_newer_pfspark_is_rejected(lake: Tables, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delta, "FORMAT", 0)
-    with pytest.raises(LakeError, match=r"newer pfspark .format 5; this version supports 0"):
+    with pytest.raises(LakeError, match=rf"newer pfspark .format {FORMAT}; this version supports 0"):
         Tables.open(spark, lake.where)
 
 
