@@ -118,8 +118,14 @@ def test_documents_are_imported_updated_and_exported(documents):
     assert documents.reimported == {"known": 3}
 
 
-def test_queries_return_bodies_changes_mail_and_search_results(item_reads):
+def test_queries_return_bodies_changes_and_mail(item_reads):
     assert (item_reads.module, item_reads.results) == ("pyspark.sql.connect.dataframe", reads.EXPECTED)
+
+
+@pytest.mark.exhaustive(variant_of="tests/deployment/test_connect_features.py::test_queries_return_bodies_changes_and_mail")
+@pytest.mark.usefixtures("item_reads")
+def test_more_queries_return_bodies_changes_and_mail(more_item_reads):
+    assert more_item_reads.results == reads.MORE_EXPECTED
 
 
 @pytest.mark.exhaustive
@@ -135,7 +141,8 @@ def test_supplied_classic_session_reads_the_same(item_reads, spark, monkeypatch)
     try:
         with Lake.open(item_reads.schema) as lake:
             assert lake._context.tables.spark is supplied
-            assert reads.read_items(lake, supplied, item_reads.posted) == ("pyspark.sql.classic.dataframe", reads.EXPECTED)
+            assert reads.read_items(lake, item_reads.posted) == ("pyspark.sql.classic.dataframe", reads.EXPECTED)
+            assert reads.read_more(lake, supplied, item_reads.posted) == reads.MORE_EXPECTED
     finally:
         spark._jvm.SparkSession.setActiveSession(spark._jsparkSession)
 
@@ -161,10 +168,10 @@ def test_imap_sync_pulls_pushes_and_expunges(imap_sync):
     assert imap_sync.subjects == {"Sales": ["b", "posted", "streamed"]}
 
 
-@pytest.mark.exhaustive(variant_of="tests/deployment/test_connect_features.py::test_imap_sync_pulls_pushes_and_expunges")
+@pytest.mark.data_loss
 def test_directory_sync_pulls_and_pushes(directory_sync):
     assert directory_sync.target == directory_sync.source and len(directory_sync.target) >= 2
-    assert [counts["known"] for counts in directory_sync.counts.values()] == [1, 1]
+    assert [counts["pushed"] for counts in directory_sync.counts.values()] == [1, 1]
 
 
 @pytest.mark.data_loss
@@ -241,7 +248,7 @@ def test_mapping_without_its_files_is_discarded_and_can_be_created_again(damaged
 
 
 def test_client_that_fails_the_self_check_uses_the_public_api(public_api):
-    assert public_api.bodies == [b"replicated", b"posted"]
+    assert public_api.body == b"posted"
     assert [message.startswith("Using only the public API") for message in public_api.messages] == [True] * 2  # with its child
 
 

@@ -66,7 +66,7 @@ class Job(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def job(with_gaps: Path, tmp_path_factory: pytest.TempPathFactory) -> Job:
+def job(with_gaps: Path, tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Job:
     """The finished job. Its executors have a Python without packages, and get an archive as the manual describes."""
     directory = tmp_path_factory.mktemp("job")
     shutil.copytree(with_gaps, directory / "lake")
@@ -79,13 +79,14 @@ def job(with_gaps: Path, tmp_path_factory: pytest.TempPathFactory) -> Job:
         assert subprocess.run([bare, "-c", f"import {package}"], env=env, cwd=directory, capture_output=True).returncode == 1
 
     settings = cluster.cluster_settings(directory / "events") | SHORT_LIVED | {"spark.executorEnv.PYTHONPATH": "deps"}
-    command = spark_submit("--archives", f"{build_archive(directory)}#deps", "job.py", settings=settings)
+    steps = ["play"] * any(getattr(item, "function", None) is test_play_converges for item in request.session.items)
+    command = spark_submit("--archives", f"{build_archive(directory)}#deps", "job.py", *steps, settings=settings)
     return Job(directory, subprocess.run(command, env=env, cwd=directory, capture_output=True, text=True))
 
 
 @pytest.mark.data_loss
 def test_backfill_survives_a_killed_executor(job: Job, backfilled: Path, spark: SparkSession) -> None:
-    assert job.result("round_with_killed_executor")[-1]["kind"] == "round"
+    assert [record["kind"] for record in job.result("run_with_killed_executor")].count("round") == 1
     assert not any(job.directory.glob("lake/_scratch/*"))
     cluster.assert_same_lake(job.directory / "lake", backfilled, spark)
     assert failed_checks(Lake.open(job.directory / "lake", spark)) == set()
@@ -101,10 +102,17 @@ def test_round_ran_on_executors_and_lost_one_before_it_wrote(job: Job) -> None:
     assert len(workers) >= 2 and "driver" not in workers
 
 
+def test_event_log_has_an_sql_execution_for_each_step(job: Job) -> None:
+    steps = [each["Properties"] for each in cluster.logged(job.directory / "events", "JobStart")]
+    steps = [each for each in steps if each.get("spark.job.description", "").startswith("pfspark round")]
+    assert steps and all("spark.sql.execution.id" in each for each in steps if "append" not in each["spark.job.description"])
+
+
 def test_run_prints_its_rounds_and_messages(job: Job) -> None:
-    assert {record["kind"] for record in job.result("run")} == {"round", "message"}
+    assert {record["kind"] for record in job.result("run_with_killed_executor")} == {"round", "message"}
 
 
+@pytest.mark.exhaustive(variant_of="tests/deployment/test_submit.py::test_run_prints_its_rounds_and_messages")
 def test_play_converges(job: Job) -> None:
     [end] = [record for record in job.result("play") if record["kind"] == "end"]
     assert end["converged"] and end["missing"] == 0

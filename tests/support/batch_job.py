@@ -43,7 +43,7 @@ def _records(*args):
     return [*map(json.loads, stdout.getvalue().splitlines())]
 
 
-def round_with_killed_executor():
+def run_with_killed_executor():
     def kill_executor():
         while not any(Path("lake").glob("_scratch/*/_SUCCESS")):
             time.sleep(0.1)
@@ -51,11 +51,7 @@ def round_with_killed_executor():
 
     threading.Thread(target=kill_executor, daemon=True).start()
     with mock.patch.dict(os.environ, cluster.SMALL_CACHE):
-        return _records("round", "--now", cluster.BACKFILL_ROUNDS[0], "--lake", "lake")
-
-
-def run():
-    return _records("run", "--until", cluster.BACKFILL_ROUNDS[1], "--lake", "lake")
+        return _records("run", "--until", cluster.BACKFILL_ROUNDS[0], "--lake", "lake")
 
 
 def play():
@@ -90,7 +86,8 @@ def failing_command():
 
 
 def main():
-    for step in (round_with_killed_executor, run, play, parse_on_executors, restart_context):
+    """Run the steps. `play` runs only if it is named on the command line."""
+    for step in (run_with_killed_executor, *[play] * ("play" in sys.argv), parse_on_executors, restart_context):
         try:
             Path(f"{step.__name__}.json").write_text(json.dumps(step()))
         except Exception:  # only the tests of this step need to fail

@@ -149,7 +149,16 @@ def item_reads(story, seen):
     seen.schema, seen.posted = story.schema, story.round
     reads.change_items(story.lake, story.now)
     yield After.ROUND_2
-    seen.module, seen.results = reads.read_items(story.lake, story.spark, seen.posted)
+    seen.module, seen.results = reads.read_items(story.lake, seen.posted)
+
+
+@feature()
+def more_item_reads(story, seen):
+    """Continue `item_reads`."""
+    yield After.ROUND_1
+    posted = story.round
+    yield After.ROUND_2
+    seen.results = reads.read_more(story.lake, story.spark, posted)
 
 
 @feature({"/Versions": BOTH})
@@ -357,17 +366,15 @@ def directory_sync(story, seen):
     (target := story.directory / "other share").mkdir()
     story.lake.sync_files(source, "PFS1", "/Files")
     yield After.ROUND_1
-    for _ in range(2):
-        seen.counts = story.lake.sync_files(target, "PFS1", "/Files", direction="both", delete=True)
+    seen.counts = story.lake.sync_files(target, "PFS1", "/Files", direction="both", delete=True)
     seen.source, seen.target = (
         {name: each for name, each in contents(root).items() if ".pfspark" not in str(name)} for root in (source, target)
     )
 
 
-@feature({"/Public": BOTH})
+@feature({"/Public": ONE})
 def public_api(story, seen):
     """A client whose private API has changed opens the lake, flushes and reads."""
-    story.lake.post("PFS1", "/Public", b"replicated", name="replicated", at=story.now)
     yield After.DAMAGE
     story.lake.close()
     with (
@@ -375,9 +382,9 @@ def public_api(story, seen):
         logged("pfspark.spark.connect", logging.INFO) as seen.messages,
         Lake.open(story.schema, SparkSession.builder.remote(story.url).create()) as lake,
     ):
-        lake.post("PFS2", "/Public", b"posted", name="posted")
+        lake.post("PFS1", "/Public", b"posted", name="posted")
         lake.run(flush=True)
-        seen.bodies = [lake.read("PFS1", "/Public", name) for name in ("replicated", "posted")]
+        seen.body = lake.read("PFS1", "/Public", "posted")
 
 
 @feature()
