@@ -16,6 +16,7 @@ from pfspark.spark import prepared, session, small
 from pfspark.storage import delta_rs
 from tests.support.connect import server, service
 from tests.support.decoded_files import remember_decoded_files
+from tests.support.inline_tasks import run_tasks_inline
 from tests.support.job_history import stop_recording_queries
 from tests.support.lake_fixtures import (
     busy_lake_path,
@@ -143,7 +144,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FromBot
 
 
 @pytest.fixture(scope="session")
-def spark() -> Iterator[SparkSession]:
+def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
     """A session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
     memory = os.environ.get("PFSPARK_MEMORY") or "5g"
     # The plans fill the old generation, and a heap or metaspace that starts small is collected in full whenever it grows.
@@ -155,6 +156,8 @@ def spark() -> Iterator[SparkSession]:
         patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
         small.enable_plan_cache(started)  # so that no test counts the jobs of the self-check
         remember_results(patch, started)
+        if not (pytestconfig.getoption("--exhaustive") or pytestconfig.getoption("--bench")):
+            run_tasks_inline(patch, started)
         remember_decoded_files(patch)
         stop_recording_queries(started)
         yield started

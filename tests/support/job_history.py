@@ -6,6 +6,7 @@ from typing import NamedTuple
 import pytest
 
 from pfspark.spark.repeatable_query import QueryFactory
+from tests.support.inline_tasks import scheduling_tasks
 from tests.support.mutation import compute_every_step
 
 
@@ -36,7 +37,7 @@ def executed_queries(spark):
     queries = []
     context.addSparkListener(store.listener().get())
     try:
-        with pytest.MonkeyPatch.context() as patch:
+        with pytest.MonkeyPatch.context() as patch, scheduling_tasks():
             compute_every_step(patch)
             patch.setattr(QueryFactory, "is_observed", property(lambda _: True))  # as in a session with a UI
             yield queries
@@ -69,7 +70,8 @@ def completed_stages(spark):
     context.addSparkListener(listener := store.listener().get())
     stages = []
     try:
-        yield stages
+        with scheduling_tasks():
+            yield stages
         context.listenerBus().waitUntilEmpty()
         records = store.stageList(None, False, False, spark.sparkContext._gateway.new_array(jvm.double, 0), None).iterator()
         while records.hasNext():

@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from pfspark.spark.labels import DESCRIPTION
+from tests.support.inline_tasks import scheduling_tasks
 
 DOMINANT = 2 / 3
 """One task dominates a stage if it has more than this share of it: twice as much as all other tasks together."""
@@ -41,7 +42,8 @@ def executed_stages(spark):
         listener.start()
         context.addSparkListener(listener)
         try:
-            yield stages
+            with scheduling_tasks():
+                yield stages
         finally:
             context.listenerBus().waitUntilEmpty()
             context.removeSparkListener(listener)
