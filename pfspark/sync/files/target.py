@@ -7,7 +7,7 @@ import logging
 import os
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from fnmatch import translate
 from itertools import groupby
@@ -29,6 +29,7 @@ from pfspark.sync import decisions
 from pfspark.sync.bodies import UNREADABLE, with_bodies
 from pfspark.sync.decisions import Step
 from pfspark.sync.files import disk, marker, plan
+from pfspark.sync.files.changes import change_files
 from pfspark.sync.files.disk import ROOT, Disk, file_name
 from pfspark.sync.files.edits import BATCH_FILES, Edits
 from pfspark.sync.files.events import Events
@@ -287,42 +288,26 @@ class DirectoryTarget(Target[Session]):
     def _write_batch(self, batch: list[tuple[Row, bytes]]) -> None:
         session, written = self._session, []
         session.intend([row for row, _ in batch], stamp=None)  # the stamp is that of the file to replace
-        for id, group in groupby(batch, lambda each: each[0]["pair"]):
-            pair, bodies = session.active[id], {row["identity"]: (row, body) for row, body in group}
+        bodies = {(row["pair"], row["identity"]): body for row, body in batch}
 
-            def write(directory: int, row: Row, bodies: Mapping[str, tuple[Row, bytes]] = bodies) -> None:
-                row["stamp"] = disk.write(
-                    directory, file_name(row["identity"]), bodies[row["identity"]][1], row["mtime_ns"], row["stamp"]
-                )
+        def write(directory: int, row: Row) -> None:
+            body = bodies[row["pair"], row["identity"]]
+            row["stamp"] = disk.write(directory, file_name(row["identity"]), body, row["mtime_ns"], row["stamp"])
 
-            for row in self._change(pair, [row for row, _ in bodies.values()], write):
-                self._stamps[pair.name or ""][row["identity"]] = row["stamp"]
-                session.count(pair.path, "pushed")
-                written.append(row)
+        for row in change_files(session, self._disk, [row for row, _ in batch], write):
+            pair = session.active[row["pair"]]
+            self._stamps[pair.name or ""][row["identity"]] = row["stamp"]
+            session.count(pair.path, "pushed")
+            written.append(row)
         session.record(written)
-
-    def _change(self, pair: Pair, rows: Sequence[Row], change: Callable[[int, Row], None]) -> list[Row]:
-        """Change files of one directory. Return those whose change is durable, and report the others."""
-        session, changed = self._session, []
-        try:
-            with self._disk.opened(pair.name or "") as directory:
-                for row in rows:
-                    session.renew()
-                    try:
-                        change(directory, row)
-                        changed.append(row)
-                    except OSError as error:
-                        session.leave_out(pair, f"{row['identity']!r}: {error.strerror}")
-        except OSError as error:
-            session.leave_out(pair, f"the directory {pair.name!r} cannot be changed: {error.strerror}", len(rows))
-            return []
-        return changed
 
     def remove(self, pair: Pair, rows: Sequence[Row]) -> Iterator[Row]:
         """Remove the files that are still as they were found."""
-        for row in self._change(
-            pair, rows, lambda directory, row: disk.remove(directory, file_name(row["identity"]), row["stamp"])
-        ):
+
+        def remove(directory: int, row: Row) -> None:
+            disk.remove(directory, file_name(row["identity"]), row["stamp"])
+
+        for row in change_files(self._session, self._disk, rows, remove):
             del self._stamps[pair.name or ""][row["identity"]]
             yield row
 
