@@ -18,7 +18,7 @@ from pfspark.replication.state import ReplicationState
 from pfspark.spark import limits
 from pfspark.spark.conversion import empty_table, schema_of, to_arrow
 from pfspark.spark.evaluator import PAGE_ROWS, PUSHED_KEYS
-from pfspark.spark.relation import Relation, conformed
+from pfspark.spark.relation import Relation, Unfetched, conformed
 
 if TYPE_CHECKING:
     from pfspark.replication.head import Head
@@ -82,7 +82,7 @@ class Lookup:
         return Relation(build, schema=schema, scratch=relation.scratch)
 
     def history(self, table: str, /, *columns: str, **matches: Match) -> Relation:
-        """Find a few rows in a Delta table of any size. Up to a fixed size, delta-rs filters a local table without a JVM."""
+        """Find a few rows in a Delta table of any size. A local table usually needs no JVM."""
         snapshot, schema = self.snapshot, StructType([schema_of(table)[name] for name in columns])
         assert snapshot is not None
         if _matches_nothing(matches):
@@ -90,6 +90,8 @@ class Lookup:
         row_filter = reduce(and_, (_condition(pc.field(name), match) for name, match in matches.items()))
         if snapshot.is_readable_on_driver(table) and (rows := snapshot.arrow(table, row_filter, columns)) is not None:
             return Relation.of(rows, schema)
+        if (fetch := snapshot.fetcher(table)) and not isinstance(fetched := fetch(row_filter, columns), Unfetched):
+            return Relation.of(fetched, schema)
         return self.where(Relation(lambda _spark: snapshot.read(table), schema=schema_of(table)), *columns, **matches)
 
     def first(self, limit: int, source: str | Relation, /, *columns: str, **matches: Match) -> pa.Table:
