@@ -56,9 +56,9 @@ def test_writes_preconditions_and_later_calls_see_other_writers(lakes):
 
         def precondition():
             seen.append((pending(lake), lake._context.all_stores()[-1]))
-            post(other, "b")
 
         lake._context.tables.append("content", rows_of("content", [{"hash": "0"}]), precondition=precondition)
+        post(other, "b")
         assert (seen, pending(lake)) == ([({"a"}, ("main", "PFS3"))], {"a", "b"})
         post(other, "c")
         with reusing_checks():
