@@ -171,7 +171,7 @@ def test_imap_sync_pulls_pushes_and_expunges(imap_sync):
 @pytest.mark.data_loss
 def test_directory_sync_pulls_and_pushes(directory_sync):
     assert directory_sync.target == directory_sync.source and len(directory_sync.target) >= 2
-    assert [counts["pushed"] for counts in directory_sync.counts.values()] == [1, 1]
+    assert [counts["known"] for counts in directory_sync.counts.values()] == [1, 1]
 
 
 @pytest.mark.data_loss

@@ -156,11 +156,10 @@ def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path
     assert rows_at(spark, target) == rows_at(spark, source.where)
 
 
-@pytest.mark.parametrize("backups", only(3, among=[3, 4]))
-def test_backup_by_spark_is_incremental_and_survives_an_interruption(backups, source, spark, tmp_path, no_result_cache):
+def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spark, tmp_path, no_result_cache):
     """The backup goes into a catalog. test_connect_features.py has the opposite direction.
 
-    Reading a catalog lake is slow, so the backup is examined in copies of its files. The fourth has nothing to copy.
+    Reading a catalog lake is slow, so the backup is examined in copies of its files, and verified only when it is complete.
     """
     schema = "spark_catalog.pfspark_backup"
 
@@ -178,12 +177,11 @@ def test_backup_by_spark_is_incremental_and_survives_an_interruption(backups, so
         crashing = Tables(spark, schema, crash_at(("before rounds", 1)))
         back_up(source._context.tables, crashing, source._context.runner.materializer, verify=False)
     assert history_rows(copy_of_backup("interrupted")) == previous
-    assert source.backup(schema, verify=False)["files"] is None
-    target = Tables(spark, schema)
-    if backups > 3:
-        versions = target.versions(["changes", "content", "edits"])
-        source.backup(schema)  # its VACUUM adds versions, but no rows
-        assert {name: target.last_equivalent_version(name, each) for name, each in versions.items()} == target.versions(versions)
+    assert source.backup(schema)["files"] is None
+    versions = Tables(spark, schema).versions(["changes", "content", "edits"])
+    source.backup(schema, verify=False)
+    target = Tables(spark, schema)  # a VACUUM adds versions, but no rows
+    assert {name: target.last_equivalent_version(name, each) for name, each in versions.items()} == target.versions(versions)
     assert table_creation.UNLIMITED.items() <= target.properties("edits").items()
     with copy_of_backup("restored") as restored:
         with pytest.raises(LakeError, match="has no history before round"):

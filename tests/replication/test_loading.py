@@ -23,7 +23,8 @@ pytestmark = pytest.mark.integration
     "caps",
     [
         (limits.MAX_ROWS, limits.MAX_ROWS),
-        *(pytest.param(each, marks=pytest.mark.exhaustive) for each in ((0, limits.MAX_ROWS), (0, 12), (12, 0))),
+        (0, limits.MAX_ROWS),
+        *(pytest.param(each, marks=pytest.mark.exhaustive) for each in ((0, 12), (12, 0))),
     ],
     ids=["cached", "uncached, then cached", "uncached, then partly cached", "partly cached, then uncached"],
 )

@@ -97,7 +97,8 @@ def test_column_of_later_format_is_added_on_next_append(
     ("format", "points"),
     [
         (1, KILL_POINTS[:2]),
-        (3, KILL_POINTS[2:]),
+        (2, KILL_POINTS[3:4]),
+        (3, KILL_POINTS[2::2]),
         *(pytest.param(each, KILL_POINTS, marks=pytest.mark.exhaustive) for each in (1, 2, 3)),
     ],
     ids=lambda value: f"{len(value)} kills" if isinstance(value, tuple) else f"format {value}",

@@ -366,7 +366,8 @@ def directory_sync(story, seen):
     (target := story.directory / "other share").mkdir()
     story.lake.sync_files(source, "PFS1", "/Files")
     yield After.ROUND_1
-    seen.counts = story.lake.sync_files(target, "PFS1", "/Files", direction="both", delete=True)
+    for _ in range(2):
+        seen.counts = story.lake.sync_files(target, "PFS1", "/Files", direction="both", delete=True)
     seen.source, seen.target = (
         {name: each for name, each in contents(root).items() if ".pfspark" not in str(name)} for root in (source, target)
     )
