@@ -20,7 +20,7 @@ from pfspark.model.units import parse_last_time, parse_time
 from pfspark.query import item_rows, json_records, mail_rows, records
 from pfspark.query.lookup import Lookup
 from pfspark.query.reader import SnapshotReader
-from pfspark.query.sql import in_session, usage_errors
+from pfspark.query.sql import usage_errors
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
@@ -146,7 +146,7 @@ class Search:
         evaluator = reader.replication.evaluator
         with usage_errors():  # a sort would otherwise parse all mail twice, once to sample it
             found = evaluator.run(Relation.lazy(mail.where(criteria.condition())).node)
-        rows = in_session(evaluator.spark, evaluator.dataframe(found))
+        rows = evaluator.dataframe(found)
         newest = rows.orderBy(*(each.asc_nulls_last() for each in (*_sort_keys().values(), F.col("item"), F.col("version"))))
         return newest if limit is None else newest.limit(min(limit, found.estimated_rows))
 

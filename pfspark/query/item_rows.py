@@ -13,7 +13,6 @@ from pfspark.errors import LakeError, UsageError
 from pfspark.query import folder_refs, item_changes, records
 from pfspark.query.bodies import with_bodies
 from pfspark.query.reader import SnapshotReader
-from pfspark.query.sql import in_session
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.runtime.external_session import is_classic
 from pfspark.storage import cursors
@@ -72,8 +71,7 @@ def _winners(reader: SnapshotReader, selection: records.Selection, *, materializ
     query = records.winning_changes(selection, reader.conflict_methods)
     if materialize:
         query = replace(query, node=query.evaluator.run(query.node).node)
-    # In the user's session, so that a temporary view of the result can be the source of a MERGE.
-    return in_session(reader.replication.spark, query.dataframe())
+    return query.dataframe()
 
 
 @contextmanager

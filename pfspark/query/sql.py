@@ -13,6 +13,7 @@ from pyspark.sql import DataFrame, SparkSession
 from pfspark.errors import UsageError
 from pfspark.model.units import did_you_mean
 from pfspark.query.bodies import as_body_error
+from pfspark.spark.checkpoint import rebound
 from pfspark.storage.failures import as_damage_error
 
 _TOKEN = re.compile(r"""--[^\r\n]*|/\*|[rR]'[^']*'|[rR]"[^"]*"|'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|(?:`[^`]*`)+|\w+|\S""", re.S)
@@ -66,7 +67,7 @@ class Query:
         Raises:
             UsageError: If Spark rejects the query.
         """
-        frames = {name: in_session(spark, load(name)) for name in names if name in self.tables}
+        frames = {name: rebound(load(name), spark) for name in names if name in self.tables}
         # Spark's grammar allows only a query in parentheses, and gives the user's own CTEs a scope there.
         text = f"(\n{self.text}\n)"
         if frames:  # PySpark treats the text as a format string only if there are arguments
@@ -132,10 +133,3 @@ def _table_names(words: list[str]) -> Iterator[str]:
             after_from[-1] = word != "select"
         elif after_from[-1] and previous in ("from", "join", "table", "lateral", ",", "(") and following != ".":
             yield word.strip("`")
-
-
-def in_session(spark: SparkSession, frame: DataFrame) -> DataFrame:
-    """Rebind a DataFrame to `spark`. A materialized result may belong to a session whose views `spark` cannot see."""
-    if frame.sparkSession is spark:
-        return frame
-    return spark.range(0).select().limit(0).unionByName(frame, allowMissingColumns=True)

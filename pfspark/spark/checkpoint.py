@@ -46,11 +46,15 @@ class Materializer:
     def in_session(self, spark: SparkSession, build: Callable[[SparkSession], DataFrame], rows: int) -> DataFrame:
         """Build a plan that reads the given number of rows, in the session that suits it."""
         session = self.session_for(spark, rows)
-        frame = build(session)
-        if frame.sparkSession is session:
-            return frame
-        # A plan runs in the session of its first input, so prepend an empty input from `session`. The optimizer removes it.
-        return session.range(0).select().limit(0).unionByName(frame, allowMissingColumns=True)
+        return rebound(build(session), session)
+
+
+def rebound(frame: DataFrame, spark: SparkSession) -> DataFrame:
+    """Return a DataFrame that runs with the settings of `spark`, and whose temporary views `spark` can see."""
+    if frame.sparkSession is spark:
+        return frame
+    # A plan runs in the session of its first input, so prepend an empty input from `spark`. The optimizer removes it.
+    return spark.range(0).select().limit(0).unionByName(frame, allowMissingColumns=True)
 
 
 _RELEASED: deque[DataFrame] = deque()

@@ -17,7 +17,7 @@ from pyspark.sql.types import StructType
 
 from pfspark.spark import limits
 from pfspark.spark.arrow_keys import semi_join
-from pfspark.spark.checkpoint import CHECKPOINTS, Materializer, fetch_if_small
+from pfspark.spark.checkpoint import CHECKPOINTS, Materializer, fetch_if_small, rebound
 from pfspark.spark.conversion import Session
 from pfspark.spark.dag import Node, node
 from pfspark.spark.relation import Fetched, Relation, Unfetched, conformed
@@ -85,9 +85,9 @@ class Evaluator:
         return Relation(build, schema=schema, scratch=[item for each in _inputs(output) for item in each.scratch])
 
     def dataframe(self, relation: Relation) -> DataFrame:
-        """Return a DataFrame for API users. It, and those derived from it, stay valid until the process ends."""
+        """Return a DataFrame in the user's session. It, and those derived from it, stay valid until the process ends."""
         _PINNED_SCRATCH.update(relation.scratch)
-        return relation.frame(self.spark)
+        return rebound(relation.frame(self.spark), self.spark)
 
     def query(self, output: DataFrame) -> DataFrame:
         """Return a node as a `dataframe`. It is a lazy plan, unless the inputs are so small that planning it would cost more."""
@@ -97,6 +97,10 @@ class Evaluator:
     def frame(self, relation: Relation) -> DataFrame:
         """Return a relation as a DataFrame to be written, in the session that suits its size."""
         return self.materializer.in_session(self.spark, relation.frame, relation.estimated_rows)
+
+    def lookup_frame(self, relation: Relation) -> DataFrame:
+        """Return a relation as a DataFrame of which only a few rows are needed, whatever its size."""
+        return self.materializer.in_session(self.spark, relation.frame, 0)
 
     def writable(self, relation: Relation) -> pa.Table | DataFrame:
         """Return a relation in the form in which to append it: its cached rows, which may need no Spark, or else `frame`."""
@@ -126,7 +130,7 @@ class Evaluator:
             return relation
         if isinstance(fetched, Relation):
             return fetched
-        rows = fetch_if_small(relation.frame(self.spark))
+        rows = fetch_if_small(self.lookup_frame(relation))
         return relation if rows is None else Relation.of(rows, relation.columns)
 
     def matching(self, relation: Relation, keys: Relation) -> Relation:

@@ -119,7 +119,8 @@ def child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSess
     child = spark.newSession()
     RDD.toDF = to_frame  # type: ignore[method-assign]  # PySpark binds it to the newest session
     for name, value in settings.items():
-        child.conf.set(name, value)
+        if child.conf.get(name, None) != value:  # a static setting cannot be set, even to the value that it has
+            child.conf.set(name, value)
     return child
 
 

@@ -25,8 +25,12 @@ from pfspark.errors import SparkStartError
 from pfspark.lake import Lake
 from pfspark.spark import session, small
 from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, local_frame, struct
+from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
 from pfspark.spark.runtime import installation, temp_dirs, tuning
 from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
+from pfspark.spark.small import child_session
+from pfspark.spark.spill import FILE_MATERIALIZER
 from pfspark.spark.threads import inheriting_thread_pool
 from tests.support.processes import DELTA, environment, kill, python, start_python, with_delta
 
@@ -109,7 +113,7 @@ def test_grouping_a_small_local_relation_needs_no_shuffle(
 
 
 def test_small_session_has_a_bulk_child_session(spark: SparkSession) -> None:
-    """The child is reused and the parent is unchanged. A session with other settings is used as it is."""
+    """The child is reused and the parent is unchanged."""
 
     def settings_of(spark_session: SparkSession) -> dict[str, str | None]:
         return {name: spark_session.conf.get(name) for name in tuning.BULK_SETTINGS}
@@ -119,11 +123,29 @@ def test_small_session_has_a_bulk_child_session(spark: SparkSession) -> None:
     assert (settings_of(spark), settings_of(bulk)) == (tuning.SMALL_SETTINGS, tuning.BULK_SETTINGS)
     assert bulk.conf.get("spark.sql.session.timeZone") == "UTC"
     assert tuning.session_for_rows(spark, 2 * tuning.BULK_ROWS) is bulk
-    try:
-        spark.conf.set("spark.sql.codegen.factoryMode", "CODEGEN_ONLY")
-        assert tuning.session_for_rows(spark, tuning.BULK_ROWS) is spark
-    finally:
-        spark.conf.set("spark.sql.codegen.factoryMode", "NO_CODEGEN")
+
+
+def test_supplied_local_session_has_a_child_with_its_settings(spark: SparkSession) -> None:
+    """The child follows later changes. A default applies only if the user has no value, and never to the user's session."""
+    timestamps, custom = "spark.sql.parquet.outputTimestampType", "fs.example.key"
+    supplied = child_session(spark, tuning.BULK_SETTINGS | {custom: "first"})
+    settings = supplied.conf.getAll
+    child = tuning.session_for_rows(supplied, 0)
+    assert child.conf.getAll == settings | {timestamps: "TIMESTAMP_MICROS"} != settings == supplied.conf.getAll
+    assert tuning.session_for_rows(supplied, tuning.BULK_ROWS) is tuning.session_for_rows(child, 0) is child
+    supplied.conf.set(custom, "second")
+    assert tuning.session_for_rows(supplied, 0).conf.get(custom) == "second"
+    supplied.conf.set(timestamps, "INT96")
+    assert tuning.session_for_rows(supplied, 0) is supplied
+
+
+def test_dataframe_for_users_belongs_to_their_session(spark: SparkSession) -> None:
+    """Otherwise their SQL could not see a temporary view of it."""
+    evaluator = Evaluator(spark, FILE_MATERIALIZER)
+    in_child = Relation.lazy(tuning.session_for_rows(spark, tuning.BULK_ROWS).range(3))
+    evaluator.dataframe(in_child).createOrReplaceTempView("from_child")
+    assert spark.sql("SELECT sum(id) FROM from_child").first()[0] == 3
+    spark.catalog.dropTempView("from_child")
 
 
 def test_excluded_optimizer_rules_exist(spark: SparkSession) -> None:

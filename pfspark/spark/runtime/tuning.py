@@ -32,6 +32,11 @@ BULK_ROWS = 30_000
 Measured on whole rounds, not on single steps. Small versus bulk settings: 7.5 s versus 8.1 s for 10,000 edits, 7.2 s versus
 5.9 s for 30,000, and 16 s versus 9.7 s for 100,000.
 """
+PLAN_DEFAULTS = {
+    "spark.databricks.delta.snapshotPartitions": "1",  # each of the default 50 tasks generates the same large class again
+    "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS",  # INT96 is slower to write and to read
+}
+"""Settings for the plans that read tables or large inputs, unless the user has set them."""
 HEAP_PER_BODY_BYTE = 32
 """The heap to allow a task for each byte of its largest body. Its buffers were measured at 12 to 25 times the body."""
 TASK_SETTINGS = ("spark.sql.files.maxPartitionNum", "spark.sql.shuffle.partitions", "spark.databricks.delta.optimize.maxThreads")
@@ -96,10 +101,14 @@ def session_for_rows(spark: SparkSession, rows: int) -> SparkSession:
     """Return the session for a plan that reads the given number of rows.
 
     From `BULK_ROWS` on, a session tuned for small data is replaced by a child session with code generation. Any other session
-    is returned unchanged.
+    with a local master is replaced by a child with the same settings and `PLAN_DEFAULTS`. That of a cluster is unchanged.
     """
-    needs_child = rows >= BULK_ROWS and is_classic(spark) and _has_small_settings(spark)
-    return shared_child_session(spark, BULK_SETTINGS) if needs_child else spark
+    if is_classic(spark) and _has_small_settings(spark):
+        return shared_child_session(spark, BULK_SETTINGS | PLAN_DEFAULTS) if rows >= BULK_ROWS else spark
+    if not executors_are_local(spark):
+        return spark
+    settings = spark.conf.getAll
+    return spark if PLAN_DEFAULTS.keys() <= settings.keys() else shared_child_session(spark, PLAN_DEFAULTS | settings)
 
 
 def describe_tuning(spark: SparkSession) -> str:
