@@ -96,7 +96,8 @@ def submitted_edits(snapshot: Snapshot, evaluator: Evaluator, after: int, last: 
     feed = snapshot.tables.edits_between(after, last)
     if isinstance(feed, DataFrame):
         lazy = Relation(lambda _spark: intake.well_formed(feed), schema=schema_of("edits")).select(SCHEMAS["edits"])
-        return evaluator.cache_if_small(lazy)  # even after delta-rs: it also gives up if the feed's files were vacuumed
+        # Files are scanned only if they are too large for the cache. The change feed must fail now if it was vacuumed.
+        return lazy if snapshot.tables.uses_delta_rs and feed.inputFiles() else evaluator.cache_if_small(lazy)
     rows = Relation.of(feed, SCHEMAS["edits"])
     return rows if _is_well_formed(feed) else evaluator.run(intake.well_formed(rows.node))
 

@@ -7,6 +7,8 @@ a folder that is created in the same round. `item_edits` then validates the item
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import reduce
+from operator import or_
 from typing import Any
 
 from pyspark.sql import Column, DataFrame, Window
@@ -42,14 +44,14 @@ BITS = 64
 """The number of change numbers in one bitmap word."""
 
 
-def _targets() -> Column:
-    return F.array("folder", "item", F.col("properties")[PARENT])
+def _targets() -> tuple[Column, ...]:
+    return F.col("folder"), F.col("item"), F.col("properties")[PARENT]
 
 
 @rule(like="edits", probed=True)
 def with_references(edits: DataFrame) -> DataFrame:
     """Return the edits that use an `@edit_id` as their folder, parent or item."""
-    return edits.where(F.exists(_targets(), lambda target: target.startswith("@")))
+    return edits.where(reduce(or_, (target.startswith("@") for target in _targets())))
 
 
 def _referenced_edits(edit: Mapping[str, Any]) -> list[str]:
@@ -64,7 +66,7 @@ def referenced_ids(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
     Edit IDs are not remembered forever, so one can be ingested twice. It then resolves to the latest object. An upsert resolves
     to the item that it kept.
     """
-    references = edits.select("org", F.explode(_targets()).alias("_target")).where(F.startswith("_target", F.lit("@")))
+    references = edits.select("org", F.explode(F.array(*_targets())).alias("_target")).where(F.startswith("_target", F.lit("@")))
     referenced = changes.join(references.selectExpr("org", "substring(_target, 2) as edit_id"), ["org", "edit_id"], "left_semi")
     latest = F.max_by("object", F.struct("at", F.col("action") != Action.DELETE, "object"))
     return referenced.groupBy("org", "edit_id").agg(latest.alias("object"))
@@ -318,7 +320,7 @@ def with_user_edits(issued: DataFrame) -> DataFrame:
     return issued.where("has_user_edit").select(*REPLICA_RANGE_KEY)
 
 
-@rule("changes", inline=True)
+@rule("changes", recomputed=True)
 def as_changes(new_changes: DataFrame) -> DataFrame:
     """Convert new changes to rows of `changes`, which are shared by all stores."""
     return new_changes.drop("store")

@@ -230,7 +230,7 @@ def complete_posts(posts: DataFrame, *, revisions: DataFrame) -> DataFrame:
     return completed.drop("current_name")
 
 
-@rule("completed_items", inline=True)
+@rule("completed_items")
 def complete_revisions(revisions: DataFrame, *, posts: DataFrame) -> DataFrame:
     """Add `object`, `name` and `predecessors` to revisions, and to the posts of this round that they revise.
 

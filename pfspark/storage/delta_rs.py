@@ -412,10 +412,15 @@ def commits(table_dir: Path, limit: int) -> list[dict[str, Any]] | None:
     return None
 
 
+def count_appended(table_dir: Path, first: int, last: int) -> int | None:
+    """Return by how many rows a table grew from version `first` to `last`, or None if its log cannot be read."""
+    before, after = measure(table_dir, first), measure(table_dir, last)
+    return None if before is None or after is None else after[0] - before[0]
+
+
 def read_appended(table_dir: Path, schema: pa.Schema, first: int, last: int) -> pa.Table | None:
     """Return the rows appended after version `first` up to `last`, or None if they cannot be read within the cache limits."""
-    before, after = measure(table_dir, first), measure(table_dir, last)
-    if before is None or after is None or after[0] - before[0] > limits.cache_rows():
+    if (appended := count_appended(table_dir, first, last)) is None or appended > limits.cache_rows():
         return None
     with attempt("read the change feed of", table_dir), open_table(table_dir) as table:
         result = schema.empty_table()
@@ -427,6 +432,19 @@ def read_appended(table_dir: Path, schema: pa.Schema, first: int, last: int) -> 
                 return None
         return result
     return None
+
+
+def appended_files(table_dir: Path, first: int, last: int) -> list[str] | None:
+    """Return the names of the files with exactly the rows that were appended after version `first` up to `last`.
+
+    The commits in between must be appends or maintenance. Return None if they rewrote an older file, or a file is missing.
+    """
+    before, after = paths(table_dir, first), paths(table_dir, last)
+    if before is None or after is None or not {*before} <= {*after}:
+        return None
+    new = sorted({*after} - {*before})
+    # A file in a subdirectory belongs to a partition, whose values it does not contain.
+    return [file.name for file in new] if all(file.parent == table_dir and file.is_file() for file in new) else None
 
 
 def create(

@@ -38,8 +38,10 @@ def row_hashes(rows: DataFrame, *, table: str) -> DataFrame:
 @rule("table string, round bigint, digest string")
 def digests(hashes: DataFrame, *, per_round: bool) -> DataFrame:
     """Combine row hashes into one digest per table, or per table and round."""
-    # The sum is exact: 38 digits hold that of 10^19 hashes.
-    combined = F.expr("sha2(concat(string(count(1)), ':', string(sum(cast(hash as decimal(38, 0))))), 256)")
+    # Spark adds bigints much faster than decimals. The sums of three parts of the hashes are exact for 2^41 rows.
+    parts = {1: "hash & 4194303", 2**22: "shiftright(hash, 22) & 4194303", 2**44: "shiftright(hash, 44)"}
+    total = " + ".join(f"cast(sum({part}) as decimal(20, 0)) * {weight}BD" for weight, part in parts.items())
+    combined = F.expr(f"sha2(concat(string(count(1)), ':', string({total})), 256)")
     number = F.col("round") if per_round else F.expr("cast(null as bigint) as round")
     return hashes.select("table", number, "hash").groupBy("table", "round").agg(combined.alias("digest"))
 

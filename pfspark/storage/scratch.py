@@ -39,9 +39,6 @@ PREFIX = "pfspark_scratch_"
 UNSUPPORTED = re.compile("NOT_SUPPORTED|UNSUPPORTED|NOT_IMPLEMENTED|not supported")
 """Matches the errors of compute that offers no checkpoints or caching."""
 
-PATTERN_CHARACTERS = re.compile(r"[*?\[\]{}\\]")
-"""Spark reads a Parquet path that contains one of these as a glob pattern."""
-
 
 class Scratch:
     """The scratch data of one `Runner`. Leaving the context removes unreferenced data."""
@@ -69,7 +66,7 @@ class Scratch:
 
     def _materialize(self, frame: DataFrame) -> Materialized:
         lake_dir = self._tables.local_dir
-        is_usable = self.is_writer and not PATTERN_CHARACTERS.search(str(lake_dir))
+        is_usable = self.is_writer and not file_systems.PATTERN_CHARACTERS.search(str(lake_dir))
         if lake_dir is not None and is_usable and not file_systems.executors_are_local(frame.sparkSession):
             return spill.materialize_in_files(frame, lake_dir / SCRATCH)
         if self._supports_checkpoints:

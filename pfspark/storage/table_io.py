@@ -27,7 +27,7 @@ from pfspark.errors import LakeError
 from pfspark.model.schemas import ADDED_COLUMNS, STORED_TABLES, TABLES
 from pfspark.spark import connect, limits, row_groups
 from pfspark.spark.conversion import Session, arrow_schema_of, schema_of, to_records
-from pfspark.spark.runtime.file_systems import executors_are_local, files_are_local
+from pfspark.spark.runtime.file_systems import PATTERN_CHARACTERS, executors_are_local, files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.requirements import prepare_session, require_arrow
 from pfspark.spark.runtime.tuning import limiting_tasks, max_tasks
@@ -381,6 +381,14 @@ class TableIO(WithAliases):
             appended = delta_rs.read_appended(table_dir, arrow_schema_of("edits"), first, last)
             if appended is not None:
                 return appended
+            # Spark converts each row of the change feed to objects and back, which makes every scan several times slower.
+            is_large = (delta_rs.count_appended(table_dir, first, last) or 0) > limits.cache_rows()
+            if (
+                is_large
+                and not PATTERN_CHARACTERS.search(self.where)
+                and (files := delta_rs.appended_files(table_dir, first, last))
+            ):
+                return self.spark.read.schema(schema_of("edits")).parquet(*(f"{self._spark_path}/edits/{each}" for each in files))
         reader = self.spark.read.option("readChangeFeed", "true").option("startingVersion", str(first + 1))
         reader = reader.option("endingVersion", str(last))
         feed = reader.table(self.name("edits")) if self._schema else reader.format("delta").load(f"{self._spark_path}/edits")

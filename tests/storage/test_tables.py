@@ -18,6 +18,7 @@ from pyspark.sql import SparkSession
 from pfspark.errors import DamageError, LakeError, OtherWriterError
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.round_times import last_round_times
+from pfspark.spark import limits
 from pfspark.spark.conversion import local_frame, rows_of, schema_of
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
 from pfspark.storage import delta_rs, quoting, snapshot, table_creation
@@ -312,6 +313,31 @@ def test_edits_between_returns_edits_of_version_range(lake: Tables) -> None:
     found = [row["edit_id"] for row in lake.edits_between(first, lake.version("edits")).sort_by("edit_id").to_pylist()]
     assert found == ["b", "c"]
     assert [row["edit_id"] for row in lake.edits_between(first + 1, first + 2).to_pylist()] == ["c"]
+
+
+@pytest.mark.data_loss
+@pytest.mark.integration
+def test_edits_beyond_the_cache_are_read_once_whatever_was_compacted(lake: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Their files are scanned while they hold no older rows. Otherwise the change feed is."""
+    monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
+
+    def read_after(version):
+        rows = lake.edits_between(version, lake.version("edits"))
+        assert rows.schema.simpleString() == schema_of("edits").simpleString()
+        return sorted(row["edit_id"] for row in rows.select("edit_id").collect()), len(rows.inputFiles())
+
+    empty = lake.version("edits")
+    lake.append("edits", edit("b"))
+    first = lake.version("edits")
+    lake.append("edits", edit("c"))
+    lake.append("edits", edit("c"))
+    assert read_after(first) == (["c", "c"], 2)
+    delta_rs.compact(lake.local_path("edits"))
+    compacted = lake.version("edits")
+    lake.append("edits", edit("d"))
+    assert read_after(first) == (["c", "c", "d"], 0)
+    assert read_after(empty)[0] == ["b", "c", "c", "d"]
+    assert read_after(compacted) == (["d"], 1)
 
 
 @pytest.mark.data_loss

@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
+PATTERN_CHARACTERS = re.compile(r"[*?\[\]{}\\]")
+"""Spark reads a Parquet path that contains one of these as a glob pattern."""
+
 
 def files_are_local(spark: SparkSession) -> bool:
     """Return whether Spark resolves a path without a scheme to the local file system (`fs.defaultFS`).
