@@ -104,7 +104,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--notmuch-corpora", type=Path, help="the directory test/corpora of notmuch, to compare `search` with it")
     group.addoption("--bench-items", type=int, default=1_000_000, help="maximum items per benchmark batch (default: 1,000,000)")
     group.addoption("--bench-bytes", type=int, default=1000, help="bytes per benchmark item (default: 1,000)")
-    group.addoption("--bench-baseline", type=Path, help="another checkout of pfspark to compare small rounds with")
+    group.addoption("--bench-baseline", type=Path, help="another checkout of pfspark to compare rounds with")
     group.addoption("--bench", action="store_true", help="also run the benchmarks in tests/bench (slow)")
 
 
@@ -158,7 +158,8 @@ def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
         remember_results(patch, started)
         if not (pytestconfig.getoption("--exhaustive") or pytestconfig.getoption("--bench")):
             run_tasks_inline(patch, started)
-        remember_decoded_files(patch)
+        if not pytestconfig.getoption("--bench"):
+            remember_decoded_files(patch)
         stop_recording_queries(started)
         yield started
         started.stop()

@@ -5,16 +5,17 @@ pytest --bench -s tests/bench/test_bulk.py [-k million] [--bench-items 10000000]
 All items go into one folder. The baseline is a bare Spark job that numbers the same edits and appends them to two tables.
 Neither copies bodies, because all stores of a lake share the `content` table.
 
-pytest --bench -s tests/bench/test_bulk.py -k task_time [--bench-items 250000]
+pytest --bench -s tests/bench/test_bulk.py -k task_time [--bench-items 250000] [--bench-baseline=CHECKOUT]
 
-This profiles the round that numbers and sends a million mails at a host, from Spark's task metrics. It runs in a new process with
-a supplied `local[2]` session, after a warm-up with a tenth of the mails. The baseline is a Delta copy that checks the hashes.
+This profiles the round that numbers and sends a million mails at a host, and their pull by another, from Spark's task metrics.
+Each checkout runs `bulk_rounds.py` in a new process with a supplied `local[2]` session. The bare copy checks the hashes.
 """
 
 from __future__ import annotations
 
+import json
 import os
-import shutil
+import sys
 import time
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
@@ -25,17 +26,14 @@ from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 from pfspark.model.constants import HIERARCHY
-from pfspark.rules.transfer import INTACT
 from pfspark.spark.runtime import tuning
 from pfspark.spark.runtime.installation import delta_jars, find_java
-from tests.support.hosts import TWO, Sites, declaration
-from tests.support.mail_corpus import Corpus
-from tests.support.processes import DELTA, python
-from tests.support.task_metrics import Stage, dominated_seconds, executed_stages, profile, task_seconds
+from tests.bench.test_sessions import run_with
+from tests.support.processes import DELTA, ROOT
 
 START = datetime(2026, 1, 5, tzinfo=UTC)
 STORES = ("PFS1", "PFS2", "PFS3")
-MAILS, MAIL_BYTES = 1_000_000, 1_000
+MAILS = 1_000_000
 MAX_DOMINATED = 0.08
 """The highest share of a round's task time in stages that one task dominates. It limits the speed-up on a cluster."""
 
@@ -62,16 +60,22 @@ def test_items_posted_at_once(spark: SparkSession, tmp_path: Path, items: int, p
     print(f"{seconds / baseline:.1f} times the {baseline:.1f} s of a bare Spark job")
 
 
-def test_task_time_of_sending_round(tmp_path: Path, pytestconfig: pytest.Config) -> None:
-    mails = min(MAILS, pytestconfig.getoption("--bench-items"))
-    script = f"from tests.bench.test_bulk import profile_sending_round; profile_sending_round({str(tmp_path)!r}, {mails})"
-    done = python(script)
-    print(f"\n{done.stdout}")
-    assert done.returncode == 0, done.stderr[-3000:]
+def test_task_time_of_source_and_pull(tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    """With all `MAILS`, also check the share of the source's task time that single tasks dominate."""
+    mails, checkout = min(MAILS, pytestconfig.getoption("--bench-items")), pytestconfig.getoption("--bench-baseline")
+    seconds = task_times(ROOT, tmp_path, mails)
+    before = task_times(checkout, tmp_path, mails) if checkout else {}
+    for name in ("source", "pull"):
+        peers = {"a bare copy": seconds["bare copy"]} | ({"the baseline": before[name]} if before else {})
+        for peer, peer_seconds in peers.items():
+            print(f"{mails:,} mails, {name}: {seconds[name]:.1f} task seconds, {seconds[name] / peer_seconds:.2f} times {peer}")
+    dominated = seconds["dominated"] / seconds["source"]
+    print(f"{dominated:.1%} of the source's task time is in stages that one task dominates")
+    assert mails < MAILS or dominated <= MAX_DOMINATED
 
 
-def profile_sending_round(directory: str, mails: int) -> None:
-    """Start a session, and print the task time of each step. With all `MAILS`, check the share that single tasks dominate."""
+def task_times(checkout: Path, directory: Path, mails: int) -> dict[str, float]:
+    """Print the profiles of a checkout, and return its totals."""
     settings = DELTA | {
         "spark.master": "local[2]",
         "spark.sql.shuffle.partitions": "8",
@@ -81,32 +85,10 @@ def profile_sending_round(directory: str, mails: int) -> None:
         "spark.ui.enabled": "false",
         "spark.ui.showConsoleProgress": "false",
     }
-    spark = SparkSession.builder.config(map=settings).getOrCreate()
-    send_and_copy(spark, Path(directory) / "warm-up", mails // 10)
-    sending, copying = send_and_copy(spark, Path(directory) / "measured", mails)
-    seconds, baseline = task_seconds(sending), task_seconds(copying)
-    dominated = dominated_seconds(sending) / seconds
-    print(profile(sending))
-    print(f"{mails:,} mails: {seconds / baseline:.1f} times the {baseline:.1f} task seconds of a bare copy")
-    print(f"{dominated:.1%} of the task time is in stages that one task dominates")
-    assert mails < MAILS or dominated <= MAX_DOMINATED
-
-
-def send_and_copy(spark: SparkSession, root: Path, mails: int) -> tuple[list[Stage], list[Stage]]:
-    """Return the stages of the round that sends new mails, and those of a bare copy of their bodies."""
-    with Sites.create(spark, declaration(root, TWO, {"/Sales": ["PFS1", "PFS2"]})) as sites:
-        sites.settle()
-        rows = Corpus.generate(spark, root / "corpus", mails, MAIL_BYTES).rows(spark)
-        sites["redmond"].submit(rows.selectExpr("body", "concat('mail ', id) as name"), "PFS1", "/Sales", at=sites.now)
-        os.sync()
-        with executed_stages(spark) as sending:
-            counts = sites["redmond"].round(sites.now + timedelta(minutes=15)).counts
-        assert counts["changes"] == mails and counts["messages"]
-        with executed_stages(spark) as copying:
-            bodies = spark.read.format("delta").load(str(sites.path("redmond") / "content"))
-            bodies.where(INTACT).write.format("delta").save(str(root / "copy"))
-    shutil.rmtree(root)
-    return sending, copying
+    command = [sys.executable, Path(__file__).with_name("bulk_rounds.py"), directory, json.dumps(settings), str(mails)]
+    measured = run_with(checkout, command, directory)
+    print(f"\n{checkout}", *measured.pop("profiles"), sep="\n\n")
+    return measured
 
 
 def report(label: str, seconds: float, rows: int = 0) -> None:

@@ -7,38 +7,47 @@ from datetime import timedelta
 from itertools import count
 from statistics import median
 
+import pytest
+
 from tests.bench.test_queries import timed
 from tests.support.step_results import computing_every_step
 
-CYCLE, ROUNDS = timedelta(minutes=15), 300
+CYCLE = timedelta(minutes=15)
+ROUNDS, MEASURED_ROUNDS, WARM_UP = 300, 30, 3
 NUMBERS = count()
 
 
-def one_more_mail(sites, times):
-    """Return the median seconds of the source's round and the pull."""
-    seconds = []
+def one_more_mail(sites):
+    """Return the seconds of the source's round and the pull."""
     with computing_every_step():
-        for _ in range(times):
-            sites["redmond"].post("PFS1", "/Sales", f"mail {next(NUMBERS)}".ljust(1000), at=sites.now)
-            elapsed, rounds = timed(lambda: sites.step(wait=CYCLE))
-            assert rounds == 2
-            seconds.append(elapsed)
-    return median(seconds)
+        sites["redmond"].post("PFS1", "/Sales", f"mail {next(NUMBERS)}".ljust(1000), at=sites.now)
+        seconds, rounds = timed(lambda: sites.step(wait=CYCLE))
+    assert rounds == 2
+    return seconds
 
 
-def test_one_more_mail_in_full_lakes(two_hosts, spark, pytestconfig):
+@pytest.fixture
+def compare_with_new_lakes(two_hosts_template, tmp_path):
+    """A function that alternates between some lakes and new ones, so that both meet the same JIT compiler and machine load."""
+
+    def compare(label, sites, times):
+        with two_hosts_template.copy(tmp_path / "new") as new:
+            pairs = [(one_more_mail(sites), one_more_mail(new)) for _ in range(WARM_UP + times)][WARM_UP:]
+        seconds, baseline = map(median, zip(*pairs, strict=True))
+        print(f"\nOne more mail after {label}: {seconds:.2f} s, {seconds / baseline:.2f} times the {baseline:.2f} s of new lakes")
+
+    return compare
+
+
+def test_one_more_mail_in_full_lakes(two_hosts, compare_with_new_lakes, spark, pytestconfig):
     mails = pytestconfig.getoption("--bench-items")
-    one_more_mail(two_hosts, 5)
-    empty = one_more_mail(two_hosts, 7)
     rows = spark.range(mails).selectExpr("binary(repeat(sha2(string(id), 256), 16)) as body")
     two_hosts["redmond"].submit(rows, "PFS1", "/Sales", at=two_hosts.now)
     assert two_hosts.step(wait=CYCLE) == 2
-    one_more_mail(two_hosts, 2)
-    full = one_more_mail(two_hosts, 7)
-    print(f"\nOne more mail after {mails:,}: {full:.2f} s, {full / empty:.2f} times the {empty:.2f} s of empty lakes")
+    compare_with_new_lakes(f"{mails:,} mails", two_hosts, 11)
 
 
-def test_one_more_mail_after_many_rounds(two_hosts):
-    one_more_mail(two_hosts, 5)
-    first, *_, last = (one_more_mail(two_hosts, 30) for _ in range(ROUNDS // 30))
-    print(f"\nOne more mail after {ROUNDS} rounds: {last:.2f} s, {last / first:.2f} times the first {first:.2f} s")
+def test_one_more_mail_after_many_rounds(two_hosts, compare_with_new_lakes):
+    for _ in range(ROUNDS - MEASURED_ROUNDS):
+        one_more_mail(two_hosts)
+    compare_with_new_lakes(f"{ROUNDS} rounds", two_hosts, MEASURED_ROUNDS)
