@@ -114,13 +114,17 @@ def enable_plan_cache(spark: SparkSession) -> None:
 def child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:
     """Create a session with the given SQL settings on the SparkContext of `spark`."""
     from pyspark import RDD
+    from pyspark.errors import AnalysisException
 
     to_frame = RDD.toDF
     child = spark.newSession()
     RDD.toDF = to_frame  # type: ignore[method-assign]  # PySpark binds it to the newest session
     for name, value in settings.items():
-        if child.conf.get(name, None) != value:  # a static setting cannot be set, even to the value that it has
+        try:
             child.conf.set(name, value)
+        except AnalysisException as error:  # all sessions share the static settings and those of the SparkContext
+            if not (error.getCondition() or "").startswith("CANNOT_MODIFY"):
+                raise
     return child
 
 

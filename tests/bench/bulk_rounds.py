@@ -2,7 +2,8 @@
 
     python bulk_rounds.py DIRECTORY SETTINGS_JSON MAILS
 
-It prints the task times as JSON. A tenth of the mails warms the session up.
+It prints the task times as JSON. A fifth of the mails warms the session up. A tenth of a million would fit into the driver cache,
+and leave the code of distributed steps uncompiled.
 """
 
 import json
@@ -43,7 +44,7 @@ def replicate(spark, root, mails):
 
 def main(directory, settings, mails):
     spark = SparkSession.builder.config(map=settings).getOrCreate()
-    replicate(spark, directory / "warm-up", mails // 10)
+    replicate(spark, directory / "warm-up", mails // 5)
     stages = replicate(spark, directory / "measured", mails)
     return {name: task_seconds(each) for name, each in stages.items()} | {
         "dominated": dominated_seconds(stages["source"]),

@@ -135,6 +135,9 @@ def test_supplied_local_session_has_a_child_with_its_settings(spark: SparkSessio
     assert tuning.session_for_rows(supplied, tuning.BULK_ROWS) is tuning.session_for_rows(child, 0) is child
     supplied.conf.set(custom, "second")
     assert tuning.session_for_rows(supplied, 0).conf.get(custom) == "second"
+    supplied._jsparkSession.sessionState().conf().setConfString("spark.executor.memory", "7g")  # as a second `getOrCreate` does
+    assert supplied.conf.get("spark.executor.memory") == "7g"
+    assert tuning.session_for_rows(supplied, 0).conf.get(custom) == "second"
     supplied.conf.set(timestamps, "INT96")
     assert tuning.session_for_rows(supplied, 0) is supplied
 

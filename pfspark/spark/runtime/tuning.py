@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.runtime.file_systems import executors_are_local
+from pfspark.spark.runtime.private_api import untested_runtime
 from pfspark.spark.small import INTERPRETED, shared_child_session
 
 if TYPE_CHECKING:
@@ -101,11 +102,12 @@ def session_for_rows(spark: SparkSession, rows: int) -> SparkSession:
     """Return the session for a plan that reads the given number of rows.
 
     From `BULK_ROWS` on, a session tuned for small data is replaced by a child session with code generation. Any other session
-    with a local master is replaced by a child with the same settings and `PLAN_DEFAULTS`. That of a cluster is unchanged.
+    with a local master is replaced by a child with the same settings and `PLAN_DEFAULTS`. That of a cluster is unchanged,
+    and so is that of an untested runtime, whose sessions may have state other than their settings.
     """
     if is_classic(spark) and _has_small_settings(spark):
         return shared_child_session(spark, BULK_SETTINGS | PLAN_DEFAULTS) if rows >= BULK_ROWS else spark
-    if not executors_are_local(spark):
+    if not executors_are_local(spark) or untested_runtime(spark):
         return spark
     settings = spark.conf.getAll
     return spark if PLAN_DEFAULTS.keys() <= settings.keys() else shared_child_session(spark, PLAN_DEFAULTS | settings)
