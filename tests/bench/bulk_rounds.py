@@ -34,7 +34,8 @@ def replicate(spark, root, mails):
         for name, lake, minutes in (("source", source, 15), ("pull", target, 16)):
             os.sync()
             with executed_stages(spark) as stages[name]:
-                assert lake.round(sites.now + timedelta(minutes=minutes)).counts["changes"] == mails
+                counts = lake.round(sites.now + timedelta(minutes=minutes)).counts
+            assert counts["changes"] == mails and counts["messages"]
         with executed_stages(spark) as stages["bare copy"]:
             bodies = spark.read.format("delta").load(str(sites.path("redmond") / "content"))
             bodies.where(INTACT).write.format("delta").save(str(root / "copy"))
