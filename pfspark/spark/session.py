@@ -222,6 +222,7 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
     settings = {
         "spark.app.name": app,
         "spark.databricks.delta.snapshotPartitions": "1",  # a snapshot is rebuilt after each append
+        "spark.databricks.delta.allFilesInCrc.enabled": "false",  # listing them takes jobs in a commit, and no read uses the list
         **DELTA_SETTINGS,
         **TIME_TRAVEL_SETTINGS,
         # The default implementations fork a process per file to check for symbolic links, 16 times per append. These do not.
@@ -247,6 +248,7 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
         "spark.sql.warehouse.dir": (temp_dir / "warehouse").as_uri(),
         # Otherwise every column expression calls the JVM several times to record its call site, which is 75% of a round.
         "spark.python.sql.dataFrameDebugging.enabled": "false",
+        "spark.sql.dataFrameQueryContext.enabled": "false",  # the JVM's own record of it, which only shows Py4J's frames
         "spark.ui.enabled": "false",
         # Spark sorts its records of past work whenever it drops the oldest, even without a UI.
         "spark.sql.ui.retainedExecutions": "200",

@@ -36,6 +36,7 @@ SHORT_LIVED = SMALL | {
     "spark.executor.extraJavaOptions": QUICK_JVM,
     "spark.buffer.pageSize": "256k",  # each small sort or join clears a page, 32 MB by default
     "spark.databricks.delta.snapshotPartitions": "1",
+    "spark.databricks.delta.allFilesInCrc.enabled": "false",
     "spark.sql.codegen.cache.maxEntries": "5000",
 }
 """Settings for JVMs that one test starts. They exit before the optimizing JIT compiler has repaid its CPU time."""
