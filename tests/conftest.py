@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
-from pfspark.spark import prepared, session, small
+from pfspark.spark import prepared, scheduler, session, small
 from pfspark.storage import delta_rs
 from tests.support.connect import server, service
 from tests.support.decoded_files import remember_decoded_files
+from tests.support.hadoop_settings import trim_hadoop_configuration
 from tests.support.inline_tasks import run_tasks_inline
 from tests.support.job_history import stop_recording_queries
 from tests.support.lake_fixtures import (
@@ -158,8 +159,10 @@ def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
         remember_results(patch, started)
         if not (pytestconfig.getoption("--exhaustive") or pytestconfig.getoption("--bench")):
             run_tasks_inline(patch, started)
+            patch.setattr(scheduler, "MAX_CONCURRENT_STEPS", 2)  # the workers already occupy the cores, so threads only cost
         if not pytestconfig.getoption("--bench"):
             remember_decoded_files(patch)
+            trim_hadoop_configuration(started)
         stop_recording_queries(started)
         yield started
         started.stop()

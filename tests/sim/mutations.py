@@ -40,7 +40,7 @@ from pfspark.rules import (
 )
 from pfspark.spark.dag import Node
 from tests.sim.random_scenarios import conflict_scenario, expiry_scenario
-from tests.support.mutation import replace_rule
+from tests.support.mutation import affect_plan, replace_rule, separate_plans
 
 Rule = Callable[..., DataFrame]
 
@@ -219,7 +219,7 @@ def with_mutations(bugs: Iterable[Mutation]) -> Iterator[None]:
     by_rule: dict[tuple[ModuleType, str], list[Mutation]] = defaultdict(list)
     for bug in bugs:
         by_rule[bug.module, bug.rule].append(bug)
-    with pytest.MonkeyPatch.context() as patched:
+    with separate_plans(), pytest.MonkeyPatch.context() as patched:
         for (module, rule), rule_bugs in by_rule.items():
             original = getattr(module, rule)
             combined = _combine(original.__wrapped__, rule_bugs)
@@ -246,6 +246,7 @@ def _combine(original: Rule, bugs: list[Mutation]) -> Rule:
 
     @wraps(original)
     def combined(*args: Any, **kwargs: Any) -> DataFrame:
+        affect_plan()
         outputs = [rule(*args, **kwargs).where(affected) for affected, rule in mutants]
         return reduce(DataFrame.unionByName, outputs, original(*args, **kwargs).where(unaffected))
 

@@ -23,6 +23,7 @@ from pfspark.mail import discovery, executors
 from pfspark.spark import small
 from pfspark.spark.session import open_session
 from tests.support import cluster
+from tests.support.hadoop_settings import trim_hadoop_configuration
 from tests.support.processes import ROOT
 
 MBOX = ROOT / "conf" / "demo.mbox"
@@ -87,6 +88,7 @@ def failing_command():
 
 def main():
     """Run the steps. `play` runs only if it is named on the command line."""
+    trim_hadoop_configuration(open_session())
     for step in (run_with_killed_executor, *[play] * ("play" in sys.argv), parse_on_executors, restart_context):
         try:
             Path(f"{step.__name__}.json").write_text(json.dumps(step()))
