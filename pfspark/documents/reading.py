@@ -69,7 +69,9 @@ def read_file(path: bytes) -> dict[str, Any]:
             for _ in range(READ_ATTEMPTS):
                 before = os.fstat(file.fileno())
                 file.seek(0)
-                body = b"" if before.st_size > MAX_BODY_BYTES else file.read(MAX_BODY_BYTES + 1)
+                body = b"" if before.st_size > MAX_BODY_BYTES else file.read(before.st_size + 1)
+                if len(body) > before.st_size:  # asking for the maximum at once would allocate it for every file
+                    body += file.read(MAX_BODY_BYTES + 1 - len(body))
                 if max(before.st_size, len(body)) > MAX_BODY_BYTES:
                     return {"problem": f"larger than {MAX_BODY_BYTES // MIB} MiB"}
                 after = os.fstat(file.fileno())

@@ -79,7 +79,11 @@ class Lookup:
                 frame = _filtered(frame, name, match)
             return frame.select(*schema.names)
 
-        return Relation(build, schema=schema, scratch=relation.scratch)
+        fetch = relation.fetch
+        return Relation(
+            build, schema=schema, scratch=relation.scratch,
+            fetch=fetch and (lambda row_filter, names: fetch(row_filter & _row_filter(matches), names)),
+        )  # fmt: skip
 
     def history(self, table: str, /, *columns: str, **matches: Match) -> Relation:
         """Find a few rows in a Delta table of any size. A local table usually needs no JVM."""
@@ -87,7 +91,7 @@ class Lookup:
         assert snapshot is not None
         if _matches_nothing(matches):
             return Relation.empty(schema)
-        row_filter = reduce(and_, (_condition(pc.field(name), match) for name, match in matches.items()))
+        row_filter = _row_filter(matches)
         if snapshot.is_readable_on_driver(table) and (rows := snapshot.arrow(table, row_filter, columns)) is not None:
             return Relation.of(rows, schema)
         if (fetch := snapshot.fetcher(table)) and not isinstance(fetched := fetch(row_filter, columns), Unfetched):
@@ -144,6 +148,10 @@ def _condition(column: pa.ChunkedArray | pc.Expression, match: Match) -> Any:
     if isinstance(match, Contains):
         return pc.match_substring(column, match.text)
     return pc.is_in(column, value_set=pa.array(_strings(match), pa.string()))
+
+
+def _row_filter(matches: dict[str, Match]) -> pc.Expression:
+    return reduce(and_, (_condition(pc.field(name), match) for name, match in matches.items()))
 
 
 def _filtered(frame: DataFrame, name: str, match: Match) -> DataFrame:

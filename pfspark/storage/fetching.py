@@ -1,8 +1,8 @@
-"""Fetch a few rows of a large local table without Spark, whose scan of a Delta table always takes several jobs."""
+"""Fetch rows of a large local table without Spark, whose scan of a Delta table always takes several jobs."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -50,11 +50,28 @@ def fetch(table_dir: Path, version: int | None, row_filter: pc.Expression, schem
                     found.append((path, group.id))
         if decoded > MAX_DECODED_BYTES:
             return Unfetched.NEEDS_SPARK
-        needed = pa.schema([*schema, *(each for each in source.schema if each.name not in schema.names)])
-        groups = (delta_rs.filtered(delta_rs.read_file(path, needed, group), row_filter) for path, group in found)
-        rows = pa.concat_tables([schema.empty_table(), *(each.select(schema.names) for each in groups)]).combine_chunks()
+        groups = (_matching_rows(path, group, row_filter, source.schema, schema) for path, group in found)
+        rows = pa.concat_tables([schema.empty_table(), *groups]).combine_chunks()
         return rows if limits.can_cache(rows) else Unfetched.TOO_LARGE
     return Unfetched.NEEDS_SPARK
+
+
+def fetch_pages(table_dir: Path, version: int | None, row_filter: pc.Expression, schema: pa.Schema) -> Iterator[pa.Table]:
+    """Yield any number of rows that match a filter, one row group at a time. Rows that only Spark can read are left out."""
+    with attempt("fetch rows of", table_dir):
+        source = _files(table_dir, version, row_filter)
+        for fragment in source.get_fragments():
+            for group in fragment.row_groups:
+                if (
+                    _size(group.metadata, schema) <= MAX_DECODED_BYTES
+                    and delta_rs.filtered(delta_rs.read_file(fragment.path, source.schema, group.id), row_filter).num_rows
+                ):
+                    yield _matching_rows(fragment.path, group.id, row_filter, source.schema, schema)
+
+
+def _matching_rows(path: str, group: int, row_filter: pc.Expression, filtered: pa.Schema, schema: pa.Schema) -> pa.Table:
+    needed = pa.schema([*schema, *(each for each in filtered if each.name not in schema.names)])
+    return delta_rs.filtered(delta_rs.read_file(path, needed, group), row_filter).select(schema.names)
 
 
 def _files(table_dir: Path, version: int | None, row_filter: pc.Expression) -> ds.Dataset:

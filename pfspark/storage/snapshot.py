@@ -112,6 +112,13 @@ class Snapshot(WithAliases):
 
         return fetch
 
+    def fetch_bodies(self, hashes: Collection[str]) -> Iterator[bytes]:
+        """Yield the bodies with these hashes that can be read without Spark, in the order of storage and without a check."""
+        if table_dir := self.tables.local_path("content"):
+            wanted, schema = pc.field("hash").isin([*hashes]), arrow_schema_of("content", ["body"])
+            for page in fetching.fetch_pages(table_dir, self.version("content"), wanted, schema):
+                yield from page["body"].drop_null().to_pylist()
+
     def _committed_rows(self, name: str, keep: pc.Expression, columns: Sequence[str]) -> pa.Table | None:
         """Read the committed rows with delta-rs when there are too many uncommitted rounds to list.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 
@@ -24,7 +25,7 @@ def with_bodies(session: Session, rows: Relation, order: Sequence[str]) -> Itera
     if rows.is_empty:
         return
     lookup = session.context.current()
-    if rows.rows is not None and rows.rows.num_rows <= PAGE_ROWS and pc.sum(rows.rows["size"]).as_py() <= limits.MAX_BYTES:
+    if _fit_in_memory(rows):
         stored = lookup.records(lookup.history("content", "body", hash=lookup.values(rows, "hash")))
         bodies = {hashlib.sha256(each["body"]).hexdigest(): each["body"] for each in stored if each["body"] is not None}
         yield from ((row, bodies.get(row["hash"])) for row in session.evaluator.records(rows, order))
@@ -32,3 +33,20 @@ def with_bodies(session: Session, rows: Relation, order: Sequence[str]) -> Itera
     versions = rows.frame(session.evaluator.spark).withColumn("org", F.lit(session.org))
     with closing(stream_bodies(versions, session.context.tables.read("content"), [*map(F.col, order)])) as stream:
         yield from ((row.asDict(recursive=True), body if is_intact else None) for row, body, is_intact in stream)
+
+
+def with_bodies_in_any_order(session: Session, rows: Relation, order: Sequence[str]) -> Iterator[tuple[Row, bytes | None]]:
+    """Do the same as `with_bodies`, but take many bodies as they are stored if that needs no Spark, which would shuffle them."""
+    snapshot = session.context.current().snapshot
+    if snapshot and rows.rows is not None and not rows.is_empty and not _fit_in_memory(rows):
+        waiting = defaultdict[str, list[Row]](list)
+        for row in session.evaluator.records(rows, order):
+            waiting[row["hash"]].append(row)
+        for body in snapshot.fetch_bodies([*waiting]):
+            yield from ((row, body) for row in waiting.pop(hashlib.sha256(body).hexdigest(), ()))
+        rows = session.lookup.where(rows, hash=[*waiting])
+    yield from with_bodies(session, rows, order)
+
+
+def _fit_in_memory(rows: Relation) -> bool:
+    return rows.rows is not None and rows.rows.num_rows <= PAGE_ROWS and pc.sum(rows.rows["size"]).as_py() <= limits.MAX_BYTES

@@ -7,12 +7,14 @@ import re
 import shlex
 import shutil
 import threading
+from hashlib import sha256
 
 import pytest
 
 from pfspark import cli
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
+from pfspark.sync import bodies
 from pfspark.sync.files import disk, events
 from tests.support.file_sync import contents, put
 from tests.support.syncs import Killed, items, lake_with_stores, sync
@@ -119,6 +121,32 @@ def test_faults_of_single_files_block_no_others_and_lose_nothing(lake, tree, mon
     assert "unkept" not in sync(lake, tree, delete=True)
     texts = sorted(filter(None, contents(tree).values()))
     assert texts == ["by a user", "by a user", "new fine", "new full", "new raced", "old", "whole file"]
+
+
+def test_change_that_keeps_the_stamp_is_not_stored_under_the_old_hash(lake, tree, monkeypatch):
+    put(tree, {"mapped": "new"})
+    read_file, earlier = disk.read_file, [{"body": b"old"}]
+    monkeypatch.setattr(disk, "read_file", lambda path: read_file(path) | (earlier.pop() if earlier else {}))
+    assert sync(lake, tree) == {"unkept": 1}
+    assert sync(lake, tree) == {"pulled": 1}
+    assert lake._context.tables.arrow("content").select(["hash", "body"]).to_pylist() == [
+        {"hash": sha256(b"new").hexdigest(), "body": b"new"}
+    ]
+
+
+def test_many_bodies_are_written_without_a_shuffle_and_a_damaged_one_is_reported(lake, tree, tmp_path, monkeypatch):
+    from deltalake import DeltaTable
+
+    intact, reported = {"same": "same", "same again": "same", "other": "other", "empty": ""}, []
+    put(tree, intact | {"damaged": "damaged"})
+    sync(lake, tree)
+    lake.round()
+    DeltaTable(f"{lake.where}/content").update({"body": "X'00'"}, predicate=f"hash = '{sha256(b'damaged').hexdigest()}'")
+    monkeypatch.setattr(bodies, "PAGE_ROWS", 1)
+    monkeypatch.setattr(bodies, "stream_bodies", lambda *_: pytest.fail("The bodies were shuffled."))
+    (copy := tmp_path / "copy").mkdir()
+    assert sync(lake, copy, left_out=lambda *each: reported.append(each)) == {"pushed": 4, "unkept": 1}
+    assert (contents(copy), reported) == (intact, [("/Shared", f"'damaged': {bodies.UNREADABLE}")])
 
 
 def test_hidden_too_deep_and_vanished_directories_delete_nothing_and_come_to_rest(lake, tree, tmp_path):

@@ -6,9 +6,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
+from pfspark.replication.loading import scan
 from pfspark.spark import limits
 from pfspark.spark.relation import Unfetched
-from pfspark.storage import fetching
+from pfspark.storage import delta_rs, fetching
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
@@ -45,3 +46,24 @@ def test_only_files_within_the_bounds_count_toward_the_limits(table, monkeypatch
     assert fetching.fetch(table, None, pc.field("text") == f"{LONG}12", NUMBERS) is Unfetched.NEEDS_SPARK
     monkeypatch.setenv(limits.CACHE_VARIABLE, "5")
     assert fetching.fetch(table, None, pc.field("n") >= 0, NUMBERS) is Unfetched.TOO_LARGE
+
+
+def test_pages_exceed_the_cache_but_leave_out_row_groups_that_are_too_large(table, monkeypatch):
+    def pages():
+        return sorted(page["n"].to_pylist() for page in fetching.fetch_pages(table, None, pc.field("n") < 12, NUMBERS))
+
+    monkeypatch.setenv(limits.CACHE_VARIABLE, "5")
+    assert pages() == [[*range(10)], [10, 11]]
+    monkeypatch.setattr(fetching, "MAX_DECODED_BYTES", 1)
+    assert pages() == []
+
+
+def test_lookups_in_a_table_beyond_the_memory_of_the_driver_are_fetched(gap_lake, monkeypatch):
+    lookup = gap_lake._context.current()
+    stored = lookup.snapshot.arrow("content", columns=["hash", "body"]).to_pylist()
+    monkeypatch.setattr(delta_rs, "is_within", lambda *_: False)
+    large = scan(lookup.snapshot, "content")
+    assert stored and large.rows is None and not lookup.snapshot.is_readable_on_driver("content")
+    for digest, expected in ((stored[0]["hash"], [{"body": stored[0]["body"]}]), ("absent", [])):
+        assert lookup.history("content", "body", hash=digest).rows.to_pylist() == expected
+        assert lookup.where(large, "body", hash=digest).try_fetch().rows.to_pylist() == expected

@@ -39,18 +39,23 @@ class Disk:
     def __init__(self, root: bytes) -> None:
         self.root = root
 
-    def read(self, directory: str, name: str, stamp: str) -> tuple[bytes, str, str]:
-        """Return the content, hash and modification time of a file that still has this stamp."""
+    def read(self, directory: str, name: str, stamp: str, digest: str | None = None) -> tuple[bytes, str, str]:
+        """Return the content, hash and modification time of a file that still has this stamp, and this hash if it is given.
+
+        A write through a memory mapping can change the content without the stamp.
+        """
         changed_ns = int(stamp.rpartition(":")[2])
         tick = _FINE_TICK_S if changed_ns % 10**9 else _COARSE_TICK_S
-        time.sleep(min(tick, max(0, changed_ns / 10**9 + tick - time.time())))  # a later change then gives another stamp
+        if (remaining := changed_ns / 10**9 + tick - time.time()) > 0:
+            time.sleep(min(tick, remaining))  # a later change then gives another stamp
         path = os.path.join(self.root, file_name(directory), file_name(name))
         content = read_file(path)
         if "problem" in content:
             raise OSError(errno.EIO, content["problem"])
-        if stamp_of(os.lstat(path)) != stamp:
+        found = hashlib.sha256(content["body"]).hexdigest()
+        if stamp_of(os.lstat(path)) != stamp or digest not in (None, found):
             raise ChangedError
-        return content["body"], hashlib.sha256(content["body"]).hexdigest(), content["mtime"]
+        return content["body"], found, content["mtime"]
 
     @contextmanager
     def opened(self, directory: str) -> Iterator[int]:

@@ -26,7 +26,7 @@ from pfspark.rules import items
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
-from pfspark.sync.bodies import UNREADABLE, with_bodies
+from pfspark.sync.bodies import UNREADABLE, with_bodies_in_any_order
 from pfspark.sync.decisions import Step
 from pfspark.sync.files import disk, marker, plan
 from pfspark.sync.files.changes import change_files
@@ -209,11 +209,11 @@ class DirectoryTarget(Target[Session]):
             yield row | ({"hash": content[1]} if content else {"doubt": ""})
             self._session.reports.progress(done, files.estimated_rows)
 
-    def _read(self, row: Row) -> tuple[bytes, str, str] | None:
+    def _read(self, row: Row, digest: str | None = None) -> tuple[bytes, str, str] | None:
         session, pair = self._session, self._session.active[row["pair"]]
         session.renew()
         try:
-            return self._disk.read(pair.name or "", row["identity"], row["stamp"])
+            return self._disk.read(pair.name or "", row["identity"], row["stamp"], digest)
         except OSError as error:
             session.leave_out(pair, f"{row['identity']!r}: {error.strerror}")
             return None
@@ -253,7 +253,7 @@ class DirectoryTarget(Target[Session]):
         session = self._session
         changed = session.lookup.where(actions, action=(Step.POST, Step.MODIFY))
         rows = session.evaluator.records(plan.with_recorded_versions(changed.node, versions=self._versions.node), decisions.KEY)
-        self._edits.submit(rows, lambda row: (content[0], content[2]) if (content := self._read(row)) else None)
+        self._edits.submit(rows, lambda row: (content[0], content[2]) if (content := self._read(row, row["hash"])) else None)
 
     def items_to_delete(self, row: Row) -> Sequence[Row]:
         """Split a conflict first, so that its other files stay."""
@@ -274,7 +274,7 @@ class DirectoryTarget(Target[Session]):
         writes = session.evaluator.run(plan.writes(writable.node, named=self._named.node))
         batch: list[tuple[Row, bytes]] = []
         size = 0
-        for done, (row, body) in enumerate(with_bodies(session, writes, ["pair", "identity"]), 1):
+        for done, (row, body) in enumerate(with_bodies_in_any_order(session, writes, ["pair", "identity"]), 1):
             if body is None:
                 session.leave_out(session.active[row["pair"]], f"{row['identity']!r}: {UNREADABLE}")
             else:
