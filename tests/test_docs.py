@@ -58,7 +58,7 @@ def commands(text: str) -> Iterator[list[str]]:
 
 def normalized(output: str) -> list[str]:
     """Split output into words, masking times that depend on the system clock."""
-    return re.sub(r"\d{4}-\d\d-\d\d|\d\d:\d\d", "TIME", output).split()
+    return re.sub(r"\d{4}-\d\d-\d\d|\d\d:\d\d(?::\d\d)?", "TIME", output).split()
 
 
 def run_examples(page: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> dict[str, str]:

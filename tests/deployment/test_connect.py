@@ -166,7 +166,7 @@ def use_directory_lake(directory: Path) -> dict[str, Any]:
     with Lake.open(directory / "lake", spark) as lake:
         stores = lake._context.tables.read_raw("stores")  # `Lake.table` would read such a small local table with delta-rs
         seen["module"], seen["stores"] = type(stores).__module__, sorted(row["store"] for row in stores.collect())
-        seen["gaps"] = [(line["store"], line["missing"], line["since"]) for line in lake.lines("gaps")]
+        seen["gaps"] = [(line["store"], line["cn_min"], line["cn_max"], line["heard"]) for line in lake.lines("gaps")]
         seen["why"] = [(line["store"], line["item"], line["cause"]) for line in lake.why_lines()]
     with mock.patch.dict(os.environ, cluster.SMALL_CACHE):
         cluster.run_backfill(directory / "lake", spark, rounds=1)
