@@ -57,11 +57,13 @@ def fetch(table_dir: Path, version: int | None, row_filter: pc.Expression, schem
 
 
 def fetch_pages(table_dir: Path, version: int | None, row_filter: pc.Expression, schema: pa.Schema) -> Iterator[pa.Table]:
-    """Yield any number of rows that match a filter, one row group at a time. Rows that only Spark can read are left out."""
+    """Yield any number of rows that match a filter, one row group at a time. Rows beyond the limits are left to Spark."""
     with attempt("fetch rows of", table_dir):
-        source = _files(table_dir, version, row_filter)
+        source, searched = _files(table_dir, version, row_filter), 0
         for fragment in source.get_fragments():
             for group in fragment.row_groups:
+                if (searched := searched + group.num_rows) > MAX_SEARCHED_ROWS:
+                    return
                 if (
                     _size(group.metadata, schema) <= MAX_DECODED_BYTES
                     and delta_rs.filtered(delta_rs.read_file(fragment.path, source.schema, group.id), row_filter).num_rows

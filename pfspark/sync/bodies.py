@@ -44,6 +44,8 @@ def with_bodies_in_any_order(session: Session, rows: Relation, order: Sequence[s
             waiting[row["hash"]].append(row)
         for body in snapshot.fetch_bodies([*waiting]):
             yield from ((row, body) for row in waiting.pop(hashlib.sha256(body).hexdigest(), ()))
+            if not waiting:
+                return
         rows = session.lookup.where(rows, hash=[*waiting])
     yield from with_bodies(session, rows, order)
 

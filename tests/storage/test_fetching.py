@@ -58,6 +58,11 @@ def test_pages_exceed_the_cache_but_leave_out_row_groups_that_are_too_large(tabl
     assert pages() == []
 
 
+def test_pages_end_at_the_limit_of_the_search(table, monkeypatch):
+    monkeypatch.setattr(fetching, "MAX_SEARCHED_ROWS", 25)
+    assert [page.num_rows for page in fetching.fetch_pages(table, None, pc.field("n") >= 0, NUMBERS)] == [10, 10]
+
+
 def test_lookups_in_a_table_beyond_the_memory_of_the_driver_are_fetched(gap_lake, monkeypatch):
     lookup = gap_lake._context.current()
     stored = lookup.snapshot.arrow("content", columns=["hash", "body"]).to_pylist()
