@@ -21,8 +21,9 @@ def deletions(changes: DataFrame) -> DataFrame:
 
 @rule("name string, object string")
 def former_names(changes: DataFrame, *, folders: DataFrame) -> DataFrame:
-    """Return every name that a folder deleted at all stores has had, each with the ID of one such folder."""
-    deleted = changes.join(folders.where("not dead").select(F.col("folder").alias("object")), "object", "left_anti")
+    """Return every name that a folder deleted at any store has had, each with the ID of one such folder."""
+    live = folders.groupBy(F.col("folder").alias("object")).agg(F.bool_or("dead").alias("dead")).where("not dead")
+    deleted = changes.join(live, "object", "left_anti")
     names = deleted.select("object", F.inline("properties")).where(F.col("name") == NAME)
     return names.groupBy("value").agg(F.max("object").alias("object")).withColumnRenamed("value", "name")
 

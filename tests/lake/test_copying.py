@@ -170,6 +170,10 @@ def recovered(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> 
             lake.modify("PFS1", "/Sales", "near", b"near", org=org, at=f"{DAY}00:16:00Z")
             lake.modify("PFS2", "/Sales", "near", b"there", org=org, at=f"{DAY}00:16:30Z")
             lake.folder_delete("PFS1", "/Sales", org=org, at=f"{DAY}00:17:00Z")
+        lake.round(f"{DAY}00:17:00Z", disconnected=["PFS2"])
+        for org in CONFLICT_METHODS:
+            assert [record["store"] for record in lake.lines("folders", org=org)] == ["PFS2"]
+            lake.folder_recover("PFS1", "/Sales", "early", org=org, at=f"{DAY}00:17:00Z")
         lake.run(f"{DAY}00:25:00Z")
         for org in CONFLICT_METHODS:
             lake.folder_recover("PFS2", "/Sales", org=org, at=f"{DAY}00:26:00Z")
@@ -192,3 +196,10 @@ def test_recovery_includes_items_from_every_store(recovered: Lake, org: str, cop
     bodies = {row["hash"]: row["body"] for row in recovered.table("content").toArrow().to_pylist()}
     assert {bodies[row["hash"]] for row in rows if row["name"] == "near"} == copies
     assert [bodies[row["hash"]] for row in rows if row["name"] == row["item"]] == [b"nameless"]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("org", CONFLICT_METHODS)
+def test_folder_is_recovered_by_path_before_every_store_has_the_deletion(recovered: Lake, org: str) -> None:
+    names = {row["name"] for row in recovered.items("PFS1", "/early", org=org).collect() if row["name"] != row["item"]}
+    assert names == {"far", "late", "near"}
