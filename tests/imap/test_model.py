@@ -27,6 +27,8 @@ from tests.support.syncs import (
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
 STEPS, CHANGES = 4, 12
+MIN_KEPT = 21
+"""Users delete no mail below this number, so that every seed leaves enough of it to check for losses."""
 
 
 class Users:
@@ -57,7 +59,7 @@ class Users:
         ]
         if kind in ("delete", "move") and candidates:
             source, subject = rng.choice(candidates)
-            if kind == "delete":
+            if kind == "delete" and len(self.kept) > MIN_KEPT:
                 server.expunge(source, subject)
                 self.kept.remove(subject)
                 self.deleted.add(subject)
@@ -65,7 +67,7 @@ class Users:
                 server.move(source, mailbox, subject)
         elif kind == "rename":
             server.rename(mailbox, f"renamed {next(self.numbers)}")
-        elif kind == "delete mailbox":
+        elif kind == "delete mailbox" and len(self.kept - {*mailboxes[mailbox]}) >= MIN_KEPT:
             self.kept -= {*mailboxes[mailbox]}
             server.delete(mailbox)
         else:
@@ -114,4 +116,4 @@ def test_servers_converge_and_have_each_mail_once(seed, spark, server, other, tm
     assert subjects(server) == subjects(other)
     copies = Counter(itertools.chain(*subjects(server).values()))
     assert {subject: copies[subject] for subject in users.kept if copies[subject] != 1} == {}
-    assert len(users.kept) > 20 and len(users.deleted) > 5 and users.deleted.isdisjoint(copies)
+    assert len(users.kept) >= MIN_KEPT and len(users.deleted) > 5 and users.deleted.isdisjoint(copies)
