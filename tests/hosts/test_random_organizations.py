@@ -2,7 +2,7 @@
 
 The edits of a phase are made at the same moment, after everything has converged, so the result cannot depend on the transport.
 Between the hosts, lakes are unreachable at random, maintenance runs, and the clocks may be hours apart. A folder edit gets
-the time of the round that ingests it, so different clocks can change the winner of concurrent edits of one folder property. The
+the time of the round that ingests it, so different clocks can change the winner of concurrent edits of one folder. The
 comparison with one lake then holds only for seeds without such a conflict.
 """
 
