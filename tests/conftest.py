@@ -40,9 +40,10 @@ from tests.support.lake_fixtures import (
 )
 from tests.support.processes import HUGE_PAGES
 from tests.support.scheduling import FromBothEnds, position
-from tests.support.selection import COLLECTED, is_selected
+from tests.support.selection import COLLECTED, RequiredGuards, is_selected
 from tests.support.shared_run import scenario_records, scenario_rows, scenario_run, scoped_records, scoped_run
-from tests.support.step_results import no_result_cache, remember_results
+from tests.support.shortcuts import as_shipped
+from tests.support.step_results import remember_results
 from tests.support.timeline import Timeline
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from xdist.remote import Producer
 
 __all__ = [
+    "as_shipped",
     "busy_lake_path",
     "copy_busy_lake",
     "copy_new_lake",
@@ -60,7 +62,6 @@ __all__ = [
     "idle_lake_template",
     "lake",
     "new_lake_path",
-    "no_result_cache",
     "one_round_lake_path",
     "partitioned_lake_path",
     "reference_lake",
@@ -91,10 +92,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--seed", type=int, default=1, help="seed of the first generated organization (default: 1)")
     group.addoption("--shrink", action="store_true", help="minimize the first failing case of a randomized test (slow)")
     group.addoption("--kills", type=int, default=1, help="number of times to kill a writer at random (default: 1)")
-    group.addoption("--host-sequences", type=int, default=2, help="optional random sequences of host failures (default: 2)")
+    group.addoption("--host-sequences", type=int, default=2, help="further random sequences of host failures (default: 2)")
     group.addoption("--writers", type=int, default=2, help="concurrent writer processes per lake (default: 2)")
-    group.addoption("--integration", action="store_true", help="also run the integration set")
-    group.addoption("--exhaustive", action="store_true", help="also run the integration set and the campaigns")
+    group.addoption("--integration", action="store_true", help="also run the CI set")
+    group.addoption("--exhaustive", action="store_true", help="also run the CI set and the release set")
+    group.addoption("--require-guards", action="store_true", help="fail a data_loss test that would be skipped")
     group.addoption("--timeline", action="store_true", help="print failures at once, and the time and rounds of each file")
     group.addoption("--s3", action="store_true", help="also run the tests that start an S3 server on loopback")
     group.addoption("--older-spark", action="store_true", help="also run the tests that install Spark 4.0 and 4.1")
@@ -115,6 +117,8 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.campaign_orgs = 100 if config.getoption("--exhaustive") else 50
     if config.getoption("--timeline"):
         config.pluginmanager.register(Timeline(config))
+    if config.getoption("--require-guards"):
+        config.pluginmanager.register(RequiredGuards())
     if config.getoption("--without-native"):
         delta_rs.IS_INSTALLED = False  # subprocesses are not affected
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -34,7 +34,7 @@ def test_every_notebook_is_in_databricks_source_form() -> None:
         assert text.count("# COMMAND ----------") >= 4, notebook.name
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_first_round_notebook_converges_and_keeps_gap_history(spark: SparkSession) -> None:
     namespace = run("01_first_round.py")
     assert namespace["equal"]

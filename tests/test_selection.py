@@ -1,70 +1,63 @@
-"""CI runs every test marked `data_loss`, and a variant of every other test that `only_optional.txt` does not list."""
+"""CI runs the guard that the manual names for each way to lose data, and cannot skip it."""
 
-from __future__ import annotations
-
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
-from pathlib import Path
-from types import SimpleNamespace
+import re
+import subprocess
+import sys
 
 import pytest
 
+from tests.support.processes import ROOT, environment
 from tests.support.selection import COLLECTED, WITH_DOWNLOADS
 
-ONLY_OPTIONAL = set((Path(__file__).parent / "only_optional.txt").read_text().split())
-"""The optional tests that have no variant in CI. Merge them into tests in CI; do not add any."""
+TABLE = (ROOT / "pfspark/docs/testing.md").read_text().partition("| Cause | Guard")[2].partition("\n\n")[0].splitlines()[2:]
 
 
-def problems(items: Iterable[pytest.Item]) -> Iterator[str]:
-    """Yield a message for each test function that CI should run in some form, but does not."""
-    cases = defaultdict(list)
-    for item in items:
-        cases[item.nodeid.partition("[")[0]].append({mark.name: mark for mark in item.iter_markers()})
-    optional = {"exhaustive", *WITH_DOWNLOADS}
-    in_ci = {
-        name
-        for name, each in cases.items()
-        if not name.startswith("tests/bench/") and any(optional.isdisjoint(marks) for marks in each)
-    }
-    files = {name.partition("::")[0] for name in cases}
-    for name in sorted(ONLY_OPTIONAL & in_ci):
-        yield f"{name} runs in CI, so remove it from only_optional.txt"
-    for name in sorted(cases.keys() - in_ci):
-        marks = cases[name][0]
-        if any("data_loss" in each for each in cases[name]):
-            yield f"{name} guards against data loss, so it must run in CI"
-        elif "exhaustive" in marks and WITH_DOWNLOADS.keys().isdisjoint(marks) and name not in ONLY_OPTIONAL:
-            original = marks["exhaustive"].kwargs.get("variant_of")
-            if original is None:
-                yield f"{name} is optional, so `variant_of` must name the test in CI of which it is a longer variant"
-            elif original.partition("::")[0] in files and original not in in_ci:
-                yield f"{name} is a variant of {original}, which CI does not run"
+def is_guard_in_ci(item):
+    markers = {mark.name for mark in item.iter_markers()}
+    return "data_loss" in markers and markers.isdisjoint({"exhaustive", *WITH_DOWNLOADS})
 
 
-def test_ci_runs_every_data_loss_test_and_a_variant_of_every_other(pytestconfig: pytest.Config) -> None:
-    """Checks the collected tests, which are all tests unless the command line names some."""
-    assert [*problems(pytestconfig.stash[COLLECTED])] == []
+def test_each_way_to_lose_data_has_its_guard_in_ci(pytestconfig):
+    """Checks the markers of the collected files, which are all files unless the command line names some."""
+    items = pytestconfig.stash[COLLECTED]
+    collected, in_ci = {item.path for item in items}, {(item.path, item.originalname) for item in items if is_guard_in_ci(item)}
+    assert TABLE
+    for row in TABLE:
+        [(file, name)] = re.findall(r"`(\S+\.py)::(\w+)`", row)
+        path = ROOT / "tests" / file
+        assert f"def {name}(" in path.read_text(), row
+        assert path not in collected or (path, name) in in_ci, row
 
 
-def case(name: str, *marks: pytest.MarkDecorator) -> SimpleNamespace:
-    return SimpleNamespace(nodeid=f"a.py::{name}", iter_markers=lambda: marks)
+def test_ci_requires_the_guards():
+    assert re.search("PYTEST_ADDOPTS=.*--integration --require-guards", (ROOT / ".ci/run").read_text())
 
 
-@pytest.mark.parametrize(
-    ("marks", "message"),
-    [
-        ([pytest.mark.data_loss, pytest.mark.exhaustive(variant_of="a.py::short")], "must run in CI"),
-        ([pytest.mark.data_loss, pytest.mark.s3], "must run in CI"),
-        ([pytest.mark.exhaustive], "`variant_of` must name"),
-        ([pytest.mark.exhaustive(variant_of="a.py::missing")], "which CI does not run"),
-        ([pytest.mark.exhaustive(variant_of="a.py::long")], "which CI does not run"),
-    ],
-)
-def test_optional_test_is_reported(marks: list[pytest.MarkDecorator], message: str) -> None:
-    [problem] = problems([case("short"), case("long", *marks)])
-    assert message in problem
+SKIPPED = """
+import pytest
+
+@pytest.fixture
+def server():
+    pytest.skip("no server")
+
+@pytest.mark.data_loss
+def test_guard_without_its_server(server): ...
+
+@pytest.mark.data_loss
+@pytest.mark.xfail
+def test_guard_that_is_expected_to_fail():
+    assert False
+
+def test_other(server): ...
+"""
 
 
-def test_longer_variants_are_accepted() -> None:
-    seeds = [case("seeds[1]", pytest.mark.data_loss), case("seeds[2]", pytest.mark.data_loss, pytest.mark.exhaustive)]
-    assert [*problems([*seeds, case("long", pytest.mark.exhaustive(variant_of="a.py::seeds"))])] == []
+@pytest.mark.integration
+def test_skipped_guard_fails_the_run(tmp_path):
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = data_loss")
+    (tmp_path / "test_functions.py").write_text(SKIPPED)
+    (tmp_path / "test_module.py").write_text("import pytest; pytest.skip(allow_module_level=True)")
+    script = "import pytest, tests.support.selection as s; raise SystemExit(pytest.main(plugins=[s.RequiredGuards()]))"
+    command = [sys.executable, "-c", script, "-q", "--continue-on-collection-errors"]
+    done = subprocess.run(command, cwd=tmp_path, env=environment(PYTEST_ADDOPTS=""), capture_output=True, text=True)
+    assert done.returncode == 1 and "1 failed, 1 skipped, 2 errors" in done.stdout, done.stdout + done.stderr

@@ -44,6 +44,7 @@ def test_pages_load_no_external_resources(pages: Path) -> None:
         assert not re.search(r'<(script|img|iframe)[^>]+src="https?:|<link[^>]+href="https?:', page.read_text()), page
 
 
+@pytest.mark.exhaustive
 def test_existing_directory_and_conflicting_options_are_rejected(run: Callable[..., str], tmp_path: Path) -> None:
     run("docs", "--python", str(tmp_path), code=2, stderr="already exists. Choose a new directory")
     run("docs", "--python", str(tmp_path / "a"), "gap", code=2, stderr="Cannot combine --python with names or --json")
@@ -51,6 +52,7 @@ def test_existing_directory_and_conflicting_options_are_rejected(run: Callable[.
     assert not [*tmp_path.iterdir()]
 
 
+@pytest.mark.exhaustive
 def test_pages_are_cached_per_build_and_opened(
     pages: Path, run: Callable[..., str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

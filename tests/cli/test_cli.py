@@ -304,7 +304,7 @@ def test_play_json_output(run: Callable[..., str], two_rounds: str) -> None:
     }  # fmt: skip
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_play_text_output(run: Callable[..., str], two_rounds: str) -> None:
     lines = [" ".join(line.split()) for line in run("play", two_rounds).splitlines()]
     assert lines[0] == "2026-01-05 00:00 PFS1 refused the edit (step 2: delete PFS1:77 in /[red]Sales): unknown_item"
@@ -316,7 +316,7 @@ def test_play_text_output(run: Callable[..., str], two_rounds: str) -> None:
     assert lines[-1] == "2026-01-05 00:15 end after 2 rounds: converged, 0 missing"
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_doctor_reports_success_and_missing_java(
     run: Callable[..., str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

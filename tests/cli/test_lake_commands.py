@@ -74,6 +74,7 @@ def test_items_messages_and_stores(run: Callable[..., str], lake: str) -> None:
     assert stores[1]["schedule"] == "480-540"
 
 
+@pytest.mark.exhaustive
 def test_backdated_edit_and_misspelled_item_are_reported(run: Callable[..., str], lake: str) -> None:
     at_sales = ("--lake", lake, "--folder", "/Sales", "--store", "PFS1")
     warning = "before the last round. Its age counts from that date, and later changes take precedence."
@@ -170,6 +171,7 @@ def test_demo_text_output_matches_tutorial(run: Callable[..., str], tmp_path: Pa
     assert (tmp_path / "paris.mbox").read_bytes().count(b"\nMessage-ID:") == 24
 
 
+@pytest.mark.exhaustive
 def test_demo_json_output(run: Callable[..., str], tmp_path: Path) -> None:
     records = [
         json.loads(line) for line in run("demo", "--json", "--lake", str(tmp_path / "lake"), stderr="starting Spark").splitlines()
@@ -204,6 +206,7 @@ def test_play_into_a_lake(run: Callable[..., str], tmp_path: Path) -> None:
     assert (tmp_path / "out").read_bytes() == b""
 
 
+@pytest.mark.exhaustive
 def test_play_writes_restore_into_lake(run: Callable[..., str], tmp_path: Path) -> None:
     """Rows that the restore discarded are ignored, so the state read from the tables equals the simulated one."""
     where, file = str(tmp_path / "lake"), tmp_path / "restored.toml"

@@ -127,7 +127,7 @@ def test_edit_log_and_filters(run_json: JsonRunner) -> None:
     assert run_json("log", "edits", "--store", "PFS2") == records[2:4]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_limit_does_not_read_earlier_edits(run_json: JsonRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     records, visited = run_json("log", "edits"), []
     original = edits._record
@@ -138,7 +138,7 @@ def test_limit_does_not_read_earlier_edits(run_json: JsonRunner, monkeypatch: py
     assert run_json("log", "edits", "--limit", "0") == run_json("log", "edits", "--limit", "3", "--refused") == []
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_status_of_many_replicas_lists_only_unsettled_ones(
     lake: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -154,7 +154,7 @@ def test_status_of_many_replicas_lists_only_unsettled_ones(
     assert status("--store", "PFS1") == (all_replicas[:2], "")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_a_long_table_is_printed_in_blocks(
     lake: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,7 +165,7 @@ def test_a_long_table_is_printed_in_blocks(
     assert (out.count("state at "), out.count(" store "), out.count("\n PFS")) == (1, 2, 4)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_since_and_limit_filter_logs(run_json: JsonRunner) -> None:
     messages = run_json("log", "messages")
     assert run_json("log", "messages", "--limit", "2") == messages[-2:]
@@ -314,7 +314,7 @@ def test_status_check_reports_overdue_work(lake: str, capsys: pytest.CaptureFixt
     assert cli.run(["status", "--check", "--as-of", str(last), "--lake", lake]) == 0
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_follow_and_watch_print_changes(
     lake: str, spark: SparkSession, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -381,7 +381,7 @@ def test_csv_and_parquet_match_json(lake: str, capfdbinary: pytest.CaptureFixtur
     assert [dict(cell) for cell in table["reported"].to_pylist()] == [line["reported"] for line in records]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_empty_file_output_has_columns(lake: str, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     """A scheduled consumer must be able to read an empty result."""
     empty_query = ("log", "edits", "--refused", "--lake", lake, "--format")

@@ -19,7 +19,6 @@ from pfspark import cli
 from pfspark.errors import DamageError, LakeError
 from pfspark.lake import Lake
 from pfspark.model.constants import RoundKind
-from pfspark.model.schemas import TABLES
 from pfspark.replication import loading, runner
 from pfspark.spark.checkpoint import CHECKPOINTS
 from pfspark.spark.conversion import rows_of
@@ -29,7 +28,7 @@ from pfspark.storage.ledger import HISTORY_TABLES, LedgerRow
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from tests.support import mail_generator
-from tests.support.lakes import LakeCopier, assert_same_state, vacuum_history, vacuum_local_history
+from tests.support.lakes import LakeCopier, assert_same_state, registered, vacuum_history, vacuum_local_history
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -99,16 +98,10 @@ def run_commands(commands: str, where: str, directory: Path) -> dict[str, str]:
 def catalog_outputs(
     one_round_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[dict[str, str]]:
-    """The output of `COMMANDS` in `SCHEMA`. Its tables are a registered copy, because Spark is slow to create and fill them."""
+    """The output of `COMMANDS` in `SCHEMA`."""
     directory = tmp_path_factory.mktemp("catalog")
-    shutil.copytree(one_round_lake_path, directory / "tables")
-    spark.sql(f"CREATE SCHEMA {SCHEMA}")
-    try:
-        for name in TABLES:
-            spark.sql(f"CREATE TABLE {SCHEMA}.{name} USING delta LOCATION '{directory}/tables/{name}'")
+    with registered(spark, shutil.copytree(one_round_lake_path, directory / "tables"), SCHEMA):
         yield run_commands(COMMANDS, SCHEMA, directory / "mail")
-    finally:
-        spark.sql(f"DROP SCHEMA {SCHEMA} CASCADE")
 
 
 @pytest.fixture
@@ -124,7 +117,7 @@ def test_commands_give_same_output_in_catalog_and_directory(
     assert catalog_outputs == run_commands(COMMANDS, str(copy_one_round_lake("lake")), tmp_path / "mail")
 
 
-@pytest.mark.exhaustive(variant_of="tests/deployment/test_catalog.py::test_commands_give_same_output_in_catalog_and_directory")
+@pytest.mark.exhaustive
 def test_commands_give_same_output_from_init_to_maintenance(schema: str, tmp_path: Path) -> None:
     in_directory = run_commands(ALL_COMMANDS, str(tmp_path / "lake"), tmp_path / "directory")
     assert run_commands(ALL_COMMANDS, schema, tmp_path / "catalog") == in_directory
@@ -157,7 +150,7 @@ def post_and_run_round(lake: Lake) -> None:
     assert lake.round(now=at).round is not None
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_reopened_lake_continues_from_the_state_tables(
     catalog_lake: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
@@ -225,7 +218,7 @@ def test_sweep_drops_only_scratch_tables(schema: str, new_lake_path: Path, spark
     scratch.sweep(Tables.open(spark, new_lake_path))  # a directory lake has no scratch tables
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_catalog_error_reports_its_cause(spark: SparkSession, tmp_path: Path) -> None:
     """The error names the original failure, not the table that is missing as a result."""
     with pytest.raises(LakeError, match=r"Cannot create schema spark_catalog\.a\.b: .*REQUIRES_SINGLE_PART_NAMESPACE"):
@@ -240,7 +233,7 @@ def test_catalog_error_reports_its_cause(spark: SparkSession, tmp_path: Path) ->
         spark.sql("DROP SCHEMA spark_catalog.taken CASCADE")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_failed_time_travel_reports_its_cause(schema: str, spark: SparkSession) -> None:
     """Covers a table that is behind the ledger, a table without time travel and a missing table."""
     spark.sql(f"CREATE SCHEMA {schema}")

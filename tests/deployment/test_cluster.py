@@ -16,7 +16,8 @@ from tests.support.s3 import s3_jars, s3_server
 __all__ = ["s3_jars", "s3_server"]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
+@pytest.mark.data_loss
 def test_backfill_without_the_cache(with_gaps, backfilled, spark, tmp_path, monkeypatch):
     directory = shutil.copytree(with_gaps, tmp_path / "lake")
     with monkeypatch.context() as patch:

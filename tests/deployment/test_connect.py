@@ -152,7 +152,7 @@ print(json.dumps([*seen, setting(), spark.range(3).count()]))
 """
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_child_session_has_its_own_settings_ends_with_its_parent_and_is_replaced_or_omitted(service: str) -> None:
     done = python(CHILD_SESSION, service, cwd=ROOT)
     assert done.returncode == 0, done.stderr

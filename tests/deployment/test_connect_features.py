@@ -19,7 +19,7 @@ from pfspark.spark.runtime.tuning import BULK_SETTINGS
 from pfspark.storage.delta_log import Log
 from pfspark.storage.tables import Tables
 from tests.support import imap_server, reads
-from tests.support.connect_features import BODY, DELETED_LATER, HIDDEN, INCONSISTENT, KEPT, UNUSED, mapping_ids
+from tests.support.connect_features import BODY, DELETED_LATER, HIDDEN, INCONSISTENT, KEPT, PURGED_BODY, UNUSED, mapping_ids
 from tests.support.connect_story import FEATURES, INTERVAL, play
 
 pytestmark = pytest.mark.integration
@@ -70,6 +70,12 @@ def test_item_is_replicated(replication):
     assert (replication.module, replication.items, replication.converged) == ("pyspark.sql.connect.dataframe", ["first"], True)
 
 
+@pytest.mark.data_loss
+def test_lost_message_is_backfilled(backfill):
+    assert {"0x8", "0x80000004"} <= backfill.types
+    assert backfill.sizes == [("missed", 6), ("next", 4)]
+
+
 def test_warm_post_runs_at_most_8_queries(replication):
     for requests in replication.post_requests:
         assert 2 <= requests["ExecutePlan"] <= 8, requests
@@ -96,7 +102,7 @@ def test_rows_and_mail_are_submitted_once(submission):
     assert_submitted_once(submission)
 
 
-@pytest.mark.exhaustive(variant_of="tests/deployment/test_connect_features.py::test_rows_and_mail_are_submitted_once")
+@pytest.mark.exhaustive
 def test_rows_and_mail_beyond_the_cache_are_submitted_once(uncached_submission):
     assert_submitted_once(uncached_submission)
 
@@ -110,6 +116,7 @@ def test_killed_stream_adds_nothing_on_restart(stream):
     assert stream.items == orders
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_documents_are_imported_updated_and_exported(documents):
     assert documents.first == {"posted": 3}
@@ -122,7 +129,7 @@ def test_queries_return_bodies_changes_and_mail(item_reads):
     assert (item_reads.module, item_reads.results) == ("pyspark.sql.connect.dataframe", reads.EXPECTED)
 
 
-@pytest.mark.exhaustive(variant_of="tests/deployment/test_connect_features.py::test_queries_return_bodies_changes_and_mail")
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("item_reads")
 def test_more_queries_return_bodies_changes_and_mail(more_item_reads):
     assert more_item_reads.results == reads.MORE_EXPECTED
@@ -154,6 +161,7 @@ def test_upserts_bases_undeletions_and_search_work(versions):
     assert versions.found == ["deleted"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_posts_in_a_deleted_folder_are_reported_and_recovered(deleted_folder):
     [warning] = deleted_folder.early_warnings + deleted_folder.warnings
@@ -171,6 +179,7 @@ def test_imap_sync_pulls_pushes_and_expunges(imap_sync):
 @pytest.mark.data_loss
 def test_directory_sync_pulls_and_pushes(directory_sync):
     assert directory_sync.target == directory_sync.source and len(directory_sync.target) >= 2
+    assert directory_sync.changes == {"pushed": 1, "expunged": 1}
     assert [counts["known"] for counts in directory_sync.counts.values()] == [1, 1]
 
 
@@ -193,10 +202,10 @@ def test_mapping_queries_return_all_or_current_rows(mapping):
 
 
 @pytest.mark.data_loss
-@pytest.mark.usefixtures("replication")
-def test_backup_has_the_items_messages_pending_edits_and_mapping(backup, mapping, spark, tmp_path):
+@pytest.mark.usefixtures("replication", "mapping", "maintenance")
+def test_backup_has_the_items_messages_pending_edits_and_mapping(backup, spark, tmp_path):
     """The posts of the counted round are in flight."""
-    assert mapping_ids(backed_up_mapping(backup.directory, spark)) == mapping.rows
+    assert mapping_ids(backed_up_mapping(backup.directory, spark)) == mapping_ids(KEPT)
     with Lake.open(shutil.copytree(backup.directory, tmp_path / "lake"), spark) as restored:
         assert content_violations(restored._context.tables, restored._context.runner.materializer) == []
         restored.run(backup.now + INTERVAL)
@@ -207,11 +216,10 @@ def test_backup_has_the_items_messages_pending_edits_and_mapping(backup, mapping
     ]  # fmt: skip
 
 
-@pytest.mark.exhaustive(
-    variant_of="tests/deployment/test_connect_features.py::test_backup_has_the_items_messages_pending_edits_and_mapping"
-)
-@pytest.mark.usefixtures("mapping", "maintenance", "damaged_mapping")
-def test_repeated_backups_follow_each_change_of_the_mapping(repeated_backups, spark):
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("maintenance", "damaged_mapping")
+def test_repeated_backups_follow_each_change_of_the_mapping(repeated_backups, mapping, spark):
+    assert mapping_ids(backed_up_mapping(repeated_backups.with_mapping, spark)) == mapping.rows
     assert not (repeated_backups.without_mapping / IMAP_MAPPING).exists()
     rows = backed_up_mapping(repeated_backups.with_new_row, spark)
     assert [id for _, id, _, _ in mapping_ids(rows, "repeated")] == ["new", "old"]
@@ -220,20 +228,35 @@ def test_repeated_backups_follow_each_change_of_the_mapping(repeated_backups, sp
     assert backed_up_mapping(repeated_backups.after_damage, spark).num_rows == len(KEPT)
 
 
-@pytest.mark.exhaustive
-@pytest.mark.usefixtures("backup")
-def test_backup_is_restored_into_a_schema(restored_schema, mapping):
-    assert (restored_schema.items, restored_schema.mapping) == (["replicated"], mapping.rows)
+@pytest.mark.data_loss
+@pytest.mark.usefixtures("backup", "mapping")
+def test_backup_is_restored_into_a_schema(restored_schema, maintenance):
+    assert (restored_schema.items, restored_schema.mapping) == (["replicated"], mapping_ids(KEPT))
+    assert restored_schema.bodies == maintenance.bodies | {b"pending"}
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
 def test_audit_finds_only_the_inconsistent_mapping_rows_and_repair_deletes_them(audit):
     assert audit.violations == [("imap", 1), ("imap", 1)]
     assert audit.certified_count == audit.count_before + len(INCONSISTENT)
     assert (audit.repairs, audit.count_after) == (["delete mapping rows"], audit.count_before)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_maintenance_purges_the_body_of_a_deleted_item(maintenance):
+    purged = maintenance.bodies_before - maintenance.bodies
+    assert PURGED_BODY in purged and BODY in maintenance.bodies
+    assert maintenance.removed["content"] >= len(purged)
+
+
+@pytest.mark.usefixtures("replication", "versions")  # they write enough files for a compaction
+def test_tables_have_the_features_of_managed_tables(maintenance):
+    assert {"deletionVectors", "rowTracking"} <= {*maintenance.table_features}
+    assert any(commit["operationParameters"].get("auto") == "true" for commit in maintenance.history)
+    assert any(int(commit["operationMetrics"].get("numTargetDeletionVectorsAdded", 0)) for commit in maintenance.history)
+
+
+@pytest.mark.data_loss
 @pytest.mark.usefixtures("mapping")
 def test_maintenance_keeps_the_items_and_the_current_mapping(maintenance):
     assert (maintenance.body, mapping_ids(maintenance.mapping)) == (BODY, mapping_ids(KEPT))
@@ -247,16 +270,19 @@ def test_mapping_without_its_files_is_discarded_and_can_be_created_again(damaged
     assert (mapping_ids(damaged_mapping.rows), damaged_mapping.rows.num_rows) == (mapping_ids(KEPT), len(KEPT))
 
 
+@pytest.mark.exhaustive
 def test_client_that_fails_the_self_check_uses_the_public_api(public_api):
     assert public_api.body == b"posted"
     assert [message.startswith("Using only the public API") for message in public_api.messages] == [True] * 2  # with its child
 
 
+@pytest.mark.exhaustive
 def test_stalled_job_is_cancelled_and_a_slow_one_is_not(watchdog):
     finished, error = watchdog.stalled
     assert not finished and "CANCEL" in error
     assert watchdog.slow
 
 
+@pytest.mark.exhaustive
 def test_read_error_names_the_damaged_table(watchdog):
     assert "NO_HINT" in watchdog.read_error and watchdog.damaged_table == "content"

@@ -78,7 +78,8 @@ def job(with_gaps: Path, tmp_path_factory: pytest.TempPathFactory, request: pyte
     for package in ("pfspark", "pyarrow"):
         assert subprocess.run([bare, "-c", f"import {package}"], env=env, cwd=directory, capture_output=True).returncode == 1
 
-    settings = cluster.cluster_settings(directory / "events") | SHORT_LIVED | {"spark.executorEnv.PYTHONPATH": "deps"}
+    settings = cluster.cluster_settings(directory / "events", executors=1)  # its replacement is the second
+    settings |= SHORT_LIVED | {"spark.executorEnv.PYTHONPATH": "deps"}
     steps = ["play"] * any(getattr(item, "function", None) is test_play_converges for item in request.session.items)
     command = spark_submit("--archives", f"{build_archive(directory)}#deps", "job.py", *steps, settings=settings)
     return Job(directory, subprocess.run(command, env=env, cwd=directory, capture_output=True, text=True))
@@ -112,7 +113,7 @@ def test_run_prints_its_rounds_and_messages(job: Job) -> None:
     assert {record["kind"] for record in job.result("run_with_killed_executor")} == {"round", "message"}
 
 
-@pytest.mark.exhaustive(variant_of="tests/deployment/test_submit.py::test_run_prints_its_rounds_and_messages")
+@pytest.mark.exhaustive
 def test_play_converges(job: Job) -> None:
     [end] = [record for record in job.result("play") if record["kind"] == "end"]
     assert end["converged"] and end["missing"] == 0

@@ -16,6 +16,7 @@ from pfspark.spark import limits
 from tests.support.documents import MTIME, contents, write_files
 from tests.support.hosts import START
 from tests.support.lakes import DAY
+from tests.support.selection import only
 
 TREE = {
     "Übersicht.txt": b"composed", "U\u0308bersicht.txt": b"decomposed", "readme": b"lower", "README": b"upper", "empty.bin": b"",
@@ -66,6 +67,7 @@ def sites(two_hosts_template, sources, tmp_path_factory):
         yield sites
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_tree_passes_through_two_hosts_unchanged(sites, sources, tmp_path):
     assert exported(sites["paris"], tmp_path / "out", "PFS2", "/Tree") == contents(sources / "Tree")
@@ -104,7 +106,7 @@ def test_delete_removes_only_the_items_of_files_that_are_gone(sales, tmp_path, r
 
 
 @pytest.mark.data_loss
-@pytest.mark.parametrize("with_rounds", [False, True])
+@pytest.mark.parametrize("with_rounds", only(True, among=[False, True]))
 def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds, caplog):
     """Each file has another history. The earlier imports are either ingested or still pending."""
     source, times = tmp_path / "source", (START + timedelta(minutes=minute) for minute in range(1, 60))
@@ -240,6 +242,7 @@ def test_commands_report_a_dry_run_and_an_export(sales, tmp_path, run):
     }  # fmt: skip
 
 
+@pytest.mark.exhaustive
 def test_failures_change_nothing(sales, tmp_path, monkeypatch):
     sales.folder_create("PFS1", "/Sales/away", ["PFS2"], at=AT)
     source, version = write_files(tmp_path / "source", {"away/a": b"a", "new/b": b"b"}), sales._context.version()
@@ -267,6 +270,7 @@ def test_file_that_vanishes_during_the_import_is_listed(sales, tmp_path):
     assert (counts, skipped) == ({"posted": 1, "unkept": 1}, {str(source / "a"): "unreadable: No such file or directory"})
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_export_keeps_its_order_across_pages_and_uses_any_intact_body(sales, tmp_path, spark, monkeypatch):
     bodies = [b"%d\n" % number * (3000 if number % 7 == 0 else 1) for number in range(40)]

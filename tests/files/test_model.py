@@ -11,6 +11,7 @@ import pytest
 from pfspark.lake import Lake
 from tests.support.file_sync import contents, put
 from tests.support.selection import only
+from tests.support.shortcuts import without_shortcuts
 from tests.support.syncs import Killed, exchange, killing, lake_with_stores, sync
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
@@ -64,7 +65,7 @@ def test_directories_converge_and_keep_all_content(seed, spark, tmp_path):
             for store, root in roots.items():
                 for _ in range(CHANGES if step else 2):
                     users.change(root)
-                with Lake.open(lake.where, spark, ahead=True) as process, suppress(Killed):
+                with without_shortcuts(), Lake.open(lake.where, spark, ahead=True) as process, suppress(Killed):
                     if step and rng.random() < 0.6:
                         process._context.tables.hook = killing(rng.randrange(4, 22))
                     sync(process, root, store, delete=True)

@@ -61,6 +61,7 @@ def test_posts_that_the_deleting_store_made_or_saw_are_dropped(
     assert set(Evaluator(spark).collect(unseen)["cn"].to_pylist()) == expected
 
 
+@pytest.mark.exhaustive
 def test_warnings_cover_modifications_and_subfolders_but_not_seen_items(
     spark: SparkSession,
     tmp_path: Path,

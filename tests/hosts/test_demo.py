@@ -10,7 +10,7 @@ from pfspark import cli
 from pfspark.config.resources import conf_folder
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_demo_rebuilds_the_deleted_lake(spark, tmp_path, capsys):
     existing = tmp_path / "my sites" / "redmond" / "keep"

@@ -118,7 +118,7 @@ def hashes_at_paris(sites):
     }
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_heap_keeps_no_replicated_body(spark, two_hosts):
     """The first cycle prepares the plans. Keeping the bodies of the other two would add twice the allowed growth."""
@@ -161,7 +161,7 @@ def soak(root):
     print(json.dumps(result))
 
 
-@pytest.mark.exhaustive(variant_of="tests/hosts/test_large_bodies.py::test_heap_keeps_no_replicated_body")
+@pytest.mark.exhaustive
 def test_heap_stays_flat_in_a_long_run_with_large_bodies(tmp_path):
     """This needs 11 GB of disk space. Its progress is in `soak.log` in the temporary directory."""
     script = "import runpy, sys; runpy.run_path(sys.argv[1])['soak'](sys.argv[2])"

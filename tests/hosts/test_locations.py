@@ -9,12 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from pfspark import Lake
 from pfspark.replication.hosts.peers import TIMEOUT_VARIABLE
 from pfspark.spark.runtime.installation import jar_files
 from pfspark.spark.session import open_session
 from tests.support import s3
 from tests.support.hosts import TWO, Sites, declaration, named
-from tests.support.lakes import failed_checks, read_only
+from tests.support.lakes import failed_checks, read_only, registered
 from tests.support.peers import unchanged
 from tests.support.processes import kill, start_python
 from tests.support.s3 import s3_jars, s3_server
@@ -24,7 +25,6 @@ __all__ = ["s3_jars", "s3_server"]
 PEER = {"redmond": "paris", "paris": "redmond"}
 EXIT_TIMEOUT_S = 600
 """Turns a hang into a failure."""
-UNCACHED_PULL = "tests/hosts/test_pull.py::test_pull_runs_on_executors_without_the_cache_and_leaves_the_peer_unchanged"
 
 
 def two_hosts(spark, root, paris=None):
@@ -57,8 +57,8 @@ def host_warnings(caplog):
     return [text for name, level, text in caplog.record_tuples if level >= logging.WARNING and "hosts" in name.split(".")]
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("reader", ["cache", pytest.param("spark", marks=pytest.mark.exhaustive(variant_of=UNCACHED_PULL))])
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("reader", ["cache", "spark"])
 def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reader):
     @contextmanager
     def read_only_peer(host):
@@ -77,6 +77,23 @@ def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reade
             with unchanged(sites.path(PEER[host])):
                 assert sites.step(host)
         assert sites.bodies("PFS2", "/Sales") == named("from paris", "from redmond", "writable")
+    assert host_warnings(caplog) == []
+
+
+@pytest.mark.integration
+@pytest.mark.data_loss
+def test_host_in_a_catalog_pulls_and_is_pulled(two_hosts_template, spark, tmp_path, caplog):
+    with two_hosts_template.copy(tmp_path) as sites:
+        sites.post("PFS1", "/Sales", "from redmond")
+        sites.post("PFS2", "/Sales", "from paris")
+        sites.step("redmond")
+        hosts = sites.declared["hosts"] | {"paris": {"lake": "spark_catalog.registered_paris"}}
+        for host in TWO:
+            sites[host].apply({"hosts": hosts})
+        sites.stop("paris")
+        with registered(spark, sites.path("paris"), hosts["paris"]["lake"]) as schema, Lake.open(schema, spark) as paris:
+            assert paris.round(sites.now).round and sites.step("redmond")
+        assert sites.bodies("PFS1", "/Sales") == sites.bodies("PFS2", "/Sales") == named("from paris", "from redmond", "old")
     assert host_warnings(caplog) == []
 
 

@@ -23,7 +23,8 @@ from pfspark.model.constants import HIERARCHY, MessageType, RoundKind
 from tests.support.host_mail import import_mail, write_mailbox
 from tests.support.hosts import FEW_ROUNDS, THREE, TWO, ambiguous_numbers, named
 from tests.support.lakes import SimulatedCrash, assert_same_state, crash_at, failed_checks, stored_state
-from tests.support.step_results import computing_every_step
+from tests.support.selection import only
+from tests.support.shortcuts import without_shortcuts
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
@@ -134,7 +135,7 @@ def withdrawal(three, reuse, mailbox):
     """Redmond notices the rollback. It crashes at each commit point of the withdrawal in turn, and then the hosts settle."""
     sites, seen = three, SimpleNamespace(committed=[])
     sites.stop("redmond")
-    with computing_every_step():
+    with without_shortcuts():
         for point in CRASH_POINTS:
             with pytest.raises(SimulatedCrash), Lake.open(sites.path("redmond"), sites.spark, hook=crash_at(point)) as crashing:
                 crashing.round(sites.now + timedelta(minutes=1))
@@ -370,7 +371,7 @@ def test_new_lake_under_a_known_name_is_refused(sites, caplog):
     assert (sites.bodies("PFS1", "/Sales"), sites.bodies("PFS2", "/Sales")) == (named("impostor"), named("old"))
 
 
-@pytest.mark.parametrize("slow", ["redmond", "paris"])
+@pytest.mark.parametrize("slow", only("redmond", among=["redmond", "paris"]))
 def test_replica_is_erased_only_while_a_peer_confirms_a_copy(sites, slow):
     sites.now += timedelta(hours=1)
     sites.behind[slow] = timedelta(hours=1)
@@ -396,7 +397,7 @@ def test_replica_is_erased_only_while_a_peer_confirms_a_copy(sites, slow):
     assert replica(sites["redmond"]) is None
 
 
-@pytest.mark.parametrize("retiring", [("redmond", "paris"), ("paris",)])
+@pytest.mark.parametrize("retiring", only(("paris",), among=[("redmond", "paris"), ("paris",)]))
 def test_retired_host_is_drained_and_then_ignored(two_hosts, retiring, caplog):
     sites = two_hosts
 

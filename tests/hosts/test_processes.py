@@ -20,7 +20,7 @@ from tests.support.lakes import assert_state_is_consistent, counting_hook, faile
 from tests.support.processes import kill
 from tests.support.shared_jvm import start_attached
 
-pytestmark = pytest.mark.usefixtures("no_result_cache")
+pytestmark = pytest.mark.usefixtures("as_shipped")
 
 STORES = {host: store for host, [store] in THREE.items()}
 MAILS = ["old", *(f"{kind} {store}" for kind in ("sent by", "pending at") for store in STORES.values())]
@@ -136,7 +136,7 @@ def test_hosts_converge_after_kills_around_the_commit_of_a_pull(sites):
     assert_recovers(sites)
 
 
-@pytest.mark.exhaustive(variant_of="tests/hosts/test_processes.py::test_hosts_converge_after_kills_around_the_commit_of_a_pull")
+@pytest.mark.exhaustive
 def test_hosts_converge_after_kills_at_every_commit_point(sites):
     """The hosts take turns with the points, and each new process starts from the files that the last one left."""
     points, *others = (commit_points(sites, host) for host in THREE)

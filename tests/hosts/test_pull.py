@@ -141,6 +141,7 @@ def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(two_host
         assert reopened.round(sites.now + timedelta(seconds=1)).counts["changes"] == 1
 
 
+@pytest.mark.exhaustive
 def test_peer_that_does_not_respond_times_out(two_hosts, caplog, monkeypatch):
     sites = two_hosts
     blocking = min((sites.path("paris") / "rounds").glob("*.parquet"))
@@ -296,7 +297,7 @@ def test_peer_that_stalls_during_a_copy_keeps_its_cursor(unpulled, caplog, monke
 
 
 @pytest.mark.data_loss
-def test_full_disk_during_a_pull_fails_the_round(two_hosts_template, tmp_path, caplog, no_result_cache):
+def test_full_disk_during_a_pull_fails_the_round(two_hosts_template, tmp_path, caplog, as_shipped):
     with small_disk(tmp_path / "disk", 32 << 20) as disk, two_hosts_template.copy(disk) as sites:
         sites["redmond"].post("PFS1", "/Sales", random.Random(0).randbytes(2 << 20), name="large", at=sites.now)
         sites.step("redmond")
@@ -309,6 +310,7 @@ def test_full_disk_during_a_pull_fails_the_round(two_hosts_template, tmp_path, c
         assert [name for name, body in sites.bodies("PFS2", "/Sales") if body] == ["large", "old"]
 
 
+@pytest.mark.exhaustive
 def test_failure_of_a_spark_job_is_attributed_to_the_lake_that_caused_it(two_hosts, tmp_path):
     sites = two_hosts
     runner = sites["paris"]._context.runner

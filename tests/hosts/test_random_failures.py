@@ -43,7 +43,7 @@ def template(three_hosts_template, tmp_path_factory):
 
 
 @pytest.fixture
-def sites(template, no_result_cache, tmp_path):
+def sites(template, as_shipped, tmp_path):
     with template.copy(tmp_path) as copy:
         yield copy
 
@@ -254,9 +254,7 @@ def test_hosts_keep_every_item_through_each_event_in_random_order(sites, tmp_pat
     assert sites.incarnation(story.happened["rejoin"]) > 1
 
 
-@pytest.mark.exhaustive(
-    variant_of="tests/hosts/test_random_failures.py::test_hosts_keep_every_item_through_each_event_in_random_order"
-)
+@pytest.mark.exhaustive
 def test_hosts_keep_every_item_through_random_failures(sequence, sites, tmp_path, pytestconfig):
     """Events may repeat, and any host may be retired."""
     rng = random.Random(1000 * pytestconfig.getoption("--seed") + sequence)

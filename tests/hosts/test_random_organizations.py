@@ -117,9 +117,9 @@ def content(lakes):
     return sorted(items), sorted(trees)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.parametrize(("seed", "lakes", "skew_hours"), [(3, 3, 1), pytest.param(4, 2, 0, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize(("seed", "lakes", "skew_hours"), [(3, 3, 1), (4, 2, 0)])
 def test_hosts_converge_like_one_lake(spark, tmp_path, pytestconfig, seed, lakes, skew_hours):
     hosts = ["redmond", "paris", "tokyo"][:lakes]
     twins = Twins(spark, tmp_path, random.Random(1000 * pytestconfig.getoption("--seed") + seed), hosts)

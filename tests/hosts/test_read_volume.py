@@ -123,7 +123,7 @@ def test_edits_of_old_items_are_replicated_without_a_scan(story):
     assert copies(story.sites, "modified")[1] == 1
 
 
-@pytest.mark.exhaustive(variant_of="tests/hosts/test_read_volume.py::test_one_mail_is_replicated_without_a_scan")
+@pytest.mark.exhaustive
 def test_rows_read_for_one_mail_do_not_grow_with_the_lakes(two_hosts_template, tmp_path):
     with large_hosts(two_hosts_template, tmp_path) as sites:
         small = rows_read_for_one_mail(sites, "first")

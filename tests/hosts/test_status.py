@@ -122,6 +122,7 @@ def test_lag_is_shown_at_both_hosts(lagging):
     assert peer_problems(redmond, timedelta(days=1)) == peer_problems(paris, timedelta(days=1)) == []
 
 
+@pytest.mark.exhaustive
 def test_metrics_describe_local_stores_and_peers(lagging):
     lake, metrics = lagging["redmond"], Metrics()
     gauges = peer_gauges(lake)
@@ -165,6 +166,7 @@ def test_whatif_is_refused(settled):
         settled["redmond"].whatif(until=timedelta(hours=1))
 
 
+@pytest.mark.exhaustive
 def test_commands_never_show_an_unread_peer_as_in_sync(settled, run, monkeypatch):
     lake = settled["redmond"]
     token = inspection._version_with_peers(lake, None)
@@ -184,6 +186,7 @@ def test_commands_never_show_an_unread_peer_as_in_sync(settled, run, monkeypatch
         run("status", "--lake", lake.where, stderr="0 other replicas in sync")
 
 
+@pytest.mark.exhaustive
 def test_report_separates_hosts(settled, lagging):
     page = lagging["redmond"].report().html
     assert element(page, "equal") == "Out of sync" and "1 round unread" in element(page, "hosts")
@@ -195,6 +198,7 @@ def test_report_separates_hosts(settled, lagging):
     assert "No changes are missing" not in page
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_drain_of_a_remote_store(settled, lagging):
     lake = lagging["redmond"]
@@ -228,6 +232,7 @@ def test_prune_keeps_remote_stores_that_are_listed_or_unread(settled, tmp_path):
         assert pruned(lake) == []
 
 
+@pytest.mark.exhaustive
 def test_damaged_peer_counts_as_unread(settled, tmp_path):
     with settled.copy(tmp_path) as sites:
         sites["paris"].close()

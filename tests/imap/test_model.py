@@ -11,6 +11,7 @@ import pytest
 from pfspark import Lake
 from pfspark.errors import ImapUnavailableError
 from tests.support.selection import only
+from tests.support.shortcuts import without_shortcuts
 from tests.support.syncs import (
     Killed,
     answer,
@@ -105,7 +106,7 @@ def test_servers_converge_and_have_each_mail_once(seed, spark, server, other, tm
                     users.change(store, servers[store])
                 if step > 1:
                     proxy.fault = faults(random.Random(rng.random()), rng.choice(sorted(subjects(servers[store]))))
-                with Lake.open(lake.where, spark) as process, suppress(Killed, ImapUnavailableError):
+                with without_shortcuts(), Lake.open(lake.where, spark) as process, suppress(Killed, ImapUnavailableError):
                     if step > 1 and rng.random() < 0.5:
                         process._context.tables.hook = killing(rng.randrange(2, 18))
                     if "unkept" not in sync(process, proxy, store, delete=True, **options):

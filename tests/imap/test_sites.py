@@ -13,7 +13,7 @@ from tests.support.hosts import THREE, Sites, declaration
 from tests.support.syncs import mail, subjects, sync
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_three_servers_agree_after_an_outage_a_deletion_and_lost_lakes(spark, tmp_path):
     start = datetime.now(UTC) - timedelta(minutes=1)

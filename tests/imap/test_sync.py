@@ -61,7 +61,7 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
 
 
 @pytest.mark.data_loss
-def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypatch, tmp_path, no_result_cache):
+def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypatch, tmp_path, as_shipped):
     sent = [f"m{number:02}" for number in range(30)]
     server.append("A", *(mail(subject, b"a\rb\0\n" * 200) for subject in sent))
     monkeypatch.setattr(pull, "BATCH_MESSAGES", 12)
@@ -188,6 +188,7 @@ def test_mail_survives_a_move_to_a_recreated_or_skipped_mailbox(lake, server):
     assert items(lake) == {"A": ["stays"], "B": ["back"]}
 
 
+@pytest.mark.exhaustive
 def test_renamed_parent_without_messages_leaves_no_folder_behind(lake):
     with imap_server.running(layout="maildir++") as server:
         for name in ("x", "y"):

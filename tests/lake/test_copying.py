@@ -198,7 +198,7 @@ def test_recovery_includes_items_from_every_store(recovered: Lake, org: str, cop
     assert [bodies[row["hash"]] for row in rows if row["name"] == row["item"]] == [b"nameless"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("org", CONFLICT_METHODS)
 def test_folder_is_recovered_by_path_before_every_store_has_the_deletion(recovered: Lake, org: str) -> None:
     names = {row["name"] for row in recovered.items("PFS1", "/early", org=org).collect() if row["name"] != row["item"]}

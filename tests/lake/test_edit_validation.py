@@ -387,7 +387,7 @@ def test_replica_move_validates_source_and_completes(copy_new_lake: LakeCopier, 
 # --- time ---
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_far_future_time_requires_ahead(new_lake_path: Path, spark: SparkSession, capsys: pytest.CaptureFixture[str]) -> None:
     future = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%dT%H:%M}"
     args = ("post", "--store", "PFS1", "--folder", "/Sales", "--text", "x", "--lake", str(new_lake_path))
@@ -430,7 +430,7 @@ def test_dependent_edits_stay_ordered_when_clock_is_set_back(
         assert set(outputs["receipts"]["reason"].to_pylist()) == {None}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_far_future_edit_stays_pending_without_blocking(spark: SparkSession, tmp_path: Path) -> None:
     """The edit does not advance the organization's clock. An external edit with an out-of-range time is refused."""
     with Lake.create(tmp_path / "lake", spark, ahead=True) as lake:
@@ -452,7 +452,7 @@ def test_far_future_edit_stays_pending_without_blocking(spark: SparkSession, tmp
         assert lake.status()["edits"] == 0
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: LakeCopier, spark: SparkSession, run: Any) -> None:
     path, now = copy_new_lake("lake"), datetime.now(UTC)
     with Lake.open(path, spark, ahead=True) as lake:
@@ -471,7 +471,7 @@ def test_organization_ahead_of_system_time_runs_its_next_cycle(copy_new_lake: La
     assert "clock is 1d" in run("status", "--lake", str(path))
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_run_until_now_runs_only_due_work(copy_new_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.run("now")
@@ -482,7 +482,7 @@ def test_run_until_now_runs_only_due_work(copy_new_lake: LakeCopier, spark: Spar
         assert lake.run("now") == 0
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_status_shows_organization_without_rounds(new_lake_path: Path, spark: SparkSession, run: Any) -> None:
     with Lake.open(new_lake_path, spark) as lake:
         status = lake.status()
@@ -491,7 +491,7 @@ def test_status_shows_organization_without_rounds(new_lake_path: Path, spark: Sp
     run("wait", "--lake", str(new_lake_path), "--at-most", "0m", code=1, stderr="not in sync after 0m")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_consecutive_edits_load_hierarchy_once(
     idle_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

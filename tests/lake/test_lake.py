@@ -243,7 +243,7 @@ def test_replica_move_removes_source_after_target_catches_up(lake: Lake) -> None
 
 
 @pytest.mark.data_loss
-@pytest.mark.usefixtures("no_result_cache")
+@pytest.mark.usefixtures("as_shipped")
 @pytest.mark.integration
 def test_round_that_violates_invariant_is_not_committed(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Duplicate change numbers stop the round before its ledger row. A correct round then ingests the same edits."""

@@ -522,7 +522,7 @@ def test_organization_matches_file_after_rounds(running_lake: Lake, tmp_path: Pa
         list(running_lake.folder_lines("/Sale"))
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_object_merge_stamps_are_not_shown_as_properties(spark: SparkSession, tmp_path: Path) -> None:
     """An organization that merges whole objects, as Exchange does, is exported and planned as it was declared."""
     with Lake.create(tmp_path / "lake", spark) as lake:
@@ -547,7 +547,7 @@ def test_prune_keeps_store_with_replicas(running_lake: Lake) -> None:
     assert records["folder", "/Sales"].after == {"replicas": ["PFS1", "PFS2"]}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "store, warning", [("PFS3", "it has 2 replicas and 0 edits waiting; run `pfspark drain PFS3` to see"), ("PFS9", "")]
 )
@@ -558,7 +558,7 @@ def test_retiring_store_in_file_reports_its_replicas(running_lake: Lake, store: 
     assert (change.says or "").startswith(warning) and bool(change.says) == bool(warning)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_retired_store_gets_no_new_replicas(running_lake: Lake) -> None:
     """Its existing replicas may still be declared, because an exported declaration lists them."""
     declaration = {"stores": {"PFS3": {"site": "Paris", "retired": True}}}
@@ -676,7 +676,7 @@ def test_drain_reports_what_blocks_a_shutdown(
     assert (ninth["replicas"], ninth["coming"], ninth["empty"]) == (0, ["/Ninth"], None)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_editing_store_must_have_hierarchy(running_lake: Lake) -> None:
     with pytest.raises(RefusedError, match=r"PFS9 has no hierarchy until the next round\. Use PFS1"):
         running_lake.plan({"folders": {"/Sales": {}}}, store="PFS9")
@@ -693,7 +693,7 @@ def test_new_store_does_not_recreate_existing_folders(running_lake: Lake) -> Non
         running_lake.plan(declaration, prune=True)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_unlink_removes_link(running_lake: Lake) -> None:
     before = {(row["from_site"], row["to_site"]) for row in running_lake.links().collect()}
     assert before == {("Redmond", "Paris"), ("Paris", "Redmond")}

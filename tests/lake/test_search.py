@@ -89,6 +89,7 @@ def test_mail_has_a_row_for_each_undeleted_item(mail_lake: Lake) -> None:
     assert (undated["subject"], undated["sent_at"], undated["text"]) == ("Undated offer", None, "")
 
 
+@pytest.mark.exhaustive
 def test_view_parses_only_the_selected_bodies_and_each_once(
     mail_lake: Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +148,7 @@ def test_search_prints_the_newest_matches_and_what_it_left_out(mail_lake: Lake, 
     ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("args", "expected", "note"),
     [
@@ -179,6 +181,7 @@ def test_invalid_search_is_explained(mail_lake: Lake, run: Callable[..., str], a
     assert run("search", *args, "--lake", mail_lake._context.where, code=code, stderr=message) == ""
 
 
+@pytest.mark.exhaustive
 def test_limits_past_rounds_and_corrupt_bodies(
     mail_lake: Lake, spark: SparkSession, tmp_path: Path, run: Callable[..., str]
 ) -> None:
@@ -198,6 +201,7 @@ def test_limits_past_rounds_and_corrupt_bodies(
     run(*args, code=1, stderr="pfspark: Cannot read /Sales at PFS1. The body of PFS1:2 does not match its hash.")
 
 
+@pytest.mark.exhaustive
 def test_host_reads_the_mail_that_it_pulled(two_hosts: Sites, run: Callable[..., str]) -> None:
     """The item `old` is not mail."""
     paris, before = two_hosts["paris"], two_hosts["paris"].rounds().count()

@@ -25,7 +25,7 @@ def streamed(lake):
 
 
 @pytest.mark.data_loss
-@pytest.mark.usefixtures("no_result_cache")
+@pytest.mark.usefixtures("as_shipped")
 def test_restart_after_a_failure_before_the_checkpoint_adds_nothing(lake, spark, tmp_path):
     """The bodies differ in each evaluation, so only the query ID shows that the micro-batch is a replay."""
     (source := tmp_path / "source").mkdir()

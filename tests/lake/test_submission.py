@@ -153,6 +153,7 @@ def test_other_inputs_are_rejected(lake, spark):
     assert lake.submit(spark.range(0).selectExpr("'x' as body", "null as name"), "PFS1", "/Sales") == SubmitResult(0, 0)
 
 
+@pytest.mark.exhaustive
 def test_revisions_are_checked_against_visible_items_and_pending_edits(lake, rows):
     def revise(*records):
         return lake.submit(rows(*({"action": "modify", "body": "x", **each} for each in records)), "PFS1", "/Sales")
@@ -199,7 +200,7 @@ def test_repeated_batch_submits_nothing(lake, rows, spark, caplog):
 
 
 @pytest.mark.data_loss
-@pytest.mark.usefixtures("no_result_cache")
+@pytest.mark.usefixtures("as_shipped")
 @pytest.mark.parametrize("point", ["before content", "after content", "before edits", "after edits"])
 def test_interrupted_batch_is_submitted_whole_or_not_at_all(idle_lake_path, spark, rows, point):
     def interrupt(reached):
@@ -215,6 +216,7 @@ def test_interrupted_batch_is_submitted_whole_or_not_at_all(idle_lake_path, spar
     assert len(hashes) == 3 and {*hashes} < {row["hash"] for row in stored(lake, "content", "hash")}
 
 
+@pytest.mark.exhaustive
 def test_default_time_follows_the_creation_of_the_folder(idle_lake_path, spark, rows):
     lake, created = Lake.open(idle_lake_path, spark, ahead=True), datetime(2999, 1, 1, tzinfo=UTC)
     lake.folder_create("PFS1", "/Future", ["PFS1"], at=created)

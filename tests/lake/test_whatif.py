@@ -62,7 +62,7 @@ def real_rows(lake: Lake, since: datetime) -> Mapping[str, list[str]]:
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("span", [timedelta(minutes=90), pytest.param(SPAN, marks=pytest.mark.exhaustive)], ids=["90m", "3h"])
+@pytest.mark.parametrize("span", [timedelta(minutes=90), SPAN], ids=["90m", "3h"])
 def test_simulation_matches_real_run(
     gap_lake_path: Path, histories: list[whatif.History], spark: SparkSession, span: timedelta
 ) -> None:
@@ -131,7 +131,7 @@ def outcomes(gap_lake: Lake) -> DataFrame:
     return gap_lake.whatif(variants=VARIANTS, until=SPAN)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.integration
 def test_variants_are_simulated_together(outcomes: DataFrame) -> None:
     """Variants run in the same rounds. Each reports its first difference from the baseline and the rule that caused it."""
     assert [field.name for field in outcomes.schema] == [key.name.removesuffix("?") for key in RECORD_SCHEMAS["whatif"].keys]

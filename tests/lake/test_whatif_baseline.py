@@ -14,7 +14,7 @@ from pfspark.lake import whatif_baseline
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.conversion import rows_of
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 START = datetime(2026, 1, 5, tzinfo=UTC)
 

@@ -13,7 +13,7 @@ from pfspark.lake import Lake
 from tests.support import mail_generator
 from tests.support.selection import only
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 DAY = "2026-01-05T"
 STORES = {"PFS1": "Redmond", "PFS2": "Redmond", "PFS3": "Paris", "PFS4": "Paris"}

@@ -109,6 +109,7 @@ def test_tampering_is_detected(
     assert failed_checks(lake) == expected_checks
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("compacted", [False, True], ids=["appended", "compacted"])
 def test_rows_with_invalid_round_number_are_detected(
     compacted: bool, copy_one_round_lake: LakeCopier, spark: SparkSession
@@ -126,6 +127,7 @@ def test_rows_with_invalid_round_number_are_detected(
         assert (forged["rows"], json.loads(forged["sample"])) == (1, expected)
 
 
+@pytest.mark.exhaustive
 def test_rows_of_round_in_progress_are_not_a_mismatch(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """A concurrent writer commits its ledger row last. No writer can have started a round after that one."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake, Lake.open(lake.where, spark) as other:
@@ -140,6 +142,7 @@ def test_rows_of_round_in_progress_are_not_a_mismatch(copy_one_round_lake: LakeC
             assert mismatches(before, Evaluator(spark)) == found
 
 
+@pytest.mark.exhaustive
 def test_compaction_records_digests_of_rewritten_tables(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """A compacted row that is altered later is reported under the maintenance round. Later rounds are checked separately."""
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:

@@ -72,7 +72,7 @@ def test_backup_during_a_round_has_the_previous_round_and_the_pending_edits(sour
 
 
 @pytest.mark.parametrize("syncs_apart", only(15, among=[15, 5]))
-def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(syncs_apart, source, spark, tmp_path, no_result_cache):
+def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(syncs_apart, source, spark, tmp_path, as_shipped):
     source.backup(target := tmp_path / "backup", verify=False)
     previous = rows_at(spark, target)
     source.round(NOW)
@@ -89,7 +89,7 @@ def test_power_failure_during_a_backup_leaves_the_previous_or_the_new_one(syncs_
     assert seen == sorted(seen) and (seen[0], seen[-2], seen[-1]) == (0, 1, 1)
 
 
-def test_interrupted_first_backup_is_no_lake_and_can_be_continued(source, spark, tmp_path, monkeypatch, no_result_cache):
+def test_interrupted_first_backup_is_no_lake_and_can_be_continued(source, spark, tmp_path, monkeypatch, as_shipped):
     with monkeypatch.context() as patch, pytest.raises(SimulatedCrash):
         patch.setattr(backup_files, "commit", lambda target: crash_at(("commit", 1))("commit"))
         source.backup(tmp_path / "backup", verify=False)
@@ -156,7 +156,7 @@ def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path
     assert rows_at(spark, target) == rows_at(spark, source.where)
 
 
-def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spark, tmp_path, no_result_cache):
+def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spark, tmp_path, as_shipped):
     """The backup goes into a catalog. test_connect_features.py has the opposite direction.
 
     Reading a catalog lake is slow, so the backup is examined in copies of its files, and verified only when it is complete.

@@ -132,7 +132,7 @@ def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopi
 
 
 def test_interrupted_maintenance_is_rolled_back_or_retried(
-    copy_one_round_lake: LakeCopier, spark: SparkSession, no_result_cache: None
+    copy_one_round_lake: LakeCopier, spark: SparkSession, as_shipped: None
 ) -> None:
     """A table was rewritten but the ledger does not record it. The next writer rolls the rewrite back.
 

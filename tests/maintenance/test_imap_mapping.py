@@ -114,6 +114,7 @@ def check_queries(lake):
     return [*ALL, later]
 
 
+@pytest.mark.exhaustive
 def test_queries_return_all_or_current_rows(plain):
     check_queries(plain)
 
@@ -184,6 +185,7 @@ def check_repair_of_rows(lake):
     assert lake.table(IMAP_MAPPING).count() == before
 
 
+@pytest.mark.exhaustive
 def test_audit_counts_the_table_and_repairs_its_rows(plain):
     *checks, certificate = plain.audit()
     assert IMAP_MAPPING not in certificate["tables"] and "imap" not in {each["id"] for each in checks}
@@ -227,6 +229,7 @@ def test_repair_returns_to_an_intact_version_and_backups_follow(durable, mapped,
     assert stored(target, spark) == ids([*remaining, *KEPT])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("kind", ["corrupt data", "first commit"])
 def test_audit_command_repairs_damage_that_rounds_ignore(durable, mapped, table, kind, run):
     DAMAGE[kind][0](table)
@@ -240,7 +243,7 @@ def test_audit_command_repairs_damage_that_rounds_ignore(durable, mapped, table,
 
 
 @pytest.mark.data_loss
-def test_backup_gains_the_table_and_can_be_restored(plain, spark, tmp_path, monkeypatch, no_result_cache):
+def test_backup_gains_the_table_and_can_be_restored(plain, spark, tmp_path, monkeypatch, as_shipped):
     plain.backup(target := tmp_path / "backup", verify=False)
     used = shutil.copytree(target, tmp_path / "used")
     append(plain, *HIDDEN)
@@ -303,6 +306,7 @@ def test_catalog_lake(spark, tmp_path):
     check_catalog_lake(spark, tmp_path)
 
 
+@pytest.mark.exhaustive
 def test_catalog_table_without_its_log_is_dropped(spark):
     tables = Tables(spark, f"spark_catalog.mapping_{uuid4().hex}")
     tables.create_schema()

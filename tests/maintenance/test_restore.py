@@ -12,7 +12,6 @@ from pyspark.sql import SparkSession
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
 from pfspark.model.schemas import TABLES
-from tests.support import step_results
 from tests.support.lakes import (
     CommitPoint,
     LakeCopier,
@@ -24,6 +23,7 @@ from tests.support.lakes import (
     run_at,
     stored_state,
 )
+from tests.support.shortcuts import without_shortcuts
 from tests.support.side_by_side import Organization, SharedLake, Story, at, side_by_side
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
@@ -47,7 +47,7 @@ CHECKS = {
 @pytest.fixture(scope="module")
 def shared_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> SharedLake:
     shared = SharedLake(tmp_path_factory.mktemp("restores") / "lake", spark)
-    with step_results.computing_every_step():
+    with without_shortcuts():
         shared.play(request, TIMETABLE)
     return shared
 

@@ -57,6 +57,7 @@ def test_shorter_range_is_reported_on_both_sides(spark: SparkSession) -> None:
     assert (found.rows, found.sample["row"]["cn_max"], found.sample["kept"]) == (2, 28, True)
 
 
+@pytest.mark.exhaustive
 def test_pending_directory_changes_and_edits_are_not_reported(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.open(golden_lake(FORMAT, tmp_path), spark) as lake:
         assert disagreements(lake._context.tables.snapshot(), lake._context.runner.materializer) == []

@@ -81,6 +81,7 @@ def test_each_range_has_source_of_last_request(spark: SparkSession) -> None:
     ]
 
 
+@pytest.mark.exhaustive
 def test_long_history_scales_linearly(spark: SparkSession) -> None:
     """A cross join of two thousand ranges and requests would have four million rows."""
     array = [missing(10 * n, 10 * n + 4, 1, 2) for n in range(1, 2001)]

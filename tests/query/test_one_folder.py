@@ -16,7 +16,7 @@ from pfspark.replication.state import ReplicationState
 from pfspark.storage.snapshot import Snapshot
 from tests.query.test_item_lookup import NOW, change, replica, span
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 KINDS = {"state": SnapshotReader.state, "replicas": SnapshotReader.replicas, "items": SnapshotReader.items}
 

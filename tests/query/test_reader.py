@@ -105,7 +105,7 @@ def test_uncached_query_scans_delta_and_gives_the_same_rows(
     assert found == expected != []
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("kind", ["state", "messages"])
 def test_uncached_records_are_the_same(reference_lake: Lake, uncached: Lake, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     expected = [*reference_lake.lines(kind, 9)]
@@ -367,7 +367,7 @@ def test_ranges_work_with_cnset_functions(lake: Lake) -> None:
     assert cntext.parse(from_records["PFS2", "/Sales"])["PFS2"] == ((1, 2),)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_queries_filter_by_store_folder_and_organization(lake: Lake) -> None:
     for name in ("state", "gaps", "folders", "stores", "events"):
         of_one = rows(getattr(lake, name)(store="PFS1", org="main"))
@@ -393,7 +393,7 @@ def test_queries_filter_by_store_folder_and_organization(lake: Lake) -> None:
     assert {row["at"].minute for row in rows(lake.state(as_of=4))} == {5}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_filtered_queries_match_unfiltered_ones(reference_lake: Lake) -> None:
     """The filtered queries read only the selected rows. The hierarchy has no items and no referrals."""
     all_items, referrals = rows(reference_lake.items()), [*reference_lake.refer()]
@@ -472,7 +472,7 @@ def test_post_accepts_bytes_or_text(spark: SparkSession, gap_lake_path: Path) ->
         assert {"Grüße".encode(), b"\xff"} <= bodies
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_why_reports_a_folder_that_has_not_reached_the_store(copy_one_round_lake, spark):
     with Lake.open(copy_one_round_lake("lake"), spark) as lake:
         [record] = lake.why_lines(store="PFS2", folder="/Sales")

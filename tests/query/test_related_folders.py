@@ -146,7 +146,7 @@ def test_selection_is_small_in_large_hierarchy() -> None:
     assert [each["hierarchy"].num_rows for each in selections] == [4, *(count for _, count in edits)]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_uncached_lookups_agree_with_cached_ones(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     folders = {"P1:1": ("a", ""), "P1:2": ("b", "P1:1"), "P1:3": ("b", "P1:1")}
     keys = [{**STORE, "folder": folder} for folder in folders]
@@ -170,7 +170,7 @@ def test_uncached_lookups_agree_with_cached_ones(spark: SparkSession, monkeypatc
         assert FolderNames(state, "main").json_fields("P1", "P1:2") == {"folder": "/a/b", "id": "P1:2"}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_lookup_streams_more_rows_than_one_collect(spark: SparkSession) -> None:
     rows = Relation.lazy(spark.range(limits.MAX_ROWS + 1).selectExpr("string(id) as folder"))
     assert Lookup(ReplicationState(spark)).values(rows, "folder") == set(map(str, range(limits.MAX_ROWS + 1)))

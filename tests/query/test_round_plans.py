@@ -41,6 +41,7 @@ def test_explains_a_round_that_requests_a_backfill(gap_lake_path: Path, spark: S
         assert "0x8" in {record["type"] for record in lake.said(lake.round("2026-01-08"))}
 
 
+@pytest.mark.exhaustive
 def test_explains_a_round_without_gaps_as_json(copy_new_lake: LakeCopier, run: Callable[..., str]) -> None:
     lake, now = copy_new_lake("lake"), f"{DAY}00:00:00Z"
     before = commits(lake)
@@ -51,6 +52,7 @@ def test_explains_a_round_without_gaps_as_json(copy_new_lake: LakeCopier, run: C
     assert commits(lake) == before
 
 
+@pytest.mark.exhaustive
 def test_explains_an_idle_round(idle_lake_path: Path, run: Callable[..., str]) -> None:
     output = run("round", "--explain", "--now", f"{DAY}00:00:00Z", "--lake", str(idle_lake_path), stderr="The round is idle")
     _, *plans = output.split("\n== Physical Plan ==\n")

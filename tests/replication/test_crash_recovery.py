@@ -16,7 +16,6 @@ from pyspark.sql import SparkSession
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
 from pfspark.storage.ledger import ROUND_TABLES
-from tests.support import step_results
 from tests.support.lakes import (
     DAY,
     CommitPoint,
@@ -35,8 +34,9 @@ from tests.support.lakes import (
 from tests.support.processes import kill
 from tests.support.selection import only
 from tests.support.shared_jvm import start_attached
+from tests.support.shortcuts import without_shortcuts
 
-pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("no_result_cache")]
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("as_shipped")]
 
 # Interrupted rounds
 
@@ -169,7 +169,7 @@ def test_run_recovers_from_kills_at_random_times(
         assert_finishes_like(reference, lake)
 
 
-@pytest.mark.exhaustive(variant_of="tests/replication/test_crash_recovery.py::test_run_recovers_from_kills_at_random_times")
+@pytest.mark.exhaustive
 def test_driver_killed_at_every_commit_point(busy: Path, reference: Lake, spark: SparkSession, tmp_path: Path) -> None:
     """Each process starts from the files that the previous one left."""
     path = Path(shutil.copytree(busy, tmp_path / "lake"))
@@ -249,7 +249,7 @@ def interrupted_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory:
         with pytest.raises(SimulatedCrash):
             lake.round(NOW)
 
-    with step_results.computing_every_step():
+    with without_shortcuts():
         return copy_and_run(new_lake_path, tmp_path_factory.mktemp("interrupted") / "lake", spark, prepare)
 
 
@@ -259,7 +259,7 @@ def retried(
 ) -> Iterator[Lake]:
     """The lake after each command was interrupted at one commit after another and then completed, and rounds have run."""
     path = shutil.copytree(interrupted_lake, tmp_path_factory.mktemp("retried") / "lake")
-    with step_results.computing_every_step():
+    with without_shortcuts():
         for command, points in (COMMANDS | HALFWAY if request.param == "halfway" else COMMANDS).items():
             for point in points:
                 with Lake.open(path, spark, hook=crash_at(point)) as lake, pytest.raises(SimulatedCrash):

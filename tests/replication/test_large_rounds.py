@@ -73,6 +73,7 @@ def test_bulk_and_small_sessions_give_the_same_rows(spark: SparkSession, monkeyp
     assert sum(span["cn_max"] - span["cn_min"] + 1 for carries in payloads for span in carries) == 6
 
 
+@pytest.mark.exhaustive
 def test_no_task_gets_most_edits_of_one_folder(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """The posts differ only in their IDs. Adaptive execution may change the joins, but not merge such small partitions."""
     posts = 4_000

@@ -13,7 +13,6 @@ from pfspark.replication import advance
 from pfspark.spark import limits
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, LakeCopier, assert_same_state, failed_checks, history_rows, stored_state
-from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -55,7 +54,8 @@ def test_uncached_tables_are_delta_scans_with_the_same_rows(
         assert_same_state(cached, {name: state.tables[name]})
 
 
-@pytest.mark.parametrize("every_pair", only(False, among=[False, True]))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("every_pair", [False, True])
 def test_ledger_lookup_agrees_between_arrow_and_spark(every_pair: bool, copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
     """Only a time is resolved by the clock of an organization, so a round number need not be paired with each of them."""
     path = copy_busy_lake("lake")
@@ -77,6 +77,7 @@ def test_ledger_lookup_agrees_between_arrow_and_spark(every_pair: bool, copy_bus
         assert [(row["round"], row["restored"]) for row in from_arrow["restores"]] == restores
 
 
+@pytest.mark.exhaustive
 def test_audit_accepts_a_new_store_but_reports_an_altered_state_table(copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
     with Lake.open(copy_busy_lake("lake"), spark) as lake:
         lake.store("PFS9", "Paris")

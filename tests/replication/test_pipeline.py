@@ -313,6 +313,7 @@ def test_order_and_partitions_do_not_matter(spark: SparkSession, run: Run, parti
     assert not differences(rows, run.outputs)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_uncached_execution_gives_the_same_rows(spark: SparkSession, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the cache off, every non-empty result that Spark computes stays on the executors."""
@@ -398,6 +399,7 @@ def test_building_the_graph_does_not_start_spark() -> None:
     assert done.stdout == "None\n"
 
 
+@pytest.mark.exhaustive
 def test_each_store_in_isolation_gives_the_same_outputs(spark: SparkSession, run: Run) -> None:
     """Each store sees only its own rows, its inbox, the changes that it holds or receives, and the directory."""
     alone = [isolated_inputs(run.inputs, store) for store in STORES]

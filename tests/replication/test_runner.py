@@ -24,6 +24,7 @@ from tests.support.lakes import DAY, assert_state_is_consistent, small_disk
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("reopened", [False, True])
 def test_directory_change_stays_pending_until_its_organization_runs(spark: SparkSession, tmp_path: Path, reopened: bool) -> None:
     """The change survives rounds and restores of other organizations, and reopening the lake."""
@@ -243,6 +244,7 @@ def test_full_disk_is_reported_and_loses_nothing(new_lake_path: Path, spark: Spa
         lake.close()
 
 
+@pytest.mark.exhaustive
 def test_configuration_changes_take_effect_in_a_quiet_organization(
     copy_new_lake: Callable[[str], Path], spark: SparkSession, tmp_path: Path
 ) -> None:

@@ -46,6 +46,7 @@ def test_idle_round_needs_no_jvm(idle_lake_path: Path, spark: SparkSession) -> N
         assert lake.round(now).counts["changes"] == 1
 
 
+@pytest.mark.exhaustive
 def test_post_needs_no_jvm_after_an_interrupted_round(
     with_spark: Callable[..., str], idle_lake_path: Path, spark: SparkSession
 ) -> None:
@@ -181,6 +182,7 @@ def test_edit_after_an_import_is_ordered_after_it(with_spark: Callable[..., str]
     assert names == ["mail 0", "mail 1", "mail 2", "later"]
 
 
+@pytest.mark.exhaustive
 def test_lake_created_without_java_works_with_spark(
     with_spark: Callable[..., str], without_java: Path, spark: SparkSession, tmp_path: Path
 ) -> None:
@@ -211,6 +213,7 @@ def test_lake_created_without_java_works_with_spark(
     assert posted.startswith("edit post:")
 
 
+@pytest.mark.exhaustive
 def test_edits_of_existing_items_look_them_up_with_spark(
     with_spark: Callable[..., str], capsys: pytest.CaptureFixture[str], reference_lake: Lake, spark: SparkSession, tmp_path: Path
 ) -> None:

@@ -15,7 +15,7 @@ from pfspark.sim.lake_writer import open_lake_writer
 from pfspark.sim.player import play
 from pfspark.sim.scenario import parse
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 SUSPENDED = """
 start = 2026-01-05T00:00:00Z

@@ -17,7 +17,7 @@ from pfspark.sim import player
 from pfspark.sim.scenario import Scenario
 from tests.test_notebooks import gaps, run
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 NOTEBOOKS = ("02_change_numbers.py", "03_three_generations.py", "04_adding_and_removing_replicas.py", "05_restore.py")
 NotebookRunner = Callable[[str], dict[str, Any]]

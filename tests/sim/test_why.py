@@ -26,7 +26,7 @@ from tests.sim import oracle
 from tests.sim.mutations import Mutation, no_rows, set_column, with_inputs, with_mutations, with_output
 from tests.sim.random_scenarios import random_scenario
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 ReplicaKey = tuple[str, str, str]
 

@@ -5,18 +5,22 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from pfspark import Lake
+from pfspark.spark.runtime import private_api
 from tests.support.job_history import executed_queries
 from tests.support.lakes import two_stores
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
 START = datetime(2026, 1, 5, tzinfo=UTC)
 
 
-@pytest.mark.parametrize("session", ["own", "supplied"])
+@pytest.mark.parametrize("session", only("without plan reuse", among=["own", "supplied", "without plan reuse"]))
 def test_every_busy_round_joins_and_source_selection_uses_a_window(spark, tmp_path, session):
-    plans = {}
-    with Lake.create(tmp_path / "lake", spark=spark if session == "own" else spark.newSession()) as lake:
+    plans, chosen = {}, spark if session == "own" else spark.newSession()
+    if session == "without plan reuse":  # as on the dedicated compute of Databricks
+        chosen.conf.set(private_api.SETTING, "false")
+    with Lake.create(tmp_path / "lake", spark=chosen) as lake:
 
         def run_round(minutes, **outage):
             with executed_queries(spark) as queries:

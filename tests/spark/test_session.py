@@ -288,6 +288,7 @@ except Exception as error:
         session._heap("4 GB")
 
 
+@pytest.mark.exhaustive
 def test_external_session_is_not_reconfigured(tmp_path: Path, jar_dir: Path) -> None:
     """It is rejected if it lacks the Delta extension, and otherwise used unchanged."""
     script = """
@@ -389,6 +390,7 @@ def write_ivy_settings(folder: Path, settings: Path) -> None:
     )
 
 
+@pytest.mark.exhaustive
 def test_jars_are_fetched_from_the_configured_mirror(jar_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write_ivy_settings(jar_dir, tmp_path / "ivy.xml")
     monkeypatch.setenv("PFSPARK_IVY_SETTINGS", str(tmp_path / "ivy.xml"))

@@ -27,7 +27,8 @@ from pfspark.storage.legacy_digests import digests_by_round
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import MAIL, golden_lake
 from tests.support.lakes import DAY, GOLDEN_LAKES, CommitPoint, SimulatedCrash, crash_at, failed_checks
-from tests.support.step_results import computing_every_step
+from tests.support.selection import only
+from tests.support.shortcuts import without_shortcuts
 
 KILL_POINTS = (
     ("after rounds", 1), ("before creating in_flight", 1), ("before hierarchy", 1), ("after replica_lists", 1),
@@ -112,13 +113,13 @@ def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: i
         assert lake._context.tables.last_round() == last and not any((path / name).exists() for name in STATE_TABLES)
     for point in points:
         with Lake.open(path, spark, hook=crash_at(point)) as lake:
-            with computing_every_step(), pytest.raises(SimulatedCrash):
+            with without_shortcuts(), pytest.raises(SimulatedCrash):
                 migrate(lake)
             assert lake._context.tables.snapshot().row.format == format
             assert [*lake.lines("gaps")] == gaps
     with Lake.open(shutil.copytree(path, tmp_path / "copy"), spark, hook=crash_at(("after rounds", 2))) as lake:
         assert failed_checks(lake) == set()
-        with computing_every_step(), pytest.raises(SimulatedCrash):
+        with without_shortcuts(), pytest.raises(SimulatedCrash):
             migrate(lake)
         assert lake._context.tables.snapshot().row.format == FORMAT
         assert ([*lake.lines("gaps")], [*lake.lines("state", 4)]) == (gaps, past)
@@ -188,7 +189,7 @@ def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Pat
 
 @pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.usefixtures("no_result_cache")
+@pytest.mark.usefixtures("as_shipped")
 def test_upgrade_from_format_4_survives_kills(spark: SparkSession, tmp_path: Path) -> None:
     path, now = golden_lake(4, tmp_path), f"{DAY}00:35:00Z"
     with Lake.open(path, spark) as lake:
@@ -207,7 +208,7 @@ def test_upgrade_from_format_4_survives_kills(spark: SparkSession, tmp_path: Pat
 
 @pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("use_delta_rs", [True, pytest.param(False, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("use_delta_rs", [True, False])
 def test_lake_of_format_5_gains_the_bases_of_pending_and_deferred_edits(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, use_delta_rs: bool
 ) -> None:
@@ -222,8 +223,9 @@ def test_lake_of_format_5_gains_the_bases_of_pending_and_deferred_edits(
     assert all(tuple(each.name for each in DeltaTable(path / name).schema().fields) == TABLES[name].names for name in TABLES)
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("format", range(2, FORMAT))
+@pytest.mark.data_loss
+@pytest.mark.integration
+@pytest.mark.parametrize("format", only(3, among=range(2, FORMAT)))
 def test_older_rounds_pass_the_audit_after_each_kind_of_maintenance(spark: SparkSession, tmp_path: Path, format: int) -> None:
     with Lake.open(golden_lake(format, tmp_path), spark) as lake:
         tables = lake._context.tables

@@ -45,7 +45,7 @@ def some_tables(path: Path, spark: SparkSession) -> None:
     (path / "rounds" / "part-00000-4f1d.snappy.parquet").write_bytes(b"a row that never came")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("prepare", [empty_log, half_a_commit, some_tables])
 def test_init_completes_interrupted_creation(
     prepare: Callable[[Path, SparkSession], None], spark: SparkSession, tmp_path: Path, run: Callable[..., str]

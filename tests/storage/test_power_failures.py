@@ -64,7 +64,7 @@ def record_images(root, command, *, at_every_sync):
     return images, disk.image()
 
 
-@pytest.mark.usefixtures("no_result_cache")
+@pytest.mark.usefixtures("as_shipped")
 @pytest.mark.data_loss
 @pytest.mark.parametrize(
     ("command", "at_every_sync"),
@@ -169,7 +169,7 @@ def test_acknowledged_post_survives_on_ext4(setting, new_lake_path, spark, tmp_p
         assert (b"acknowledged" in tables.arrow("content")["body"].to_pylist()) == (setting == "on")
 
 
-@pytest.mark.usefixtures("no_result_cache")
+@pytest.mark.usefixtures("as_shipped")
 @pytest.mark.data_loss
 def test_round_is_atomic_on_ext4(busy_lake_path, spark, tmp_path):
     with ext4(tmp_path / "disk.img") as disk:

@@ -25,7 +25,8 @@ from pfspark.storage.digests import table_digests
 from pfspark.storage.ledger import ROUND_TABLES
 from pfspark.storage.round_writer import append_round
 from pfspark.storage.tables import Tables
-from tests.support.lakes import failed_checks
+from tests.support.lakes import failed_checks, registered
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -73,21 +74,21 @@ def test_spark_appends_inherit_callers_job_group(
 
 
 @pytest.fixture
-def folder_edit_id(spark: SparkSession) -> Iterator[str]:
+def folder_edit_id(spark: SparkSession, tmp_path: Path) -> Iterator[str]:
     """Create a lake with three stores in `SCHEMA`, without a round, and yield the ID of the edit that creates a folder."""
-    spark.sql(f"DROP SCHEMA IF EXISTS {SCHEMA} CASCADE")
-    with Lake.create(SCHEMA, spark) as lake:
+    with Lake.create(tmp_path / "lake", spark) as lake:
         lake.organization(profile="modern", start=MONDAY)
         for store in STORES:
             lake.store(store, site="Redmond")
         edit_id = lake.folder_create("PFS1", "/Sales", replicas=STORES, at=MONDAY)
-    yield edit_id
-    spark.sql(f"DROP SCHEMA {SCHEMA} CASCADE")
+    with registered(spark, tmp_path / "lake", SCHEMA):
+        yield edit_id
 
 
-@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.parametrize("storage", only(["tables"], among=[["tables"], ["files", "tables"]]), ids="+".join)
 def test_large_outputs_are_appended_from_executors(
-    folder_edit_id: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
+    folder_edit_id: str, spark: SparkSession, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, storage: list[str]
 ) -> None:
     """Covers spill files and scratch tables. No large output passes through the driver, and no scratch table remains."""
 
@@ -113,8 +114,8 @@ def test_large_outputs_are_appended_from_executors(
     monkeypatch.setattr(Tables, "to_dataframe", watched)
     monkeypatch.setenv(limits.CACHE_VARIABLE, str(MANY - 1))
     with Lake.open(SCHEMA, spark) as lake:
-        for nth, (mode, enable) in enumerate(modes.items()):
-            enable()
+        for nth, mode in enumerate(storage):
+            modes[mode]()
             scratch_tables[mode] = set()
             at = MONDAY + timedelta(minutes=1 + 5 * nth)
             lake._context.tables.append("edits", posts(folder_edit_id, nth, at))
@@ -122,11 +123,12 @@ def test_large_outputs_are_appended_from_executors(
             gc.collect()
             lake.close()
             assert lake._context.tables.list_tables(scratch.PREFIX) == []
-        monkeypatch.undo()
+    monkeypatch.undo()
+    with Lake.open(tmp_path / "lake", spark) as lake:
         assert failed_checks(lake) == set()
         held = {line["store"]: line["applied"] for line in lake.lines("state") if line["folder"] == "/Sales"}
-    assert held == {"PFS1": f"PFS1:1-{2 * SENT}"}
-    assert [rows for name, where, rows in appends if (name, where) == ("changes", "there")] == [SENT + 1, SENT]
+    assert held == {"PFS1": f"PFS1:1-{len(storage) * SENT}"}
+    assert [rows for name, where, rows in appends if (name, where) == ("changes", "there")] == [SENT + 1, SENT][: len(storage)]
     assert [each for each in appends if each[1] == "here" and each[2] >= MANY] == []
     assert [mode for mode, tables in scratch_tables.items() if tables] == ["tables"]
 

@@ -59,6 +59,18 @@ def replication(story, seen):
     story.now += INTERVAL
 
 
+@feature({"/Backfill": ["PFS1", "PFS3"]})
+def backfill(story, seen):
+    """PFS3 misses one item, and the next one reveals the gap."""
+    lake = story.lake
+    for stage, name in ((After.ROUND_1, "missed"), (After.ROUND_2, "next")):
+        yield stage
+        lake.post("PFS1", "/Backfill", name, name=name, at=story.now)
+    yield After.IDLE
+    seen.types = {row["type"] for row in lake.table("messages").select("type").collect()}
+    seen.sizes = _body_sizes(lake, "/Backfill", "PFS3")
+
+
 @feature({"/Submitted": ONE})
 def submission(story, seen):
     _submit_and_import(story, story.lake, "/Submitted", seen)
@@ -92,8 +104,8 @@ def _submit_and_import(story, lake, folder, seen):
     seen.imported = [lake.import_mail(file, "PFS1", folder, at=at) for _ in range(2)]
 
 
-def _body_sizes(lake, folder):
-    return sorted((row["name"], len(row["body"] or b"")) for row in lake.items("PFS1", folder, bodies=True).collect())
+def _body_sizes(lake, folder, store="PFS1"):
+    return sorted((row["name"], len(row["body"] or b"")) for row in lake.items(store, folder, bodies=True).collect())
 
 
 @feature({"/Stream": ONE})
@@ -203,7 +215,7 @@ def mapping_row(kind, id, uid=0, minute=0, **values):
     return {**key, "deleted": False, "at": datetime(2020, 1, 1, minute=minute, tzinfo=UTC), **values}
 
 
-BODY = b"kept by maintenance"
+BODY, PURGED_BODY = b"kept by maintenance", b"purged by maintenance"
 KEPT = [
     mapping_row("mailbox", "a", minute=1, path=["Büro"]), mapping_row("message", "a", 3, 2),
     mapping_row("body", hashlib.sha256(BODY).hexdigest()),
@@ -255,8 +267,9 @@ def mapping(story, seen):
 
 @feature({"/Backup": BOTH})
 def backup(story, seen):
+    """Back up after maintenance has deleted rows."""
     story.lake.post("PFS1", "/Backup", b"replicated", name="replicated", at=story.now)
-    yield After.COUNTED_ROUND
+    yield After.MAINTENANCE
     story.lake.post("PFS1", "/Backup", b"pending", name="pending", at=story.now)
     seen.directory, seen.now = story.directory / "backup", story.now
     story.lake.backup(seen.directory, verify=False)
@@ -286,19 +299,24 @@ def repeated_backups(story, seen):
 @feature()
 def restored_schema(story, seen):
     """Copy the result of `backup` into a new schema."""
-    yield After.COUNTED_ROUND
+    yield After.MAINTENANCE
     schema = f"{story.schema}_restored"
     Lake.open(story.directory / "backup", story.spark).backup(schema, verify=False)
     restored = Lake.open(schema, story.spark)
     seen.mapping = mapping_ids(restored.table(IMAP_MAPPING))
     seen.items = [row["name"] for row in restored.items("PFS2", "/Backup").collect()]
+    seen.bodies = _stored_bodies(restored)
+
+
+def _stored_bodies(lake):
+    return {*lake.table("content").select("body").toArrow()["body"].to_pylist()}
 
 
 @feature()
 def audit(story, seen):
     """Audit the whole lake, with inconsistent rows in its mapping, and repair it."""
     lake = story.lake
-    yield After.COUNTED_ROUND
+    yield After.BACKUP
     seen.count_before = lake.table(IMAP_MAPPING).count()
     _append_mapping(lake, *INCONSISTENT)
     *checks, certificate = lake.audit()
@@ -309,18 +327,25 @@ def audit(story, seen):
 
 @feature({"/Maintained": ONE})
 def maintenance(story, seen):
-    lake = story.lake
-    lake.post("PFS1", "/Maintained", BODY, name="kept", at=story.now)
+    """Of two bodies in one data file, one belongs to a deleted item."""
+    lake, spark = story.lake, story.spark
+    rows = spark.createDataFrame([("kept", "kept", BODY), ("purged", "purged", PURGED_BODY)], ["name", "edit_id", "body"])
+    lake.submit(rows, "PFS1", "/Maintained", at=story.now - timedelta(minutes=1))
+    lake.delete("PFS1", "/Maintained", "@purged", at=story.now)
     yield After.COUNTED_ROUND
-    seen.mapping_count = lake.table(IMAP_MAPPING).count()
-    seen.removed = lake.maintain(story.now)
+    seen.mapping_count, seen.bodies_before = lake.table(IMAP_MAPPING).count(), _stored_bodies(lake)
+    with mock.patch("pfspark.maintenance.compaction.BODY_GRACE", timedelta(0)):
+        seen.removed = lake.maintain(story.now)
     seen.mapping, seen.body = lake.table(IMAP_MAPPING).toArrow(), lake.read("PFS1", "/Maintained", "kept")
+    seen.bodies = _stored_bodies(lake)
+    seen.table_features = spark.sql(f"DESCRIBE DETAIL {story.schema}.content").first()["tableFeatures"]
+    seen.history = [row.asDict() for row in spark.sql(f"DESCRIBE HISTORY {story.schema}.content").collect()]
 
 
 @feature()
 def damaged_mapping(story, seen):
     """Delete the data files of the mapping, and repair the lake."""
-    yield After.MAINTENANCE
+    yield After.BACKUP
     location = story.spark.sql(f"DESCRIBE DETAIL {story.schema}.{IMAP_MAPPING}").first()["location"]
     for file in Path(location.removeprefix("file:")).glob("*.parquet"):
         file.unlink()
@@ -361,13 +386,21 @@ def imap_sync(story, seen):
 
 @feature({"/Files": ONE})
 def directory_sync(story, seen):
-    """Pull one directory and push it to another."""
-    source = write_files(story.directory / "shared", {"Büro/a.txt": b"a", "b": b"b"})
+    """Pull one directory and push it to another. Then do the same with an edit and a deletion."""
+    source = write_files(story.directory / "shared", {"Büro/a.txt": b"a", "b": b"b", "c": b"c"})
     (target := story.directory / "other share").mkdir()
+
+    def sync(root):
+        return story.lake.sync_files(root, "PFS1", "/Files", direction="both", delete=True)
+
     story.lake.sync_files(source, "PFS1", "/Files")
     yield After.ROUND_1
-    for _ in range(2):
-        seen.counts = story.lake.sync_files(target, "PFS1", "/Files", direction="both", delete=True)
+    sync(target)
+    write_files(target, {"b": b"edited"})
+    (target / "c").unlink()
+    sync(target)
+    yield After.ROUND_2
+    seen.changes, seen.counts = nonzero(sync(source)["/Files"]), sync(source)
     seen.source, seen.target = (
         {name: each for name, each in contents(root).items() if ".pfspark" not in str(name)} for root in (source, target)
     )

@@ -30,6 +30,13 @@ from pfspark.lake import Lake
 from tests.support.processes import ROOT, environment
 
 INTERVAL = timedelta(minutes=5)
+MANAGED_TABLES = {
+    "spark.databricks.delta.properties.defaults.enableDeletionVectors": "true",
+    "spark.databricks.delta.properties.defaults.enableRowTracking": "true",
+    "spark.databricks.delta.autoCompact.enabled": "true",
+    "spark.databricks.delta.autoCompact.minNumFiles": "8",
+}
+"""The features that managed tables on Databricks may have. The low threshold makes compactions happen within the story."""
 
 
 class After(Enum):
@@ -40,12 +47,14 @@ class After(Enum):
     ROUND_2 = auto()
     """They exist at PFS2 too."""
     ROUND_3 = auto()
+    """PFS3 was disconnected in this round, and has lost the messages of the previous one."""
     ROUND_4 = auto()
     IDLE = auto()
     """No edit is pending and no message is in flight. Do not edit here, because the requests of a small round are counted."""
     COUNTED_ROUND = auto()
     """Edits may stay pending, and a feature may maintain the lake."""
     MAINTENANCE = auto()
+    BACKUP = auto()
     """A feature may damage the lake, if it repairs it."""
     DAMAGE = auto()
     """A feature may take over as the writer."""
@@ -70,7 +79,7 @@ def feature(folders: Mapping[str, Sequence[str]] | None = None):
 
 
 class Story:
-    """The lake of the stores PFS1 and PFS2, as the features see it.
+    """The lake of the stores PFS1, PFS2 and PFS3, as the features see it.
 
     Attributes:
         now: The time of the next round. It is ahead of the system time, so edits with a default time are due too.
@@ -86,19 +95,22 @@ class Story:
         self.spark, self.schema = self.requests.spark, f"spark_catalog.connect_{uuid4().hex}"
         start = datetime.now(UTC).replace(minute=0, second=0, microsecond=0)
         self.now, self.round, self.warnings = start + timedelta(hours=2), 0, []
+        for name, value in MANAGED_TABLES.items():
+            self.spark.conf.set(name, value)
         self.lake = Lake.create(self.schema, self.spark)
-        stores = {store: {"site": "Redmond"} for store in ("PFS1", "PFS2")}
+        stores = {store: {"site": "Redmond"} for store in ("PFS1", "PFS2", "PFS3")}
         replicas = {path: {"replicas": list(each)} for path, each in folders.items()}
-        self.lake.apply({"profile": "modern", "start": start, "stores": stores, "folders": replicas}, at=start)
+        policy = {"deleted_item_retention": "1m"}  # so that maintenance purges bodies
+        self.lake.apply({"profile": "modern", "policy": policy, "start": start, "stores": stores, "folders": replicas}, at=start)
 
     def advance_to(self, stage: After) -> None:
         if stage.name.startswith("ROUND"):
             with logged("pfspark", logging.WARNING) as self.warnings:
-                self.round = self.lake.round(self.now).round
+                self.round = self.lake.round(self.now, cut=["PFS3"] if stage is After.ROUND_3 else []).round
             self.now += INTERVAL
         elif stage is After.IDLE:
-            self.lake.run(self.now + INTERVAL)
-            self.now += 2 * INTERVAL
+            self.lake.run(self.now + 2 * INTERVAL)
+            self.now += 3 * INTERVAL
 
 
 @contextmanager

@@ -1,11 +1,11 @@
 """Run the only task of a prepared plan in the calling thread, because shipping it to an executor costs more than its rows do.
 
 Spark's own operators still compute every row. This applies only to the `spark` fixture, and not with `--exhaustive` or `--bench`.
-A step remains a job if it has a job tag or group, calls Python, or fails, and in `tests/spark` and within `scheduling_tasks`.
+A step remains a job if it has a job tag or group or calls Python, in `tests/spark` and within `scheduling_tasks`.
+A step that fails is repeated as a job to get its usual error. If that job succeeds, the test fails.
 """
 
 import itertools
-import logging
 import re
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -77,17 +77,18 @@ def run_tasks_inline(monkeypatch, spark):
 
     def collect_inline(cache, step):
         """A plan that has run inline can no longer be serialized, so jobs have plans of their own."""
-        if is_enabled and not any(map(context.getLocalProperty, JOB_PROPERTIES)):
-            token = _IS_INLINE.set(True)
-            try:
-                return collect(cache, Step((run, step.key), step.inputs, step.build))
-            except FAILURES as error:
-                logging.getLogger(__name__).info(
-                    "Running a step again as a job, which reports errors as users see them: %r", error
-                )
-            finally:
-                _IS_INLINE.reset(token)
-        return collect(cache, step)
+        if not is_enabled or any(map(context.getLocalProperty, JOB_PROPERTIES)):
+            return collect(cache, step)
+        token = _IS_INLINE.set(True)
+        try:
+            return collect(cache, Step((run, step.key), step.inputs, step.build))
+        except FAILURES as error:
+            failure = error
+        finally:
+            _IS_INLINE.reset(token)
+        collect(cache, step)  # raises the error as users see it
+        # This is not an `Exception`, so no fallback of the package can catch it.
+        raise pytest.fail.Exception("A step failed in the calling thread, but succeeded when it was repeated.") from failure
 
     monkeypatch.setattr(QueryFactory, "prepare", prepare_inline)
     monkeypatch.setattr(PlanCache, "collect", collect_inline)

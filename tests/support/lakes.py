@@ -16,12 +16,13 @@ from pyspark.sql import SparkSession
 
 from pfspark import cntext
 from pfspark.lake import Lake
+from pfspark.model.schemas import TABLES
 from pfspark.replication.loading import load_state
 from pfspark.storage.delta_log import Log
 from pfspark.storage.ledger import HISTORY_TABLES, ROUND_TABLES, USER_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
-from tests.support import step_results
+from tests.support.shortcuts import assert_no_shortcuts
 
 LakeCopier = Callable[[str], Path]
 """A function that copies a lake to a directory with the given name."""
@@ -56,6 +57,18 @@ def copy_and_run(source: Path, destination: Path, spark: SparkSession, action: C
     with Lake.open(shutil.copytree(source, destination), spark) as copy:
         action(copy)
     return destination
+
+
+@contextmanager
+def registered(spark: SparkSession, path: Path, schema: str) -> Iterator[str]:
+    """Yield a catalog schema that has the tables of a local lake, because Spark is slow to create and fill them."""
+    spark.sql(f"CREATE SCHEMA {schema}")
+    try:
+        for name in TABLES:
+            spark.sql(f"CREATE TABLE {schema}.{name} USING delta LOCATION '{path}/{name}'")
+        yield schema
+    finally:
+        spark.sql(f"DROP SCHEMA {schema} CASCADE")
 
 
 def vacuum_history(spark: SparkSession, lake: Lake, table: str) -> None:
@@ -157,7 +170,7 @@ class SimulatedCrash(BaseException):
     """Simulates the death of a process while letting the test inspect the result."""
 
     def __init__(self) -> None:
-        assert step_results.results is None, "a test of a crash needs the `no_result_cache` fixture or `computing_every_step`"
+        assert_no_shortcuts()
 
 
 CommitPoint = tuple[str, int]

@@ -1,9 +1,9 @@
-"""The fixed test sets: default (no marker), `integration`, longer variants (`exhaustive`), and `WITH_DOWNLOADS`."""
+"""The fixed test sets: default (no marker), CI (`integration`), release (`exhaustive`), and `WITH_DOWNLOADS`."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 
 import pytest
 
@@ -35,3 +35,22 @@ def is_selected(item: pytest.Item) -> bool:
         requested in (name, name.partition("[")[0]) and (config.invocation_params.dir / file).samefile(item.path)
         for file, _, requested in (argument.partition("::") for argument in config.args)
     )
+
+
+class RequiredGuards:
+    """The plugin behind `--require-guards`: a `data_loss` test that is skipped, for example for lack of root, fails."""
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        report = yield
+        if report.skipped and item.get_closest_marker("data_loss"):
+            vars(report).pop("wasxfail", None)  # pytest would not count the failure
+            report.outcome, report.longrepr = "failed", f"A guard against data loss was skipped: {report.longrepr}"
+        return report
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_make_collect_report(self) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+        report = yield
+        if report.skipped:
+            report.outcome, report.longrepr = "failed", f"A module that may have guards was skipped: {report.longrepr}"
+        return report

@@ -1,8 +1,7 @@
 """Remember the results of small steps, because many tests replay the same rounds on copies of one lake.
 
 A rule is a deterministic function of its inputs, so Spark computes each distinct step once per test worker. This applies only to
-the `spark` fixture: supplied sessions and subprocesses compute every step. So do tests of crashes, because a retry
-that got the rows of the first attempt could not reveal a nondeterministic rule.
+the `spark` fixture: supplied sessions and subprocesses compute every step. So do tests of crashes (see `shortcuts`).
 """
 
 import hashlib
@@ -26,13 +25,6 @@ def computing_every_step():
     """Turn the result cache off within the block."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(globals(), "results", None)
-        yield
-
-
-@pytest.fixture
-def no_result_cache():
-    """Turn the result cache off for a test."""
-    with computing_every_step():
         yield
 
 

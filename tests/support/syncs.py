@@ -8,6 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 from pfspark import Lake
+from tests.support.shortcuts import assert_no_shortcuts
 
 
 class Killed(BaseException):
@@ -16,6 +17,7 @@ class Killed(BaseException):
 
 def killing(commits: int):
     """Return a hook under which the process dies before or after a commit, and writes nothing more."""
+    assert_no_shortcuts()
     points = itertools.count()
 
     def hook(point):

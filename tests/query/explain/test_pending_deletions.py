@@ -19,7 +19,7 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from tests.support.mutation import replace_rule
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)
 HOUR = timedelta(hours=1)

@@ -12,7 +12,7 @@ from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)
 FOLDER = {"org": "main", "folder": "A:1", "at": NOW}

@@ -84,6 +84,7 @@ def audit_text(page: str) -> str:
     return " ".join(html.unescape(re.sub("<.*?>", "", text)).split())
 
 
+@pytest.mark.exhaustive
 def test_report_shows_last_audit(gap_lake: Lake, report_data: html_report.ReportData) -> None:
     """Cover no audit, a passed one, a failed one, one of another lake, and a malformed certificate."""
     snapshot, root = gap_lake.answers().snapshot, Path(gap_lake.where)
@@ -113,6 +114,7 @@ def test_report_shows_last_audit(gap_lake: Lake, report_data: html_report.Report
         (root / sidecar_files.CERTIFICATE).unlink()
 
 
+@pytest.mark.exhaustive
 def test_folder_has_one_row_despite_different_paths(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """During a rename the most common path is used. Folders with the same path are distinguished by ID."""
     evaluator, stores, now = Evaluator(spark), ["P1", "P2", "P3"], datetime(2026, 1, 5, 1, tzinfo=UTC)
@@ -137,6 +139,7 @@ def test_folder_has_one_row_despite_different_paths(spark: SparkSession, monkeyp
     assert list(html_report._folders(evaluator, folders, stores, now)) == ["P1:1"]
 
 
+@pytest.mark.exhaustive
 def test_as_of_an_earlier_round(gap_lake: Lake) -> None:
     page = gap_lake.report(as_of=5).html
     assert "as of round 5," in page and tile(page, "missing") == "0" and "No changes are missing." in page
@@ -168,6 +171,7 @@ def test_malicious_names_are_escaped(report_data: html_report.ReportData) -> Non
     )
 
 
+@pytest.mark.exhaustive
 def test_report_of_ten_thousand_replicas_is_small(report_data: html_report.ReportData) -> None:
     cell = {"standing": "active", "missing": 0, "lost": 0, "age_s": None}
     folders = [{"folder": f"/Departments/Number {each}", "id": None, "equal": True, "cells": [cell] * 4} for each in range(2_500)]
@@ -188,6 +192,7 @@ def render_in_browser(figures: html_report.ReportData, directory: Path) -> str:
     return subprocess.run([*command, file.as_uri()], capture_output=True, text=True, timeout=120, check=True).stdout
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 @pytest.mark.parametrize(
     "change", [lambda figures: figures, lambda figures: {**figures, "org": MALICIOUS}], ids=["plain", "malicious"]
@@ -204,6 +209,7 @@ def test_browser_renders_charts(report_data: html_report.ReportData, tmp_path: P
     assert "<title>1</title>" not in dom and len(re.findall("<option", dom)) == 2 + len(report_data["stores"]) + 2
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 def test_lost_message_is_marked_at_its_recipient(report_data: html_report.ReportData, tmp_path: Path) -> None:
     deliveries = [
