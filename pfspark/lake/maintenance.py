@@ -33,7 +33,8 @@ class Maintenance:
     def audit(self, as_of: When = None, *, peers: bool = False) -> Iterator[JsonRecord]:
         """Check the tables against the replication invariants. Violations are returned, not raised.
 
-        At a host, a check that concerns all stores covers only the local ones, and its description says so.
+        The checks run when the method is called. At a host, a check that concerns all stores covers only the local ones, and its
+        description says so.
 
         Args:
             as_of: Round number or time to query. Defaults to the current state.
@@ -53,10 +54,10 @@ class Maintenance:
         if peers and as_of is not None:
             raise UsageError("Cannot compare a past round with the peers. Omit either as_of (--as-of) or peers (--peers).")
         compare_peers = partial(_compare_peers, context) if peers else tuple
-        for record in audit.audit(context.tables, context.runner.materializer, round_or_time(as_of), compare_peers):
-            if record["kind"] == "certificate" and as_of is None:
-                context.tables.save_certificate(record, datetime.now(UTC))
-            yield record
+        *checks, certificate = audit.audit(context.tables, context.runner.materializer, round_or_time(as_of), compare_peers)
+        if as_of is None:
+            context.tables.save_certificate(certificate, datetime.now(UTC))
+        return iter([*checks, certificate])
 
     def backup(self, target: str | os.PathLike[str], *, verify: bool = True) -> JsonRecord:
         """Copy the last round and the pending edits to another location, where the copy opens as a lake.
