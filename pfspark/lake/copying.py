@@ -11,6 +11,7 @@ from typing import Any
 
 from pfspark.errors import UsageError
 from pfspark.model.constants import NAME, PARENT, REPLICA_PREFIX, Action, Listing
+from pfspark.model.edit_rows import edit_row, resolution_rows
 from pfspark.query import json_records
 
 Row = Mapping[str, Any]
@@ -45,8 +46,8 @@ def resolution_edits(
 ) -> list[dict[str, Any]]:
     """Return the edits that resolve a conflict by keeping one version, or each version as a separate item (`all`).
 
-    `versions` starts with the winner. The first edit gets the ID `edit`, from `resolution_id`. It supersedes all conflicting
-    versions, so it ends the conflict at every store.
+    `versions` starts with the winner. The first edit gets the ID `edit`, from `resolution_id`. It supersedes these versions,
+    and no other.
 
     Raise UsageError if there is no conflict or `keep` is not one of the versions.
     """
@@ -55,24 +56,13 @@ def resolution_edits(
         raise UsageError(f"Item {item} has no conflict at {store}. There is nothing to resolve.")
     if keep not in (*by_number, KEEP_ALL):
         raise UsageError(f"Item {item} has no conflicting version {keep!r}. Use {', '.join(by_number)}, or `{KEEP_ALL}`.")
-    first = time.time_ns()
     kept = versions[0] if keep == KEEP_ALL else by_number[keep]
-    resolution = edit_row(org, store, Action.MODIFY, folder, edit, at, first) | _content(kept) | {"item": item, "name": None}
-    if kept["action"] == Action.DELETE:
-        resolution = edit_row(org, store, Action.DELETE, folder, edit, at, first) | {"item": item}
-    copies = [each for each in versions[1:] if keep == KEEP_ALL and each["action"] != Action.DELETE]
-    return [resolution] + [
-        edit_row(org, store, Action.POST, folder, f"{edit}:{index}", at, first + index) | _content(each)
-        for index, each in enumerate(copies, 1)
-    ]
-
-
-def edit_row(org: str, store: str, action: Action, folder: str | None, edit: str, at: datetime, place: int) -> dict[str, Any]:
-    """Build an `edits` row without properties or content."""
-    return {
-        "org": org, "edit_id": edit, "store": store, "at": at, "place": place, "action": str(action), "folder": folder,
-        "item": None, "name": None, "properties": [], "size": 0, "hash": None, "written": at,
-    }  # fmt: skip
+    return resolution_rows(
+        edit_row(org, store, Action.MODIFY, folder, edit, at, time.time_ns()) | {"item": item},
+        seen=by_number,
+        kept=None if kept["action"] == Action.DELETE else _content(kept),
+        copies=[_content(each) for each in versions[1:] if keep == KEEP_ALL and each["action"] != Action.DELETE],
+    )
 
 
 def _content(version: Row) -> dict[str, Any]:

@@ -101,17 +101,19 @@ def submit_edit(
         check_edit(context, row, folder or "")
         if edit_id:
             row["edit_id"] = submission_id(context, org, edit_id)
-        # A retry would find its base superseded by its own first attempt.
-        if base is not None and not (
-            edit_id and any(each == edit_id and ok for each, _, ok in submissions(context, org, edit_id))
-        ):
-            _check_base(context.current(), row)
+        if base is not None and not (edit_id and is_retry(context, org, edit_id)):
+            check_base(context.current(), row)
     bodies = None if body is None else [{"hash": digest, "body": body, "size": len(body), "at": written}]
     append_edits(context, [row], bodies=bodies)
     return str(row["edit_id"])
 
 
-def _check_base(lookup: Lookup, row: JsonRecord) -> None:
+def is_retry(context: LakeContext, org: str, edit_id: str) -> bool:
+    """Return whether an edit with this ID is already effective. `check_base` would find its base superseded by that attempt."""
+    return any(each == edit_id and is_effective for each, _, is_effective in submissions(context, org, edit_id))
+
+
+def check_base(lookup: Lookup, row: JsonRecord) -> None:
     """Raise RefusedError if the next round would refuse an edit that has a base."""
     from pfspark.query import pending_items  # imports rules that other edits do not need
 

@@ -8,8 +8,8 @@ from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from pfspark.lake.copying import edit_row
 from pfspark.model.constants import Action
+from pfspark.model.edit_rows import edit_row
 from pfspark.query.lookup import Lookup
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView

@@ -14,7 +14,8 @@ from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.edits import resolve_item, submission_id, submit_edit
+from pfspark.lake.edits import check_base, is_retry, resolve_item, submission_id, submit_edit
+from pfspark.model import edit_ids
 from pfspark.model.constants import Action, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
@@ -185,7 +186,8 @@ class Items:
     def resolve(self, store: str, folder: str, item: str, keep: str, *, org: str | None = None, at: When = None) -> list[str]:
         """Resolve a conflict between versions of an item.
 
-        Repeating the same resolution of the same versions produces the same edits.
+        It supersedes the conflicting versions that the store shows now. A version that arrives before the next round stays as a
+        conflict. Repeating the same resolution of the same versions produces the same edits.
 
         Args:
             store: Store at which the edit is made.
@@ -200,7 +202,8 @@ class Items:
 
         Raises:
             UsageError: If the organization, store or folder is unknown, or a value is invalid.
-            RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted.
+            RefusedError: If the store is retired or has no replica, or the item is unknown, ambiguous or deleted, or has
+                another pending edit.
         """
         context = self._context
         org = context.resolve_org(org, store)
@@ -211,6 +214,8 @@ class Items:
         when = context.checked_time(at) or context.default_time(org, store, target, item_id, is_update=True)
         edit = submission_id(context, org, copying.resolution_id(versions, keep, store=store, folder=target, item=item_id))
         rows = copying.resolution_edits(versions, keep, edit, org=org, store=store, folder=target, item=item_id, at=when)
+        if not is_retry(context, org, edit_ids.original_id(edit)):
+            check_base(context.current(), rows[0])
         append_edits(context, rows)
         return [str(row["edit_id"]) for row in rows]
 

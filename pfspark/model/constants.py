@@ -170,6 +170,8 @@ class Reason(StrEnum):
     """The store has itself changed the item since the edit's base."""
     UNCHANGED = "unchanged"
     """The edit has nothing to do. Its receipt has the outcome `nothing_new`, and no reason."""
+    LATE = "late"
+    """The store has already made a newer change under the edit's name. Its receipt has the outcome `nothing_new`."""
     LAST_REPLICA = "last_replica"
     NOT_LISTED = "not_listed"
     NOT_LEAVING = "not_leaving"

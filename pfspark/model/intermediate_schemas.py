@@ -47,6 +47,7 @@ action | string | {one_of(Action)}
 edit_id | string | edit ID
 item | string | item that the edit applies to
 base | string | version that the edit's author saw
+has_default_time | boolean | whether the edit's submitter gave no time
 is_additional | boolean | whether an edit by name stands for this edit in addition to another, which gets the receipt
 object | string | ID of the item or, in the hierarchy, of the folder
 target | string | folder that the edit applies to; `@` plus the edit ID if it is created in this round
@@ -147,7 +148,7 @@ _KEYS = "org store folder"
 _RANGES = f"{_KEYS} origin cn_min cn_max"
 _STATE = f"{_KEYS} entry about origin cn_min cn_max relayed"
 _MESSAGE = "org recipient store folder message_id lost type sender carries asks responders flags at now"
-_EDIT = "org store folder item edit_id at place action name properties size hash base now"
+_EDIT = "org store folder item edit_id at place action name properties size hash base has_default_time now"
 _FOLDER_EDIT = f"{_EDIT} position caused_at"
 _ITEM_EDIT = f"{_EDIT} reason is_additional"
 _EDIT_ORDER = "struct<at:timestamp,place:bigint,edit_id:string>"

@@ -109,7 +109,8 @@ hash | string | SHA-256 of the body
 written | timestamp | when the row was written
 batch_id | string | the `batch_id` of `Lake.submit`, or `stream:APP_ID:NUMBER` for a micro-batch
 query_id | string | ID of the streaming query that submitted the micro-batch, if it is known
-base | string | version that the author of a modification or deletion saw, or `@` plus the ID of the edit that made it
+base | string | version that the author saw, or `@` plus the ID of the edit that made it; a JSON array if there are several
+has_default_time | boolean | true for an edit by name whose submitter gave no time, so that it is never late
 """),
             "any client, at any time",
         ),
@@ -283,8 +284,8 @@ ADDED_COLUMNS = {
     "rounds": ("facts",),
     "receipts": ("counts",),
     "organizations": ("host", "hosts", "rejoined"),
-    "edits": ("batch_id", "query_id", "base"),
-    "deferred_edits": ("base",),
+    "edits": ("batch_id", "query_id", "base", "has_default_time"),
+    "deferred_edits": ("base", "has_default_time"),
 }
 """The columns that the tables of an older release may lack.
 

@@ -125,6 +125,7 @@ def as_edits(restored: DataFrame, *, request: DataFrame) -> DataFrame:
             "action": F.lit(str(Action.UNDELETE)),
             "at": F.greatest("now", F.col("pending_at") + F.lit(TICK)),
             **dict.fromkeys(("batch_id", "query_id", "base"), F.lit(None).cast("string")),
+            "has_default_time": F.lit(None).cast("boolean"),
         }
     )
 

@@ -9,6 +9,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, LIVE, PARENT, REINGESTED_PREFIX, Entry, ReplicaStatus
 from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.rules import state
+from pfspark.rules.edit_refs import as_base, bases_of
 from pfspark.spark.dag import rule
 
 _RANGE = (*ORIGIN_KEY, "cn_min", "cn_max")
@@ -109,7 +110,9 @@ def resubmitted(
     for column, container in (("folder", F.lit(HIERARCHY)), ("parent", F.lit(HIERARCHY)), ("item", F.col("change.folder"))):
         rows = _redirect_references(rows, column, container, recreated)
     versions = repeated.withColumn("object", cnset.number_of("origin", "cn"))
-    rows = _redirect_references(rows, "base", F.col("change.folder"), versions)
+    bases = rows.select("org", "new_id", "change", F.explode(bases_of(F.col("base"))).alias("base"))
+    redirected = _redirect_references(bases, "base", F.col("change.folder"), versions).groupBy("org", "new_id")
+    rows = rows.drop("base").join(redirected.agg(as_base(F.collect_set("base")).alias("base")), ["org", "new_id"], "left")
     properties = F.transform_values(
         F.coalesce(F.map_from_entries(entries), F.create_map().cast("map<string, string>")),
         lambda name, value: F.when(name == PARENT, F.col("parent")).otherwise(value),

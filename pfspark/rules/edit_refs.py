@@ -22,3 +22,14 @@ def peer_of(entry: Column) -> Column:
 def is_by_name() -> Column:
     """Whether an edit addresses items by their name (`item_names`)."""
     return F.col("action").isin(Action.UPSERT, Action.DELETE) & F.col("item").isNull() & F.col("name").isNotNull()
+
+
+def bases_of(base: Column) -> Column:
+    """Return the versions that a `base` names. It is one version or, in the resolution of a conflict, a JSON array of them."""
+    several = F.array_compact(F.from_json(F.when(base.startswith("["), base), "array<string>"))
+    return F.when(F.size(several) > 0, several).when(base.isNotNull(), F.array(base))
+
+
+def as_base(versions: Column) -> Column:
+    """Return the `base` that names an array of versions, or null if it is empty."""
+    return F.when(F.size(versions) > 1, F.to_json(F.sort_array(versions))).otherwise(F.get(versions, 0))

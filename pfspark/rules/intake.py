@@ -163,7 +163,7 @@ def _stale_resubmissions(edits: DataFrame, replicas: DataFrame) -> DataFrame:
 def _mark_duplicates(edits: DataFrame, duplicates: DataFrame) -> DataFrame:
     """Add `is_repeat`: whether an earlier edit has the same ID. To save work, only the edits in `duplicates` are sorted."""
     properties = F.array_sort(F.map_entries("properties"))
-    content = ("action", "folder", "item", "name", "size", "hash", "base", properties)  # breaks ties between duplicates
+    content = ("action", "folder", "item", "name", "size", "hash", "base", properties, "has_default_time")  # breaks ties
     by_id = Window.partitionBy("org", "edit_id").orderBy("at", "place", "store", *content)
     unique, repeats = (edits.join(F.broadcast(duplicates), ["org", "edit_id"], how) for how in ("left_anti", "left_semi"))
     ranked = repeats.withColumn("is_repeat", F.row_number().over(by_id) > 1)
@@ -337,7 +337,8 @@ def receipts(edits: DataFrame, folder_edits: DataFrame, item_edits: DataFrame) -
     first_edits = item_edits.where("is_additional is not true")
     outcomes = refused_early.unionByName(user_edits, allowMissingColumns=True).unionByName(first_edits, allowMissingColumns=True)
     reason, unchanged = F.col("reason"), F.lit(str(Reason.UNCHANGED))
-    outcome = F.when(reason.isNull(), Outcome.APPLIED).when(reason == unchanged, Outcome.NOTHING_NEW).otherwise(Outcome.REFUSED)
+    is_redundant = reason.isin(Reason.UNCHANGED, Reason.LATE)
+    outcome = F.when(reason.isNull(), Outcome.APPLIED).when(is_redundant, Outcome.NOTHING_NEW).otherwise(Outcome.REFUSED)
     return outcomes.select(
         "org",
         "store",

@@ -14,8 +14,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import AFTER_ALL, HIERARCHY, Action, Reason, ReplicaStatus
 from pfspark.model.keys import EDIT_ORDER, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY, STORE_KEY
-from pfspark.model.table import PREDECESSOR
-from pfspark.rules import edit_refs
+from pfspark.rules import edit_refs, predecessors
 from pfspark.spark import dag
 from pfspark.spark.dag import Pushdown, rule
 
@@ -112,7 +111,7 @@ def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame
 
 def with_folder_verdict(edits: DataFrame, reason: Column) -> DataFrame:
     """Return the edits with the columns of `validated_items`."""
-    types = {"is_additional": "boolean", "predecessors": f"array<{PREDECESSOR}>", "current_name": "string"}
+    types = {"is_additional": "boolean", "predecessors": predecessors.TYPE, "current_name": "string"}
     return edits.withColumns({"reason": reason, **{name: F.lit(None).cast(kind) for name, kind in types.items()}})
 
 
@@ -226,7 +225,7 @@ def accepted(numbered: DataFrame) -> DataFrame:
 def complete_posts(posts: DataFrame, *, revisions: DataFrame) -> DataFrame:
     """Add `object`, `name` and empty `predecessors` to the posts that are not revised in the same round (R32)."""
     unrevised = posts.join(*_reference_join(revisions), "left_anti").withColumn("object", cnset.number_of("label", "cn"))
-    completed = unrevised.withColumns({"name": F.coalesce("name", "object"), "predecessors": _no_predecessors()})
+    completed = unrevised.withColumns({"name": F.coalesce("name", "object"), "predecessors": predecessors.empty()})
     return completed.drop("current_name")
 
 
@@ -267,12 +266,12 @@ def _with_predecessors(changes: DataFrame) -> DataFrame:
     latest_name = F.last("name", ignorenulls=True).over(by_item.orderBy(*EDIT_ORDER))
     name = F.coalesce(latest_name, "current_name", F.max("name").over(by_item), "object")
     chained = changes.withColumns({"previous_cn": previous_cn, "name": name})
-    previous_change = F.when(F.col("previous_cn").isNull(), _no_predecessors()).otherwise(
+    previous_change = F.when(F.col("previous_cn").isNull(), predecessors.empty()).otherwise(
         F.array(F.struct(F.col("label").alias("origin"), F.col("previous_cn").alias("cn")))
     )
     # The list has one entry per origin, so this round's previous change replaces the replica's own older entry.
     inherited = F.filter(
-        F.coalesce("predecessors", _no_predecessors()),
+        F.coalesce("predecessors", predecessors.empty()),
         lambda predecessor: F.col("previous_cn").isNull() | (predecessor["origin"] != F.col("label")),
     )
     return chained.withColumn("predecessors", F.array_sort(F.concat(inherited, previous_change))).drop("previous_cn")
@@ -280,10 +279,6 @@ def _with_predecessors(changes: DataFrame) -> DataFrame:
 
 def _order() -> Column:
     return F.struct(*EDIT_ORDER)
-
-
-def _no_predecessors() -> Column:
-    return F.array().cast(f"array<{PREDECESSOR}>")
 
 
 @rule("new_changes", inline=True)

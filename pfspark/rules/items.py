@@ -42,18 +42,18 @@ def versions(held: DataFrame) -> DataFrame:
     )
 
 
-def winners_first() -> list[Column]:
-    """Return the sort order that puts the winning version first.
+def precedence(action: Column, made_at: Column, origin: Column, cn: Column) -> list[Column]:
+    """Return the sort keys of a version. Among concurrent versions, the one with the greatest keys wins.
 
-    Deletions sort last, so a concurrent modification is not lost to one. Then the latest modification time wins, then the larger
+    Deletions lose, so a concurrent modification is not lost to one. Then the latest modification time wins, then the larger
     label, then the larger change number. Unlike Exchange's last-writer order, this one is total.
     """
-    return [
-        (F.col("action") == Action.DELETE).asc(),
-        F.col("made_at").desc(),
-        cnset.order_of("origin").desc(),
-        F.col("cn").desc(),
-    ]
+    return [action != Action.DELETE, made_at, cnset.order_of(origin), cn]
+
+
+def winners_first() -> list[Column]:
+    """Return the sort order that puts the winning version first."""
+    return [key.desc() for key in precedence(*map(F.col, ("action", "made_at", "origin", "cn")))]
 
 
 @rule("winning_versions", inline=True)

@@ -35,6 +35,8 @@ EDIT_ACTIONS = {
     "post": Action.POST,
     "modify": Action.MODIFY,
     "delete": Action.DELETE,
+    "upsert": Action.UPSERT,
+    "delete_by_name": Action.DELETE,
     "create_folder": Action.CREATE_FOLDER,
     "rename_folder": Action.SET_FOLDER,
     "move_folder": Action.SET_FOLDER,
@@ -264,6 +266,8 @@ def _step_edits(scenario: Scenario, step: Step) -> Iterator[Row]:
             made_by = STEP_BASE.fullmatch(args.get("base") or "")
             base = f"@{edit_id(scenario, int(made_by[1]))}" if made_by else args.get("base")
             yield {**row, "place": edit_position(step.number), "item": item_id, "size": args.get("size", 0), "base": base}
+        case "upsert" | "delete_by_name":
+            yield {**row, "place": edit_position(step.number), "name": args["name"], "size": args.get("size", 0)}
         case _:
             yield {**row, "place": edit_position(step.number)}
 

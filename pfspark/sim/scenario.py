@@ -295,7 +295,7 @@ def _first_reissue(
         is_added = step.verb == "add_replica" and in_folder and step.args["replica"] == store
         if is_added or (step.verb == "restore" and at_replica):
             incarnations += 1
-        elif step.verb in ("post", "modify", "delete") and in_folder and at_replica:
+        elif step.verb in ("post", "modify", "delete", "upsert", "delete_by_name") and in_folder and at_replica:
             issued += step.args.get("count", 1)
             for skipped, (incarnation, number) in enumerate(sorted(lowest.items())):
                 if incarnation <= incarnations + skipped and number <= issued:

@@ -31,6 +31,7 @@ class Step:
     |---|---|
     | post | store, folder, folder_ref, count, size, item (None: no name) |
     | modify, delete | store, folder, folder_ref, item, item_ref (number of the post step, or an ID), base, modify also size |
+    | upsert, delete_by_name | store, folder, folder_ref, name, upsert also size |
     | create_folder | store, path, name, parent_ref (None: the root), replicas, properties |
     | rename_folder, delete_folder | store, folder, folder_ref, rename_folder also name |
     | move_folder | store, folder, folder_ref, to, to_ref (None: the root) |
@@ -51,7 +52,8 @@ class Step:
 
     def about(self) -> dict[str, str | None]:
         """Return the fields that identify the step in a refusal: the command as `type`, and `folder` and `item` as written."""
-        return {"type": self.verb, "folder": self.args.get("folder", self.args.get("path")), "item": self.args.get("item")}
+        item = self.args.get("name" if self.verb in ("upsert", "delete_by_name") else "item")
+        return {"type": self.verb, "folder": self.args.get("folder", self.args.get("path")), "item": item}
 
 
 def parse(entries: list[Any], stores: list[str], start: datetime) -> list[Step]:

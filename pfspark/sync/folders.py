@@ -8,12 +8,12 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from pfspark.errors import RefusedError
-from pfspark.lake.copying import edit_row
 from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import check_edit, start_batch, submit_batch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.model.constants import MAX_FOLDER_DEPTH, NAME, PARENT, REMOVED, Action
+from pfspark.model.edit_rows import edit_row
 from pfspark.model.paths import unescape_name
 from pfspark.query import pending
 from pfspark.query.related_folders import RelatedFolders

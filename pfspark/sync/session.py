@@ -13,10 +13,10 @@ from typing import Any
 import pyarrow as pa
 
 from pfspark.lake.context import LakeContext
-from pfspark.lake.copying import edit_row
 from pfspark.lake.edit_writer import Rows, append_edits
 from pfspark.lake.submission import duplicates
 from pfspark.model.constants import Action, MappingKind
+from pfspark.model.edit_rows import edit_row
 from pfspark.model.units import TICK
 from pfspark.query.lookup import Lookup
 from pfspark.spark.conversion import rows_of

@@ -4,10 +4,11 @@ import hashlib
 import io
 import json
 from contextlib import redirect_stdout
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from pfspark import cli
+from pfspark import Lake, cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.submission import SubmitResult
 from tests.support.lakes import assert_state_is_consistent, failed_checks
@@ -114,6 +115,21 @@ def test_author_saves_twice_and_another_author_at_the_store_is_refused(org):
 
 
 @side_by_side
+def test_resolution_leaves_a_version_that_arrives_before_its_round(org):
+    yield from replicated(org, "a")
+    for store in STORES:
+        org.modify(store, "/F", "a", store, at=at("00:10"))
+    yield "00:10"
+    org.modify("PFS2", "/F", "a", "unseen", at=at("00:15"), base="PFS2:1")
+    yield "00:15"
+    assert org.resolve("PFS1", "/F", "a", "PFS1:2", at=at("00:20")) == org.resolve("PFS1", "/F", "a", "PFS1:2", at=at("00:20"))
+    with pytest.raises(RefusedError, match="stale_base"):
+        org.resolve("PFS1", "/F", "a", "all", at=at("00:21"))
+    yield "00:25"
+    assert shown(org) == [("PFS1:1", "a", "PFS1", ["PFS2:2"])]
+
+
+@side_by_side
 def test_invalid_rows_submit_nothing(org):
     yield from replicated(org, "a", "b", "c")
     org.modify("PFS1", "/F", "b", "later", at=at("00:06"))
@@ -152,6 +168,28 @@ def test_sites_that_post_one_name_at_once_keep_the_lowest_id(org):
         (outcome, None) for outcome in ("applied", "applied", "nothing_new", "applied", "nothing_new", "applied")
     ]
     assert org.read("PFS1", "/F", "@e1") == b"new"
+
+
+@side_by_side
+def test_late_rows_change_nothing(org):
+    yield from replicated(org, "deleted")
+    submit(org, "PFS1", "action name body", ("upsert", "kept", "newer"), ("delete", "deleted", None), clock="00:10")
+    yield "00:10"
+    rows = [("upsert", "kept", "older", "e1"), ("delete", "kept", None, "e2"), ("upsert", "deleted", "older", "e3")]
+    submit(org, "PFS1", "action name body edit_id", *rows, clock="00:09")
+    yield "00:20"
+    assert shown(org) == [("PFS1:2", "kept", "newer", [])]
+    assert [outcome for edit, outcome in outcomes(org).items() if edit in ("e1", "e2", "e3")] == [("nothing_new", "late")] * 3
+
+
+def test_row_without_a_time_is_never_late(idle_lake_path, spark):
+    """The first row is dated after the system time, which the second one gets."""
+    ahead = datetime.now(UTC) + timedelta(hours=1)
+    with Lake.open(idle_lake_path, spark) as lake:
+        for body, time in (("dated", ahead), ("undated", None)):
+            lake.submit(spark.sql(f"SELECT 'upsert' AS action, 'first' AS name, '{body}' AS body"), "PFS1", "/Sales", at=time)
+            lake.round(ahead)
+        assert lake.read("PFS1", "/Sales", "first") == b"undated"
 
 
 @side_by_side

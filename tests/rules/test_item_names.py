@@ -1,7 +1,8 @@
 """Upserts and deletions by name, among other edits of the same round, compared with applying them one by one."""
 
+import json
 import random
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -66,14 +67,15 @@ def random_case(org):
     return existing, edits, changes, outcomes
 
 
-def test_edits_of_one_round_take_effect_in_order(spark):
-    cases = {f"case {seed}": random_case(f"case {seed}") for seed in range(300)}
-    keys = [{"org": org, "store": "M", "folder": "F"} for org in cases]
-    existing = Relation.of([row for case in cases.values() for row in case[0]], SCHEMAS["changes"]).node
-    edits = Relation.of([row for case in cases.values() for row in case[1]], INTERMEDIATE_SCHEMAS["edits"].ddl).node
+def ingest(spark, changes, edits):
+    """Return the changes and receipts of a round at M, which holds all `changes`."""
+    keys = [{"org": org, "store": "M", "folder": "F"} for org in sorted({edit["org"] for edit in edits})]
+    existing = Relation.of(changes, SCHEMAS["changes"]).node
+    edits = Relation.of(edits, INTERMEDIATE_SCHEMAS["edits"].ddl).node
     replicas = Relation.of(({**key, "life": 1, "standing": "active"} for key in keys), SCHEMAS["replicas"]).node
-    last = {"A": 10, "A~2": 1, "M": 1, "Z": 1}
-    ranges = ({**key, "origin": origin, "cn_min": 1, "cn_max": cn} for key in keys for origin, cn in last.items())
+    last = {(key["org"], "M"): 1 for key in keys}
+    last |= {(row["org"], row["origin"]): row["cn"] for row in sorted(changes, key=lambda row: row["cn"])}
+    ranges = ({**keys[0], "org": org, "origin": origin, "cn_min": 1, "cn_max": cn} for (org, origin), cn in last.items())
     applied = Relation.of(ranges, INTERMEDIATE_SCHEMAS["ranges"].ddl).node
 
     def empty(name):
@@ -90,9 +92,57 @@ def test_edits_of_one_round_take_effect_in_order(spark):
     )
     numbered, made = item_validation.numbered_items(validated, replicas=replicas, applied=applied)
     receipts = intake.receipts(empty("edits"), empty("positioned_edits"), numbered)
-    found = collected(spark, {"changes": made, "receipts": receipts}, {})
+    return collected(spark, {"changes": made, "receipts": receipts}, {})
+
+
+def test_edits_of_one_round_take_effect_in_order(spark):
+    cases = {f"case {seed}": random_case(f"case {seed}") for seed in range(300)}
+    found = ingest(spark, *([row for case in cases.values() for row in case[part]] for part in (0, 1)))
     columns = ("org", "edit_id", "action", "object", "name", "hash")
     expected = sorted((org, *change) for org, case in cases.items() for change in case[2])
     assert sorted(tuple(row.values()) for row in found["changes"].select(columns).to_pylist()) == expected
     outcomes = sorted((org, *outcome) for org, case in cases.items() for outcome in case[3].items())
     assert sorted(tuple(row.values()) for row in found["receipts"].select(["org", "edit_id", "outcome"]).to_pylist()) == outcomes
+
+
+QUEUE_LENGTH = 5
+
+
+def mixed_case(org):
+    """Return two items with concurrent versions from other stores, and edits of every kind that compete for them."""
+    rng, key = random.Random(org), {"org": org, "store": "M", "folder": "F", "size": 0}
+    existing, bases, edits = [], {"A:1": [], "A:2": []}, []
+    for cn, item in enumerate(bases, 1):
+        for origin in ["A", *rng.sample("BZ", rng.randint(0, 2))]:
+            is_post, made_at = origin == "A", AT + timedelta(hours=rng.choice([-1, 1]))
+            existing.append(
+                {**key, "origin": origin, "cn": cn, "object": item, "name": rng.choice("aab"), "hash": rng.choice(BODIES),
+                 "action": "post" if is_post else rng.choice(["modify", "modify", "delete"]), "properties": [],
+                 "made_at": made_at, "predecessors": [] if is_post else [{"origin": "A", "cn": cn}]}
+            )  # fmt: skip
+            bases[item].append(f"{origin}:{cn}")
+    for place in range(QUEUE_LENGTH):
+        edit = {**key, "edit_id": f"e{place}", "at": AT, "now": AT, "place": place, "hash": rng.choice(BODIES)}
+        item = rng.choice(sorted(bases))
+        if rng.random() < 0.45:
+            edit |= {"action": rng.choice(["upsert", "upsert", "delete"]), "name": rng.choice("aab")}
+        else:
+            edit |= {"action": rng.choice(["modify", "modify", "delete", "delete", "undelete"]), "item": item}
+            base = rng.choice([None, rng.choice(bases[item]), bases[item][-1], json.dumps(bases[item][-2:])])
+            edit |= {"base": None if edit["action"] == "undelete" else base, "name": rng.choice([None, None, "a", "b"])}
+        bases[item].append(f"@e{place}")
+        edits.append(edit)
+    return existing, edits
+
+
+def test_result_does_not_depend_on_the_division_into_rounds(spark):
+    cases = [mixed_case(f"case {seed}") for seed in range(400)]
+    existing, edits = ([row for case in cases for row in case[part]] for part in (0, 1))
+    together, apart = ingest(spark, existing, edits), {"changes": [], "receipts": []}
+    for place in range(QUEUE_LENGTH):
+        for name, rows in ingest(spark, existing + apart["changes"], edits[place::QUEUE_LENGTH]).items():
+            apart[name] += rows.to_pylist()
+    for name, rows in apart.items():
+        assert sorted({*map(repr, together[name].to_pylist())} ^ {*map(repr, rows)})[:4] == []
+        assert together[name].num_rows == len(rows)
+    assert {row["reason"] for row in apart["receipts"]} == {None, "stale_base", "unknown_base", "item_deleted"}

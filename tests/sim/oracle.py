@@ -70,6 +70,7 @@ Items and properties:
   after its creation.
 - An edit with a base derives only from that version. The base may be any version of the item, even one that the store lacks.
   A version of the same round can be named only at its own store, and only by its step.
+- An edit by name changes nothing if its store holds a newer version of that name that it made itself.
 - A conflict is more than one undominated version, including deletions. Under conflict method 1 the flag is not set, but the
   losers are still listed.
 - Properties are text: sizes in bytes, durations such as `2d`, `none`, and `deleted` = `true`. The root is the empty parent.
@@ -359,7 +360,8 @@ class Simulation:
         self.versions: dict[tuple[str, str], list[Change]] = defaultdict(list)
         self.trees: dict[Numbers, dict[str, FolderView]] = {}
         self.names: dict[tuple[str, str], str] = {}
-        self.created: dict[int, str] = {}  # step number -> ID of the folder, item or version that it created
+        self.created: dict[int, str] = {}  # step number -> ID of the folder or item that it created
+        self.revised: dict[tuple[int, str], str] = {}  # the version that a step made of an item
         self.made_in: dict[tuple[str, Number], datetime] = {}  # the time of each change's round, by folder and number
         self.max_incarnation: dict[tuple[str, str], int] = {}  # by (store, folder)
         self.automatic: set[Stamp] = set()
@@ -598,7 +600,7 @@ class Simulation:
             try:
                 if not _has_valid_values(step):
                     raise Refused(Reason.BAD_VALUE)
-                if step.verb in ("post", "modify", "delete"):
+                if step.verb in ("post", "modify", "delete", "upsert", "delete_by_name"):
                     self._edit_item(server, step)
                 else:
                     self._edit_folder(server, step)
@@ -623,8 +625,30 @@ class Simulation:
                 if name := step.args["item"]:
                     self.names[folder, _id(number)] = f"{name} {nth}" if nth > 1 else name
             return
+        if step.verb in ("upsert", "delete_by_name"):
+            self._edit_by_name(server, step, folder)
+            return
         ref = step.args["item_ref"]
-        item = ref if isinstance(ref, str) else self.created.get(ref, "")
+        self._revise(step, replica, folder, ref if isinstance(ref, str) else self.created.get(ref, ""), Action(step.verb))
+
+    def _edit_by_name(self, server: Server, step: Step, folder: str) -> None:
+        replica, name = server.replicas[folder], step.args["name"]
+        named = [item for item in self._items(replica, folder) if self.names.get((folder, item), item) == name]
+        held = (each for item in named for each in self._held(replica, folder, item))
+        if any(split_label(each.number[0])[0] == server.name and each.made_at > step.at for each in held):
+            return
+        live = [item for item in named if self.heads(replica, folder, item)[0].action != Action.DELETE]
+        if step.verb == "upsert" and not live:
+            item = _id(number := self._next_number(replica))
+            self._ingest(replica, Change(folder, number, item, Action.POST, step.at, step.args["size"]))
+            self.names[folder, item], self.revised[step.number, item] = name, item
+        for item in sorted(live):  # the changes of one edit are numbered by the text of their item IDs
+            if step.verb != "upsert" or item != live[0]:
+                self._revise(step, replica, folder, item, Action.DELETE)
+            elif self.heads(replica, folder, item)[0].size != step.args["size"]:
+                self._revise(step, replica, folder, item, Action.MODIFY)
+
+    def _revise(self, step: Step, replica: Replica, folder: str, item: str, action: Action) -> None:
         heads = self.heads(replica, folder, item)
         if not heads:
             raise Refused(Reason.UNKNOWN_ITEM)
@@ -636,16 +660,18 @@ class Simulation:
         for head in heads:  # without a base, derived from all undominated versions, which resolves a conflict
             for origin, cn in (*head.predecessors.items(), head.number):
                 predecessors[origin] = max(cn, predecessors.get(origin, 0))
-        size = step.args.get("size", 0)
-        action = Action(step.verb)
+        size = 0 if action == Action.DELETE else step.args["size"]
         number = self._next_number(replica)
         self._ingest(replica, Change(folder, number, item, action, step.at, size, predecessors))
-        self.created[step.number] = _id(number)
+        self.revised[step.number, item] = _id(number)
 
     def _base_of(self, step: Step, replica: Replica, folder: str, item: str) -> Change:
         """Return the version that an edit names as its base, unless the replica has itself made a version since."""
         named = step.args["base"]
-        wanted = self.created.get(int(named.removeprefix("step "))) if named.startswith("step ") else named
+        wanted = named
+        if named.startswith("step "):
+            made_by = int(named.removeprefix("step "))
+            wanted = self.revised.get((made_by, item), self.created.get(made_by))
         base = next((each for each in self.versions[folder, item] if _id(each.number) == wanted), None)
         is_own_edit = base is not None and base.number[0] == replica.label and named.startswith("step ")
         if base is None or (self.made_in.get((folder, base.number)) == self.now and not is_own_edit):

@@ -81,6 +81,7 @@ def revision_scenario(seed: int) -> str:
     """Return a scenario in which stores keep editing two items, mostly with a base, while they are disconnected or restored.
 
     A base is a recent step on the same item, which may have been refused, or a change number, which may be of the other item.
+    Every second seed also has upserts and deletions by name, and sets the clock back, so that some of them are late.
     """
     rng = random.Random(f"{seed} revisions")
     stores = rng.sample(rng.choice(NAMES), rng.randint(2, 4))
@@ -90,8 +91,16 @@ def revision_scenario(seed: int) -> str:
         store, item = rng.choice(stores), next((name for name in history if not history[name]), rng.choice("aab"))
         target, earlier = f'store = "{store}", folder = "/F", item = "{item}"', history[item]
         kind = rng.choices(["modify", "delete", "cut", "heal", "restore"], [24, 4, 1, 3, 0.4])[0] if earlier else "post"
+        if seed % 2 and earlier and rng.random() < 0.4:
+            kind = rng.choices(["upsert", "delete_by_name", "clock"], [8, 1.5, 1.5])[0]
         if kind in ("cut", "heal"):
             command = f"{kind} = {_list([store])}"
+        elif kind == "clock":
+            command = f'clock = "{rng.choice(["-70m", "0m"])}"'
+        elif kind in ("upsert", "delete_by_name"):
+            size = f", size = {rng.choice([1, 2, 1024])}" if kind == "upsert" else ""
+            command = f'{kind} = {{ store = "{store}", folder = "/F", name = "{item}"{size} }}'
+            earlier.append(len(steps) + 1)
         elif kind == "restore":
             command = f'restore = {{ store = "{store}", to = "{rng.randint(0, minute)}m" }}'
         else:

@@ -205,7 +205,7 @@ def scoped_run_scenarios(config: pytest.Config) -> list[Scenario]:
 
 
 def revision_scenarios(config: pytest.Config) -> list[Scenario]:
-    first, count = config.getoption("--seed"), max(20, config.getoption("--campaign-orgs") // 5)
+    first, count = config.getoption("--seed"), max(30, config.getoption("--campaign-orgs") // 5)
     return [parse(revision_scenario(seed), "revisions", conf_folder()) for seed in range(first, first + count)]
 
 
@@ -269,7 +269,10 @@ def test_scoped_rounds_match_oracle_and_keep_invariants(
 
 @pytest.mark.campaign
 @pytest.mark.data_loss
-def test_edits_with_a_base_match_oracle(pytestconfig: pytest.Config, scoped_records: Mapping[str, list[JsonRecord]]) -> None:
+def test_edits_with_a_base_or_by_name_match_oracle(
+    pytestconfig: pytest.Config, scoped_run: tuple[Mapping[str, list[JsonRecord]], RowRecorder]
+) -> None:
+    scoped_records, recorder = scoped_run
     played = {scenario.name: scenario for scenario in revision_scenarios(pytestconfig)}
     differences = {name: first_difference(scoped_records[name], list(oracle.play(each))) for name, each in played.items()}
     assert {name: difference for name, difference in differences.items() if difference} == {}
@@ -277,6 +280,8 @@ def test_edits_with_a_base_match_oracle(pytestconfig: pytest.Config, scoped_reco
     records = [record for name in played for record in scoped_records[name]]
     assert {record.get("reason") for record in records} >= {"stale_base", "unknown_base", "item_deleted"}
     assert any(record.get("conflict") for record in records)
+    upserts = (row for name in played for row in recorder.rows["receipts"][name] if row["type"] == "upsert")
+    assert {(row["outcome"], row["reason"]) for row in upserts} >= {("nothing_new", None), ("nothing_new", "late")}
 
 
 @pytest.mark.campaign

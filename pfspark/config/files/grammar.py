@@ -244,6 +244,18 @@ class Delete(FolderCommand):
     base: Text | None = None
 
 
+class DeleteByName(FolderCommand):
+    """The arguments of `delete_by_name`."""
+
+    name: Text
+
+
+class Upsert(DeleteByName):
+    """The arguments of `upsert`."""
+
+    size: Size = 1024
+
+
 class CreateFolder(FolderProperties, StoreCommand):
     """The arguments of `create_folder`."""
 
@@ -302,6 +314,8 @@ class Step(ConfigModel):
     post: Post | None = None
     modify: Modify | None = None
     delete: Delete | None = None
+    upsert: Upsert | None = None
+    delete_by_name: DeleteByName | None = None
     create_folder: CreateFolder | None = None
     rename_folder: RenameFolder | None = None
     move_folder: MoveFolder | None = None

@@ -32,8 +32,8 @@ from pfspark.config.policy import (
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.configuration.host_planning import Hosting
-from pfspark.lake.copying import edit_row
 from pfspark.model.constants import NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing, PlanAction
+from pfspark.model.edit_rows import edit_row
 from pfspark.query.store_view import Folder, StoreView
 from pfspark.replication.directory import policy_of
 

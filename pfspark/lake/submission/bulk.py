@@ -22,6 +22,7 @@ from pfspark.lake.submission import columns, duplicates, validation
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.schemas import TABLES
 from pfspark.model.units import MAX_AHEAD, counted
+from pfspark.rules.edit_refs import is_by_name
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.requirements import validate_session
@@ -33,7 +34,7 @@ ROW_BITS = 33
 
 _PARTITIONS = (
     "partition bigint, before bigint, org string, store string, first_place bigint, id_prefix string, written timestamp, "
-    "batch_id string, query_id string"
+    "batch_id string, query_id string, has_batch_time boolean"
 )
 _EDITS = f"{TABLES['edits'].ddl}, row bigint, number bigint, has_id boolean, folder_name string, problem string"
 
@@ -129,7 +130,7 @@ def submit_rows(context: LakeContext, rows: Staged, batch: Batch) -> SubmitResul
     id_prefix = f"batch:{store}:{batch.id or uuid.uuid4().hex}#"
     shared: dict[str, Any] = {
         "org": org, "store": store, "first_place": time.time_ns(), "id_prefix": id_prefix, "written": datetime.now(UTC),
-        "batch_id": batch.id, "query_id": batch.query_id,
+        "batch_id": batch.id, "query_id": batch.query_id, "has_batch_time": when is not None,
     }  # fmt: skip
     offsets = accumulate((each["rows"] for each in partitions), initial=0)
     numbering = Relation.of(
@@ -228,6 +229,7 @@ def _as_edits(staged: DataFrame, *, partitions: DataFrame, targets: DataFrame) -
             {
                 "edit_id": F.coalesce("edit_id", F.concat("id_prefix", "number")),
                 "at": F.coalesce("at", "default_at"),
+                "has_default_time": F.when(is_by_name() & F.col("at").isNull() & ~F.col("has_batch_time"), True),
                 "place": F.col("first_place") + F.col("number"),
                 "problem": F.coalesce("problem", "folder_problem"),
             }

@@ -100,9 +100,10 @@ def _item_problems(edits: DataFrame, *, verdicts: DataFrame) -> DataFrame:
     problem = F.when(F.count("*").over(same_time) > 1, SAME_TIME)
     for reason, text in _REFUSED.items():
         problem = problem.when(F.col("reason") == reason, text)
-    problem = problem.when((F.col("action") == Action.DELETE) & (F.col("name") != name), OTHER_NAME)
-    problems = verdicts.where("item is not null").select(*EDIT_KEY, problem.alias("problem"))
-    return edits.where("item is not null").drop("problem").join(problems, list(EDIT_KEY)).select(*edits.columns)
+    problems = verdicts.where("item is not null").select(*EDIT_KEY, problem.alias("problem"), name.alias("item_name"))
+    joined = edits.where("item is not null").drop("problem").join(problems, list(EDIT_KEY))
+    has_other_name = (F.col("action") == Action.DELETE) & (F.col("name") != F.col("item_name"))
+    return joined.withColumn("problem", F.coalesce("problem", F.when(has_other_name, OTHER_NAME))).select(*edits.columns)
 
 
 def require_valid(lookup: Lookup, edits: DataFrame) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from pyspark.sql import DataFrame
 
-from pfspark.rules import edit_bases, intake, item_edits, item_names, items
+from pfspark.rules import edit_bases, edit_order, intake, item_edits, item_names, items
 from pfspark.rules.dataframe_ops import append, union_all
 
 Transform = Callable[[DataFrame], DataFrame]
@@ -24,25 +24,25 @@ def validated_items(
         changes: The existing changes.
         replicas: The replicas, in the incarnations that will number the edits.
     """
-    by_id = item_edits.revisions(edits)
-    submitted_posts, submitted_revisions = validate_folder(item_edits.posts(edits)), validate_folder(by_id)
-    by_name = validate_folder(item_names.by_name(edits))
-    named_history = item_edits.item_history(changes, item_names.named_items(changes, by_name))
-    winners = items.winning_versions(items.versions(held(named_history)))
-    matches = item_names.match_names(by_name, others=union_all(submitted_posts, submitted_revisions), winners=winners)
-    ordinary = item_names.as_ordinary_edits(by_name, matches=matches)
-    generated_revisions = item_edits.revisions(ordinary)
-
-    posts = append(submitted_posts, item_edits.posts(ordinary))
-    history = item_edits.item_history(changes, union_all(by_id, generated_revisions))
+    by_id, by_name = item_edits.revisions(edits), validate_folder(item_names.by_name(edits))
+    history = item_edits.item_history(changes, item_names.with_named_items(by_id, changes=changes, edits=by_name))
     versions = items.versions(held(history))
-    revisions = item_edits.validate(
-        append(submitted_revisions, generated_revisions), posts=posts, lineage=items.lineage(versions)
+    lineage = items.lineage(versions)
+    posts, revisions = validate_folder(item_edits.posts(edits)), validate_folder(by_id)
+    independent = union_all(posts, item_edits.validate(revisions, posts=posts, lineage=lineage))
+
+    # The remaining rules run only if an edit depends on the edits before it.
+    by_name, conditional = item_names.mark_late(by_name, versions=versions), validate_folder(edit_bases.conditional(edits))
+    dependent, all_edits = union_all(by_name, conditional), union_all(posts, revisions, by_name)
+    steps = edit_order.apply_in_order(
+        edit_order.assign_queues(dependent, edits=all_edits, versions=versions),
+        edits=all_edits,
+        compared=edit_bases.compare_with_base(conditional, history=history, versions=versions, replicas=replicas),
+        versions=versions,
+        lineage=lineage,
+        replicas=replicas,
     )
-    conditional = validate_folder(edit_bases.conditional(edits))
-    compared = edit_bases.compare_with_base(conditional, history=history, versions=versions, replicas=replicas)
-    verdicts = union_all(posts, edit_bases.revalidate(revisions, edits=conditional, compared=compared))
-    return append(verdicts, item_names.by_name(ordinary))  # those that are refused or have nothing to do
+    return edit_order.with_steps(append(independent, by_name), dependent=dependent, steps=steps)
 
 
 def numbered_items(validated: DataFrame, *, replicas: DataFrame, applied: DataFrame) -> tuple[DataFrame, DataFrame]:

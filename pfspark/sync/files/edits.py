@@ -10,9 +10,9 @@ from datetime import UTC, datetime
 
 from pfspark.documents import MTIME
 from pfspark.documents.names import file_names, item_name, unescape_item_name
-from pfspark.lake.copying import edit_row
 from pfspark.model.constants import Action
 from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
+from pfspark.model.edit_rows import edit_row
 from pfspark.spark import limits
 from pfspark.sync.decisions import Shown, Step
 from pfspark.sync.session import Session
