@@ -6,12 +6,12 @@ from collections.abc import Collection, Mapping
 
 from pfspark.model.constants import MappingKind
 from pfspark.spark.relation import Relation
-from pfspark.sync.decisions import Step
+from pfspark.sync.decisions import SyncAction
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.mapping import tombstone
 from pfspark.sync.pairing import Pairing
-from pfspark.sync.session import Session
-from pfspark.sync.target import Pair, Path, TargetRefusedError
+from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.target import FolderPath, Pair, TargetRefusedError
 
 
 class Containers:
@@ -21,39 +21,39 @@ class Containers:
         removed: The pairs whose container this pass has removed.
     """
 
-    def __init__(self, session: Session, tree: FolderTree, pairing: Pairing) -> None:
-        self._session, self._tree, self._pairing = session, tree, pairing
+    def __init__(self, sync: SyncPass, tree: FolderTree, pairing: Pairing) -> None:
+        self._sync, self._tree, self._pairing = sync, tree, pairing
         self.removed: set[str] = set()
 
     def mark_vanished(self, actions: Relation, skipped: Collection[str]) -> None:
         """Mark the folders of the vanished containers whose deletions have all traveled, and end their pairing."""
-        session, pairing = self._session, self._pairing
-        pairs = [pair for pair in session.active.values() if pair.is_vanished and not (pair.id in skipped or pair.needs_retry)]
-        for rows in session.pages(actions, Step.WRITE, pairs=[pair.id for pair in pairs]):
-            session.forget(rows)  # their UIDs mean nothing in a new container
+        sync, pairing = self._sync, self._pairing
+        pairs = [pair for pair in sync.active.values() if pair.is_vanished and not (pair.id in skipped or pair.needs_retry)]
+        for rows in sync.pages(actions, SyncAction.WRITE, pairs=[pair.id for pair in pairs]):
+            sync.forget(rows)  # their UIDs mean nothing in a new container
         # A parent that cannot hold entries has no pair that could vanish.
         parents = {path for pair in pairs for path in _ancestors(pair.path) if not self._exists(path)}
         paired = {pair.path for pair in pairing.pairs.values() if pair.row}
         self._tree.mark({pair.path for pair in pairs} | (parents - paired), is_removed=True)
         self._unpair(pairs)
 
-    def _exists(self, path: Path) -> bool:
+    def _exists(self, path: FolderPath) -> bool:
         return self._pairing.survey.shows(path)
 
     def _unpair(self, pairs: Collection[Pair]) -> None:
-        self._session.mapping.write(tombstone(MappingKind.MAILBOX, pair.id) for pair in pairs)
+        self._sync.mapping.write(tombstone(MappingKind.MAILBOX, pair.id) for pair in pairs)
         for pair in pairs:
             pair.name, pair.row, pair.is_vanished = None, None, False
 
     def create(self, to_write: Mapping[str, int]) -> None:
         """Create the missing containers, parents first. `to_write` has the number of entries that each pair is to get."""
-        session, pairing, noun = self._session, self._pairing, self._session.target.container_noun
+        sync, pairing, noun = self._sync, self._pairing, self._sync.target.container_noun
         missing = {pair.path: pair for pair in pairing.pairs.values() if pair.name is None and not pair.is_vanished}
         vanishing = {parent for pair in pairing.pairs.values() if pair.is_vanished for parent in _ancestors(pair.path)}
 
         def is_due(pair: Pair) -> bool:
             is_unneeded = self._exists(pair.path) or self._tree.is_removed(pair.path) or pair.path in vanishing
-            return pair.id in to_write or (pair.id in session.active and not is_unneeded)
+            return pair.id in to_write or (pair.id in sync.active and not is_unneeded)
 
         wanted = {path for path, pair in missing.items() if is_due(pair)}
         wanted |= {parent for path in wanted for parent in _ancestors(path) if not self._exists(parent)}
@@ -61,35 +61,35 @@ class Containers:
         try:
             for pair in (missing[path] for path in sorted(wanted & missing.keys())):
                 try:
-                    pair.name, container = session.target.create(pair.path)
+                    pair.name, container = sync.target.create(pair.path)
                 except TargetRefusedError as error:
-                    session.leave_out(pair, f"the {noun} cannot be created: {error}", to_write.get(pair.id, 1))
+                    sync.leave_out(pair, f"the {noun} cannot be created: {error}", to_write.get(pair.id, 1))
                     continue
                 pair.token, pair.first_new = container.token, container.first_new
                 pairing.survey.add(pair.name)
-                rows.append(session.pair_row(pair))
+                rows.append(sync.pair_row(pair))
                 if old := pairing.vanished.pop(pair.path, None):
                     rows.append(tombstone(MappingKind.MAILBOX, old["id"]))
         finally:
-            session.mapping.write(rows)
+            sync.mapping.write(rows)
 
     def remove(self, to_write: Collection[str]) -> None:
         """Remove the empty containers of marked folders, children first."""
-        session, pairing, options = self._session, self._pairing, self._session.options
+        sync, pairing, options = self._sync, self._pairing, self._sync.options
         if not (options.delete_folders and options.pushes) or options.dry_run:
             return
-        needed = {path for each in to_write for path in (*_ancestors(session.active[each].path), session.active[each].path)}
+        needed = {path for each in to_write for path in (*_ancestors(sync.active[each].path), sync.active[each].path)}
         removed = []
         for pair in sorted(pairing.pairs.values(), key=lambda pair: pair.path, reverse=True):
             if not (pair.name and pair.path and self._tree.is_removed(pair.path)) or pair.path in needed or pair.notices:
                 continue
-            counts = session.counts[session.label(pair.path)]
-            if counts["known"] or counts["pulled"] or pairing.survey.has_children(session.target.path(pair.name)):
+            counts = sync.counts[sync.label(pair.path)]
+            if counts["known"] or counts["pulled"] or pairing.survey.has_children(sync.target.path(pair.name)):
                 continue
             try:
-                session.target.remove_container(pair.name)
+                sync.target.remove_container(pair.name)
             except TargetRefusedError as error:
-                session.report(pair.path, f"the {session.target.container_noun} {pair.name!r} cannot be removed: {error}")
+                sync.report(pair.path, f"the {sync.target.container_noun} {pair.name!r} cannot be removed: {error}")
                 continue
             pairing.survey.remove(pair.name)
             removed.append(pair)
@@ -97,5 +97,5 @@ class Containers:
         self.removed.update(pair.id for pair in removed)
 
 
-def _ancestors(path: Path) -> list[Path]:
+def _ancestors(path: FolderPath) -> list[FolderPath]:
     return [path[:depth] for depth in range(1, len(path))]

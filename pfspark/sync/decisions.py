@@ -81,7 +81,7 @@ class Shown(StrEnum):
     ABSENT = "absent"
 
 
-class Step(StrEnum):
+class SyncAction(StrEnum):
     """The action for an entry."""
 
     NONE = "none"
@@ -102,25 +102,25 @@ class Case(NamedTuple):
     recorded: tuple[Recorded, ...]
     found: tuple[Found, ...]
     shown: tuple[Shown, ...]
-    action: Step
+    action: SyncAction
 
 
 _WRITTEN = (Recorded.SYNCHRONIZED, Recorded.INTENDED)
 TABLE = (
-    Case((), (Found.UNKNOWN,), (), Step.WAIT),
-    Case((), (), (Shown.EQUAL,), Step.RECORD),
-    Case((), (Found.ABSENT, Found.PREEXISTING), (Shown.PENDING,), Step.NONE),
-    Case((Recorded.SYNCHRONIZED,), (Found.ABSENT,), (Shown.UNCHANGED,), Step.DELETE),
-    Case((), (Found.ABSENT,), (Shown.UNCHANGED, Shown.CHANGED), Step.WRITE),
-    Case((), (Found.ABSENT,), (), Step.FORGET),
-    Case((), (Found.UNCHANGED, Found.PREEXISTING), (Shown.CHANGED,), Step.WRITE),
-    Case(_WRITTEN, (Found.UNCHANGED,), (Shown.DELETED,), Step.REMOVE),
-    Case((Recorded.INTENDED,), (Found.UNCHANGED,), (), Step.RECORD),
-    Case((), (Found.UNCHANGED,), (), Step.NONE),
-    Case((), (Found.PREEXISTING,), (Shown.DELETED,), Step.KEEP),
-    Case((), (Found.PREEXISTING,), (Shown.FORMER,), Step.RECORD),
-    Case((Recorded.SYNCHRONIZED,), (), (Shown.UNCHANGED, Shown.PENDING, Shown.CHANGED, Shown.DELETED), Step.MODIFY),
-    Case((), (), (), Step.POST),
+    Case((), (Found.UNKNOWN,), (), SyncAction.WAIT),
+    Case((), (), (Shown.EQUAL,), SyncAction.RECORD),
+    Case((), (Found.ABSENT, Found.PREEXISTING), (Shown.PENDING,), SyncAction.NONE),
+    Case((Recorded.SYNCHRONIZED,), (Found.ABSENT,), (Shown.UNCHANGED,), SyncAction.DELETE),
+    Case((), (Found.ABSENT,), (Shown.UNCHANGED, Shown.CHANGED), SyncAction.WRITE),
+    Case((), (Found.ABSENT,), (), SyncAction.FORGET),
+    Case((), (Found.UNCHANGED, Found.PREEXISTING), (Shown.CHANGED,), SyncAction.WRITE),
+    Case(_WRITTEN, (Found.UNCHANGED,), (Shown.DELETED,), SyncAction.REMOVE),
+    Case((Recorded.INTENDED,), (Found.UNCHANGED,), (), SyncAction.RECORD),
+    Case((), (Found.UNCHANGED,), (), SyncAction.NONE),
+    Case((), (Found.PREEXISTING,), (Shown.DELETED,), SyncAction.KEEP),
+    Case((), (Found.PREEXISTING,), (Shown.FORMER,), SyncAction.RECORD),
+    Case((Recorded.SYNCHRONIZED,), (), (Shown.UNCHANGED, Shown.PENDING, Shown.CHANGED, Shown.DELETED), SyncAction.MODIFY),
+    Case((), (), (), SyncAction.POST),
 )
 """The first row that matches decides. The manual prints it."""
 
@@ -152,16 +152,16 @@ def decide(records: DataFrame, found: DataFrame, shown: DataFrame) -> DataFrame:
         .withColumn("shown", _shown())
         .withColumn("action", _action())
     )
-    action, is_write = F.col("action"), F.col("action") == Step.WRITE
+    action, is_write = F.col("action"), F.col("action") == SyncAction.WRITE
     is_current = F.expr(
         "size(all) = 1 and record.content = entry.content and record.stamp <=> entry.stamp and record.edit_id <=> version.edit_id"
     ) & (F.col("recorded") == Recorded.SYNCHRONIZED)
-    is_done = ((action == Step.RECORD) & is_current) | ((action == Step.FORGET) & F.col("all").isNull())
+    is_done = ((action == SyncAction.RECORD) & is_current) | ((action == SyncAction.FORGET) & F.col("all").isNull())
     uid = F.coalesce("entry.uid", "record.uid")
     # An intention to write has a negative UID, which matches an entry under any UID. One to remove concerns only its entry.
     new_uid = F.xxhash64("identity", "occurrence", "version.content").bitwiseOR(F.lit(-(2**63)))
     decided = rows.select(
-        *KEY, F.when(is_done, Step.NONE).otherwise(action).alias("action"), "shown", uid.alias("uid"),
+        *KEY, F.when(is_done, SyncAction.NONE).otherwise(action).alias("action"), "shown", uid.alias("uid"),
         F.col("entry.content").isNotNull().alias("is_present"), "entry.hash", "entry.stamp", "entry.doubt", "version.items",
         F.when(is_write, F.col("version.content")).otherwise(F.coalesce("entry.content", "record.content")).alias("content"),
         F.coalesce("version.edit_id", "record.edit_id").alias("edit_id"), F.col("record.edit_id").alias("recorded_edit_id"),
@@ -169,7 +169,7 @@ def decide(records: DataFrame, found: DataFrame, shown: DataFrame) -> DataFrame:
         F.when(is_write, new_uid).otherwise(uid).alias("intention"),
     )  # fmt: skip
     covered = shown.where((F.col("status") == Status.DELETED) & ~F.col("is_pending") & (F.size("items") > 0))
-    late = covered.select(*KEY, "items", F.lit(str(Step.DELETE)).alias("action"), F.lit(False).alias("is_present"))
+    late = covered.select(*KEY, "items", F.lit(str(SyncAction.DELETE)).alias("action"), F.lit(False).alias("is_present"))
     return decided.unionByName(late, allowMissingColumns=True)
 
 
@@ -220,7 +220,7 @@ def _action() -> Column:
 @rule(like="decisions")
 def actions(decisions: DataFrame) -> DataFrame:
     """Return the entries for which there is something to do."""
-    return decisions.where(~F.col("action").isin(Step.NONE, Step.WAIT))
+    return decisions.where(~F.col("action").isin(SyncAction.NONE, SyncAction.WAIT))
 
 
 @rule("pair string, action string, is_present boolean, doubt string, entries bigint")
@@ -233,9 +233,9 @@ def totals(decisions: DataFrame) -> DataFrame:
 @rule("pair string, action string, entries bigint")
 def losses(actions: DataFrame, *, records: DataFrame) -> DataFrame:
     """Count the deletions and removals whose content remains nowhere in the tree. The others are moves."""
-    is_deletion = F.col("action").isin(Step.DELETE, Step.REMOVE)
+    is_deletion = F.col("action").isin(SyncAction.DELETE, SyncAction.REMOVE)
     untouched = records.join(actions, KEY, "left_anti").select("content")
-    remaining = actions.where(F.col("action") != Step.FORGET).select("pair", "action", "content")
+    remaining = actions.where(F.col("action") != SyncAction.FORGET).select("pair", "action", "content")
     rows = remaining.unionByName(untouched, allowMissingColumns=True)
     is_lost = F.bool_and(is_deletion.eqNullSafe(True)).over(Window.partitionBy("content"))
     return rows.withColumn("is_lost", is_lost).where("is_lost").groupBy("pair", "action").agg(F.count("*").alias("entries"))

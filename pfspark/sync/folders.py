@@ -18,8 +18,8 @@ from pfspark.model.paths import unescape_name
 from pfspark.query import pending
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
-from pfspark.sync.session import Session
-from pfspark.sync.target import Path
+from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.target import FolderPath
 
 
 class FolderTree:
@@ -31,108 +31,104 @@ class FolderTree:
         paths: The path for each of these names.
     """
 
-    def __init__(self, session: Session) -> None:
-        """Read the tree, and set the session's `lookup` and `root_path`."""
-        self._session = session
+    def __init__(self, sync: SyncPass) -> None:
+        """Read the tree, and set the pass's `lookup` and `root_path`."""
+        self._sync = sync
         self._load()
 
     def _load(self) -> None:
-        session = self._session
-        session.lookup = session.context.current()
-        root = self._resolved(session.root)
-        self._view = view = StoreView(
-            RelatedFolders(session.lookup, session.org, session.store).of_subtrees([root]), session.store
-        )
+        sync = self._sync
+        sync.lookup = sync.context.current()
+        root = self._resolved(sync.root)
+        self._view = view = StoreView(RelatedFolders(sync.lookup, sync.org, sync.store).of_subtrees([root]), sync.store)
         if (root_path := view.path(root)) is None:
-            raise RefusedError(f"Folder {session.root_path} is deleted or unknown at {session.store}. Choose another folder.")
-        session.root_path = root_path
-        self.by_path = defaultdict[Path, list[str]](list)
+            raise RefusedError(f"Folder {sync.root_path} is deleted or unknown at {sync.store}. Choose another folder.")
+        sync.root_path = root_path
+        self.by_path = defaultdict[FolderPath, list[str]](list)
         for folder, depth in sorted(view.descendants(root).items()):
             chain = [view.folders[each] for each in reversed(view.ancestors(folder)[:depth])]
             if not any(each.dead for each in chain):
                 self.by_path[tuple(each.name for each in chain)].append(folder)
-        self.names = stable_names(session.context, session.org, [each for group in self.by_path.values() for each in group])
+        self.names = stable_names(sync.context, sync.org, [each for group in self.by_path.values() for each in group])
         self.paths = {self.names[folder]: path for path, group in self.by_path.items() for folder in group}
-        self._subfolders = defaultdict[Path, list[str]](list)
+        self._subfolders = defaultdict[FolderPath, list[str]](list)
         for path in sorted(self.by_path):
             if path and not self.is_removed(path):
                 self._subfolders[path[:-1]].append(path[-1])
 
     def _resolved(self, name: str) -> str:
-        return pending.resolve(self._session.lookup, self._session.org, name) if name.startswith("@") else name
+        return pending.resolve(self._sync.lookup, self._sync.org, name) if name.startswith("@") else name
 
-    def open_folders(self, path: Path) -> list[str]:
+    def open_folders(self, path: FolderPath) -> list[str]:
         """Return the folders at a path of which the store has a replica, in an order on which all sites agree."""
         folders = (each for each in self.by_path.get(path, ()) if self._view.folders[each].is_open)
         return sorted(folders, key=self.names.__getitem__)
 
-    def subfolders(self, path: Path) -> list[str]:
+    def subfolders(self, path: FolderPath) -> list[str]:
         """Return the names of the subfolders at a path that are not marked as removed."""
         return self._subfolders[path]
 
-    def is_removed(self, path: Path) -> bool:
+    def is_removed(self, path: FolderPath) -> bool:
         """Return whether all folders at a path are marked as removed."""
         return bool(folders := self.by_path.get(path)) and all(self._view.folders[each].is_removed for each in folders or ())
 
-    def mark(self, paths: Iterable[Path], *, is_removed: bool) -> None:
+    def mark(self, paths: Iterable[FolderPath], *, is_removed: bool) -> None:
         """Set or clear the mark of the folders at these paths. Deleting a folder instead would erase concurrent edits."""
-        session = self._session
+        sync = self._sync
         changed = [path for path in paths if self.is_removed(path) != is_removed]
         folders = [each for path in changed for each in self.by_path.get(path, ())]
-        if folders and not session.options.dry_run:
-            batch = start_batch(session.context, session.org, session.store, [self._resolved(session.root)])
+        if folders and not sync.options.dry_run:
+            batch = start_batch(sync.context, sync.org, sync.store, [self._resolved(sync.root)])
             for folder in folders:
                 batch.add(Action.SET_FOLDER, self._resolved(folder), {REMOVED: str(is_removed).lower()})
                 self._view.folders[folder].is_removed = is_removed
-            submit_batch(session.context, batch, None)
-            session.has_edits = True
+            submit_batch(sync.context, batch, None)
+            sync.has_edits = True
 
     def was_deleted(self, name: str) -> bool:
         """Return whether a folder that is not in the subtree was deleted or moved away. Otherwise a restore has lost it."""
-        folder, session = self._resolved(name), self._session
-        return folder in self._view.folders or session.lookup.exists(
-            "hierarchy", org=session.org, store=session.store, folder=folder
-        )
+        folder, sync = self._resolved(name), self._sync
+        return folder in self._view.folders or sync.lookup.exists("hierarchy", org=sync.org, store=sync.store, folder=folder)
 
-    def create(self, paths: Iterable[Path]) -> dict[Path, str]:
+    def create(self, paths: Iterable[FolderPath]) -> dict[FolderPath, str]:
         """Create folders and their ancestors, and return the reason for each that the store refuses."""
-        session, refused = self._session, dict[Path, str]()
-        by_anchor = defaultdict[Path, list[Path]](list)
+        sync, refused = self._sync, dict[FolderPath, str]()
+        by_anchor = defaultdict[FolderPath, list[FolderPath]](list)
         for path in paths:
             anchor = next(path[:depth] for depth in range(len(path), -1, -1) if path[:depth] in self.by_path)
-            if session.label(path).count("/") > MAX_FOLDER_DEPTH:  # it would fail the batch of its anchor
+            if sync.label(path).count("/") > MAX_FOLDER_DEPTH:  # it would fail the batch of its anchor
                 refused[path] = f"the hierarchy can have only {MAX_FOLDER_DEPTH} levels"
             elif anchor != path:
                 by_anchor[anchor].append(path)
         for anchor, wanted in by_anchor.items():
             relative = [tuple(map(unescape_name, path[len(anchor) :])) for path in wanted]
             try:
-                ensure_folders(session.context, session.org, session.store, self._parent(anchor), relative, None)
+                ensure_folders(sync.context, sync.org, sync.store, self._parent(anchor), relative, None)
             except RefusedError as error:
                 refused |= dict.fromkeys(wanted, str(error))
         if by_anchor:
-            session.has_edits = True
+            sync.has_edits = True
             self._load()
         lost = (path for wanted in by_anchor.values() for path in wanted if path not in self.by_path)
         return dict.fromkeys(lost, "its name is too long") | refused
 
-    def _parent(self, path: Path) -> str:
+    def _parent(self, path: FolderPath) -> str:
         return (self.open_folders(path) or self.by_path[path])[0]
 
-    def move(self, path: Path, target: Path) -> None:
+    def move(self, path: FolderPath, target: FolderPath) -> None:
         """Give all folders at a path another one. Raise RefusedError if the store refuses."""
-        session, context = self._session, self._session.context
+        sync, context = self._sync, self._sync.context
         for reason in self.create([target[:-1]]).values():
             raise RefusedError(reason)
         parent = None if target[:-1] == path[:-1] else self._parent(target[:-1])
         properties = [(NAME, target[-1]), *([(PARENT, parent)] if parent else [])]
         rows = []
         for folder in self.by_path[path]:
-            at = context.default_time(session.org, session.store, folder, parent=parent, is_update=True)
+            at = context.default_time(sync.org, sync.store, folder, parent=parent, is_update=True)
             edit_id = f"{Action.SET_FOLDER}:{uuid.uuid4().hex}"
-            row = edit_row(session.org, session.store, Action.SET_FOLDER, folder, edit_id, at, time.time_ns())
+            row = edit_row(sync.org, sync.store, Action.SET_FOLDER, folder, edit_id, at, time.time_ns())
             rows.append({**row, "properties": properties})
-            check_edit(context, rows[-1], session.label(path))  # one at a time, because a batch would refuse the shared path
+            check_edit(context, rows[-1], sync.label(path))  # one at a time, because a batch would refuse the shared path
         append_edits(context, rows)
-        session.has_edits = True
+        sync.has_edits = True
         self._load()

@@ -10,9 +10,9 @@ from pfspark.model.constants import MappingKind
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.mapping import tombstone
 from pfspark.sync.renames import Renames
-from pfspark.sync.session import Session
 from pfspark.sync.summaries import Summaries
-from pfspark.sync.target import Pair, Path, Row
+from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.target import FolderPath, Pair, Row
 
 logger = logging.getLogger(__name__)
 
@@ -27,24 +27,24 @@ class Pairing:
             takes their place, so that a container that returns still has its records.
     """
 
-    def __init__(self, session: Session, tree: FolderTree, summaries: Summaries) -> None:
+    def __init__(self, sync: SyncPass, tree: FolderTree, summaries: Summaries) -> None:
         """Pair the containers and folders, and update the mapping."""
-        self._session, self._tree, self._target = session, tree, session.target
-        rows = [row for row in session.mapping.rows(MappingKind.MAILBOX) if row["root"] == session.root_key]
+        self._sync, self._tree, self._target = sync, tree, sync.target
+        rows = [row for row in sync.mapping.rows(MappingKind.MAILBOX) if row["root"] == sync.root_key]
         self.survey = self._target.survey({row["mailbox"] for row in rows})
         self.pairs: dict[str, Pair] = {}
-        self.vanished: dict[Path, Row] = {}
+        self.vanished: dict[FolderPath, Row] = {}
         self._left_alone = {*self.survey.unreadable}
         """The containers that are not paired although they are recorded, or may be."""
         self._excluded: set[str] = set()
         self._replaced: list[str] = []
         """The IDs of the pairs whose records have become invalid."""
-        self._left_folders: set[Path | None] = set()
-        self._deleted_folders: set[Path] = set()
+        self._left_folders: set[FolderPath | None] = set()
+        self._deleted_folders: set[FolderPath] = set()
         for name, reason in sorted(self.survey.unreadable.items()):
-            session.report(self._target.path(name), f"the {self._target.container_noun} {name!r} cannot be read: {reason}")
+            sync.report(self._target.path(name), f"the {self._target.container_noun} {name!r} cannot be read: {reason}")
 
-        matched, gone = self._match([] if session.options.reset else rows)
+        matched, gone = self._match([] if sync.options.reset else rows)
         changed = {
             name: row
             for name, row in matched.items()
@@ -52,18 +52,16 @@ class Pairing:
         }
         for name in self._target.invalid(changed):
             self._replaced.append(matched.pop(name)["id"])
-        self._replaced += [row["id"] for row in rows if session.options.reset]
+        self._replaced += [row["id"] for row in rows if sync.options.reset]
         self._keep(matched)
-        renames = Renames(session, tree, self.survey, self.pairs, self._refusal_to_create)
-        if not session.options.dry_run:
+        renames = Renames(sync, tree, self.survey, self.pairs, self._refusal_to_create)
+        if not sync.options.dry_run:
             self._left_alone = set(map(renames.follow(), self._left_alone))
         self._pair_new_containers()
         self._keep_vanished(gone)
         self._pair_new_folders()
         to_save = [pair for pair in self.pairs.values() if pair.name and (pair.row is None or renames.is_changed(pair))]
-        session.mapping.write(
-            [*(tombstone(MappingKind.MAILBOX, each) for each in self._replaced), *map(session.pair_row, to_save)]
-        )
+        sync.mapping.write([*(tombstone(MappingKind.MAILBOX, each) for each in self._replaced), *map(sync.pair_row, to_save)])
         self.pairs = {pair.id: pair for pair in self.pairs.values() if self._find_folders(pair)}
 
     def _match(self, rows: list[Row]) -> tuple[dict[str, Row], list[Row]]:
@@ -97,8 +95,8 @@ class Pairing:
         return matched, gone
 
     def _keep(self, matched: dict[str, Row]) -> None:
-        session, target, tree = self._session, self._target, self._tree
-        paired: set[Path] = set()
+        sync, target, tree = self._sync, self._target, self._tree
+        paired: set[FolderPath] = set()
         # Two folders can have been given one path. The container that already has that name keeps it.
         for name in sorted(matched, key=lambda name: tree.paths.get(matched[name]["folder"]) != target.path(name)):
             row, own_path = matched[name], target.path(name)
@@ -106,9 +104,9 @@ class Pairing:
             if path is None and own_path not in tree.by_path and tree.was_deleted(row["folder"]):
                 self._deleted_folders.add(own_path)
                 self._left_alone.add(name)
-                if session.options.pulls:
+                if sync.options.pulls:
                     remedy = f"Delete the {target.container_noun} {name!r}, exclude it, or create the folder again"
-                    session.report(own_path, f"the folder was deleted or moved out of {session.root_path}. {remedy}")
+                    sync.report(own_path, f"the folder was deleted or moved out of {sync.root_path}. {remedy}")
             elif path is None or path in paired:
                 self._replaced.append(row["id"])
             elif target.is_excluded(path):
@@ -120,42 +118,42 @@ class Pairing:
                     row["id"], path, name, row["uid_validity"], row["first_new_uid"], row["folder"], row=row
                 )
 
-    def _refusal_to_create(self, path: Path) -> str | None:
+    def _refusal_to_create(self, path: FolderPath) -> str | None:
         """Return why no folder is created at a path. It would bring back a deleted parent, with all entries of its container."""
         parents = (path[:depth] for depth in range(len(path)) if path[:depth] in self._deleted_folders)
-        return next((f"its parent {self._session.label(parent)} was deleted or moved" for parent in parents), None)
+        return next((f"its parent {self._sync.label(parent)} was deleted or moved" for parent in parents), None)
 
     def _pair_new_containers(self) -> None:
-        session, tree, noun = self._session, self._tree, self._target.container_noun
+        sync, tree, noun = self._sync, self._tree, self._target.container_noun
         by_path = {pair.path: pair for pair in self.pairs.values()}
         taken = {pair.name for pair in self.pairs.values()} | self._left_alone
-        new: dict[Path, Pair] = {}
+        new: dict[FolderPath, Pair] = {}
         for name, container in sorted(self.survey.containers.items()):
             path = self._target.path(name)
-            if name in taken or not (session.options.pulls or path in tree.by_path):
+            if name in taken or not (sync.options.pulls or path in tree.by_path):
                 continue
             if other := by_path.get(path) or new.get(path):
-                session.report(path, f"the {noun} {name!r} is skipped, because the folder belongs to {other.name!r}")
+                sync.report(path, f"the {noun} {name!r} is skipped, because the folder belongs to {other.name!r}")
             elif reason := self._refusal_to_create(path):
-                session.report(path, f"the {noun} {name!r} is skipped, because {reason}")
+                sync.report(path, f"the {noun} {name!r} is skipped, because {reason}")
             else:
                 new[path] = Pair(uuid.uuid4().hex, path, name, container.token, container.first_new)
-        for path, reason in ({} if session.options.dry_run else tree.create(new)).items():
-            session.report(path, f"the folder cannot be created: {reason.rstrip('.')}")
+        for path, reason in ({} if sync.options.dry_run else tree.create(new)).items():
+            sync.report(path, f"the folder cannot be created: {reason.rstrip('.')}")
             del new[path]
-        if session.options.pulls:
+        if sync.options.pulls:
             tree.mark(new, is_removed=False)
         for pair in new.values():
             self._add(pair)
 
     def _add(self, pair: Pair) -> None:
         folders = self._tree.open_folders(pair.path) or self._tree.by_path.get(pair.path)
-        pair.folder_name = self._tree.names[folders[0]] if folders else self._session.label(pair.path)
+        pair.folder_name = self._tree.names[folders[0]] if folders else self._sync.label(pair.path)
         self.pairs[pair.id] = pair
 
     def _keep_vanished(self, gone: list[Row]) -> None:
         """Let the absence of a container travel only if another one shows that the tree is intact."""
-        tree, options, noun = self._tree, self._session.options, self._target.container_noun
+        tree, options, noun = self._tree, self._sync.options, self._target.container_noun
         travels = options.delete_folders and options.pulls and any(pair.row for pair in self.pairs.values())
         paired = {pair.path for pair in self.pairs.values()}
         for row in gone:
@@ -184,28 +182,28 @@ class Pairing:
                 )  # fmt: skip
 
     def _pair_new_folders(self) -> None:
-        session, tree, target = self._session, self._tree, self._target
+        sync, tree, target = self._sync, self._tree, self._target
         known = {pair.path for pair in self.pairs.values()} | self._left_folders | set(map(target.path, self._left_alone))
         taken = {target.path(pair.name): pair for pair in self.pairs.values() if pair.name}
-        for path in sorted(tree.by_path.keys() - known) if session.options.pushes else ():
+        for path in sorted(tree.by_path.keys() - known) if sync.options.pushes else ():
             if target.is_excluded(path) or not tree.open_folders(path):
                 continue
             if other := taken.get(path):
-                owner = session.label(other.path)
-                session.report(path, f"the folder is skipped, because its {target.container_noun} belongs to {owner}")
+                owner = sync.label(other.path)
+                sync.report(path, f"the folder is skipped, because its {target.container_noun} belongs to {owner}")
             else:
                 self._add(Pair(uuid.uuid4().hex, path))
 
     def _find_folders(self, pair: Pair) -> bool:
         """Set the folders of a pair, and return whether it can be synchronized."""
-        session = self._session
+        sync = self._sync
         pair.folders, pair.subfolders = self._tree.open_folders(pair.path), self._tree.subfolders(pair.path)
         if pair.folders or pair.path not in self._tree.by_path:  # a dry run has not created the folder
-            session.count(pair.path, "known", 0)
+            sync.count(pair.path, "known", 0)
             return True
-        if session.options.pulls and pair.name and (entries := self.survey.containers[pair.name].entries):
+        if sync.options.pulls and pair.name and (entries := self.survey.containers[pair.name].entries):
             remedy = "Add one with `pfspark replica add`, or exclude the folder"
-            session.report(pair.path, f"{session.store} has no replica of the folder. {remedy}", entries)
+            sync.report(pair.path, f"{sync.store} has no replica of the folder. {remedy}", entries)
         return False
 
     def unread(self) -> set[str]:

@@ -6,18 +6,23 @@ from collections.abc import Callable, Mapping
 
 from pfspark.errors import RefusedError
 from pfspark.sync.folders import FolderTree
-from pfspark.sync.session import Session
-from pfspark.sync.target import Pair, Path, Survey, TargetRefusedError
+from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.target import FolderPath, Pair, Survey, TargetRefusedError
 
 
 class Renames:
     """The renames of one pass. One that it cannot apply is not recorded, so a later pass finds it again."""
 
     def __init__(
-        self, session: Session, tree: FolderTree, survey: Survey, pairs: Mapping[str, Pair], refusal: Callable[[Path], str | None]
+        self,
+        sync: SyncPass,
+        tree: FolderTree,
+        survey: Survey,
+        pairs: Mapping[str, Pair],
+        refusal: Callable[[FolderPath], str | None],
     ) -> None:
         """The `pairs` are the recorded ones. `refusal` returns why no folder may have a path."""
-        self._session, self._tree, self._survey, self._pairs, self._refusal = session, tree, survey, dict(pairs), refusal
+        self._sync, self._tree, self._survey, self._pairs, self._refusal = sync, tree, survey, dict(pairs), refusal
         self._recorded = {pair.id: (pair.row["mailbox"], tuple(pair.row["path"])) for pair in pairs.values() if pair.row}
         self._changed: set[str] = set()
         self._applied: list[tuple[str, str]] = []
@@ -33,10 +38,10 @@ class Renames:
             differing.sort(key=lambda pair: len(pair.path))  # a parent takes its children along
             if not any(self._rename(pair, problems) for pair in differing):
                 break
-        noun = self._session.target.container_noun
+        noun = self._sync.target.container_noun
         for pair in differing:
             if problem := problems.get(pair.id):
-                self._session.report(pair.path, f"the folder and its {noun} {pair.name!r} keep different names: {problem}")
+                self._sync.report(pair.path, f"the folder and its {noun} {pair.name!r} keep different names: {problem}")
         return lambda name: self._renamed(name, self._applied)
 
     def is_changed(self, pair: Pair) -> bool:
@@ -44,12 +49,12 @@ class Renames:
         has_moved = self._recorded[pair.id] != (pair.name, pair.path)
         return pair.id in self._changed or (has_moved and self._container_path(pair) == pair.path)
 
-    def _container_path(self, pair: Pair) -> Path:
-        return self._session.target.path(pair.name or "")
+    def _container_path(self, pair: Pair) -> FolderPath:
+        return self._sync.target.path(pair.name or "")
 
     def _rename(self, pair: Pair, problems: dict[str, str]) -> bool:
         """Rename the side that still has the recorded name, or the container if both changed. Return whether that was done."""
-        options, (name, path) = self._session.options, self._recorded[pair.id]
+        options, (name, path) = self._sync.options, self._recorded[pair.id]
         try:
             if options.pushes and pair.path != path:
                 self._rename_container(pair)
@@ -86,7 +91,7 @@ class Renames:
 
     def _rename_container(self, pair: Pair) -> None:
         old = pair.name or ""
-        rename = [(old, self._session.target.rename(old, pair.path))]
+        rename = [(old, self._sync.target.rename(old, pair.path))]
         self._applied += rename
         self._survey.rename(lambda name: self._renamed(name, rename))
         for each in self._pairs.values():
@@ -94,7 +99,7 @@ class Renames:
 
     def _renamed(self, name: str, renames: list[tuple[str, str]]) -> str:
         for old, new in renames:
-            name = renamed(name, old, new, self._session.target.delimiter)
+            name = renamed(name, old, new, self._sync.target.delimiter)
         return name
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from pfspark.model.constants import ITEM_ACTIONS, Entry, MappingKind
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.mapping import current, tombstone
-from pfspark.sync.session import Session
+from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Container, Pair, Row
 
 
@@ -32,13 +32,13 @@ Deferred = dict[str, Summary]
 class Summaries:
     """The summaries of one root, by the name of the folder."""
 
-    def __init__(self, session: Session, tree: FolderTree, deferred: Deferred) -> None:
+    def __init__(self, sync: SyncPass, tree: FolderTree, deferred: Deferred) -> None:
         """Note the state of the folders. It is never later than what the pass reads, so no change is missed."""
-        self._session, self._tree, self._deferred = session, tree, deferred
-        rows = (row for row in session.mapping.rows(MappingKind.SUMMARY) if row["root"] == session.root_key)
+        self._sync, self._tree, self._deferred = sync, tree, deferred
+        rows = (row for row in sync.mapping.rows(MappingKind.SUMMARY) if row["root"] == sync.root_key)
         self._stored = {row["folder"]: Summary(*json.loads(row["stamp"])) for row in rows}
-        self._summaries = {} if session.options.reset else self._stored | deferred
-        lookup, at_store = session.lookup, {"org": session.org, "store": session.store}
+        self._summaries = {} if sync.options.reset else self._stored | deferred
+        lookup, at_store = sync.lookup, {"org": sync.org, "store": sync.store}
         self._pending = Counter(lookup.table("edits", "folder", action=ITEM_ACTIONS, **at_store)["folder"].to_pylist())
         self._last_rounds = defaultdict[str, list[object]](list)
         for table, matches in (("state", {"entry": (Entry.APPLIED, Entry.EMPTY)}), ("replicas", {})):
@@ -60,20 +60,20 @@ class Summaries:
                 valid[pair.id] = summary
         skipped = [pair for pair in pairs if pair.id in valid and (len(valid) == len(pairs) or not valid[pair.id].affects_others)]
         for pair in skipped:
-            self._session.count(pair.path, "known", valid[pair.id].known)
+            self._sync.count(pair.path, "known", valid[pair.id].known)
             for reason, amount in valid[pair.id].notices:
-                self._session.leave_out(pair, reason, amount, is_lasting=True)
+                self._sync.leave_out(pair, reason, amount, is_lasting=True)
         return skipped
 
     def updates(self, pairs: Iterable[Pair], containers: Mapping[str, Container | None]) -> Iterator[Row]:
         """Yield the rows to write after a pass. `containers` has the result of `Target.conclude` for each changed pair."""
-        session, obsolete = self._session, {*self._stored}
+        sync, obsolete = self._sync, {*self._stored}
         for pair in pairs:
             name = pair.folder_name
             if pair.id not in containers:
                 obsolete.discard(name)
             elif (container := containers[pair.id]) or pair.name is None:
-                known = sum(session.counts[session.label(pair.path)][each] for each in ("known", "pulled", "pushed"))
+                known = sum(sync.counts[sync.label(pair.path)][each] for each in ("known", "pulled", "pushed"))
                 digests = _target_digest(pair.name, container), self._lake_digest(pair)
                 summary = Summary(*digests, known, pair.notices, pair.affects_others or pair.needs_retry)
                 self._deferred.pop(name, None)
@@ -82,20 +82,20 @@ class Summaries:
                 else:
                     obsolete.discard(name)
                     if (stamp := json.dumps(summary)) != json.dumps(self._stored.get(name)):
-                        yield current(MappingKind.SUMMARY, self._id(name), root=session.root_key, folder=name, stamp=stamp)
+                        yield current(MappingKind.SUMMARY, self._id(name), root=sync.root_key, folder=name, stamp=stamp)
         yield from (tombstone(MappingKind.SUMMARY, self._id(name)) for name in obsolete)
 
     def _id(self, folder_name: str) -> str:
-        return _digest(self._session.root_key, folder_name)
+        return _digest(self._sync.root_key, folder_name)
 
     def _lake_digest(self, pair: Pair) -> str:
         """Pending edits are only counted: their number falls only in a round, which changes the state unless it refuses them."""
-        session, tree, options = self._session, self._tree, self._session.options
+        sync, tree, options = self._sync, self._tree, self._sync.options
         refs = {ref for folder in pair.folders for ref in (folder, tree.names[folder])}
         return _digest(
             pair.row and pair.id, pair.is_vanished, pair.path, tree.is_removed(pair.path), pair.subfolders,
             [(folder, self._last_rounds[folder]) for folder in pair.folders],
-            sum(self._pending[ref] + session.submitted[ref] for ref in refs),
+            sum(self._pending[ref] + sync.submitted[ref] for ref in refs),
             options.direction, options.exclude, options.delete, options.delete_folders, options.max_delete,
         )  # fmt: skip
 

@@ -15,11 +15,11 @@ from pfspark.errors import PfsparkError
 from pfspark.model.paths import unescape_name
 from pfspark.spark.relation import Relation
 
-Path = tuple[str, ...]
+FolderPath = tuple[str, ...]
 """The stored names of a folder and its ancestors below the root of a sync."""
 Row = dict[str, Any]
 S = TypeVar("S")
-"""The `session.Session`, which refers to its target."""
+"""The `sync.SyncPass`, which refers to its target."""
 
 
 class TargetRefusedError(Exception):
@@ -63,7 +63,7 @@ class Pair:
     """
 
     id: str
-    path: Path
+    path: FolderPath
     name: str | None = None
     token: int = 0
     first_new: int = 0
@@ -86,14 +86,14 @@ class Survey:
         unreadable: The reason for each that could not. They and their folders are left as they are.
     """
 
-    def __init__(self, path: Callable[[str], Path]) -> None:
+    def __init__(self, path: Callable[[str], FolderPath]) -> None:
         """`path` is `Target.path`."""
         self._path = path
         self.names: set[str] = set()
         self.containers: dict[str, Container] = {}
         self.unreadable: dict[str, str] = {}
-        self._by_path: dict[Path, str] = {}
-        self._descendants = Counter[Path]()
+        self._by_path: dict[FolderPath, str] = {}
+        self._descendants = Counter[FolderPath]()
 
     def add(self, name: str) -> None:
         """Add a name."""
@@ -117,15 +117,15 @@ class Survey:
             self.add(renamed(name))
         self.containers = {renamed(name): each for name, each in self.containers.items()}
 
-    def name_of(self, path: Path) -> str | None:
+    def name_of(self, path: FolderPath) -> str | None:
         """Return the name that has a path."""
         return self._by_path.get(path)
 
-    def has_children(self, path: Path) -> bool:
+    def has_children(self, path: FolderPath) -> bool:
         """Return whether there are names below a path."""
         return self._descendants[path] > 0
 
-    def shows(self, path: Path) -> bool:
+    def shows(self, path: FolderPath) -> bool:
         """Return whether the target has a path, at least as a parent of others, or it is the root."""
         return not path or path in self._by_path or self.has_children(path)
 
@@ -157,7 +157,7 @@ class Target(ABC, Generic[S]):
     delimiter: str
 
     @abstractmethod
-    def open(self, session: S) -> str:
+    def open(self, sync: S) -> str:
         """Start a pass, and return the name of the root in the mapping."""
 
     @abstractmethod
@@ -165,14 +165,14 @@ class Target(ABC, Generic[S]):
         """List the containers, without reading their entries. One of the `recorded` names is left out only if it is gone."""
 
     @abstractmethod
-    def path(self, name: str) -> Path:
+    def path(self, name: str) -> FolderPath:
         """Return the path of the folder for a container."""
 
     @abstractmethod
-    def is_excluded(self, path: Path) -> bool:
+    def is_excluded(self, path: FolderPath) -> bool:
         """Return whether a folder or one of its ancestors is excluded."""
 
-    def may_hide(self, path: Path) -> bool:
+    def may_hide(self, path: FolderPath) -> bool:
         """Return whether something that could not be read may be the container of a path, or its parent."""
         return False
 
@@ -181,12 +181,12 @@ class Target(ABC, Generic[S]):
         return ()
 
     @abstractmethod
-    def rename(self, name: str, path: Path) -> str:
+    def rename(self, name: str, path: FolderPath) -> str:
         """Give a container and its children the name for a path, and return that. Raise TargetRefusedError if that fails."""
 
     @abstractmethod
     def compare(self, unread: Collection[str]) -> DataFrame:
-        """Return the `decisions.decide` of the session's active pairs. The `unread` containers have entries but no pair."""
+        """Return the `decisions.decide` of the pass's active pairs. The `unread` containers have entries but no pair."""
 
     def prepare(self, actions: Relation, totals: Mapping[str, Counter[str]]) -> None:
         """Learn the decisions, and their number by step and pair, before any is carried out."""
@@ -199,12 +199,12 @@ class Target(ABC, Generic[S]):
         return [*row["items"]]
 
     @abstractmethod
-    def create(self, path: Path) -> tuple[str, Container]:
+    def create(self, path: FolderPath) -> tuple[str, Container]:
         """Create the container for a path. Raise TargetRefusedError if that fails."""
 
     @abstractmethod
     def write(self, actions: Relation) -> None:
-        """Write the entries of the pairs that have a container. Call `Session.intend` before and `Session.record` after."""
+        """Write the entries of the pairs that have a container. Call `SyncPass.intend` before and `SyncPass.record` after."""
 
     @abstractmethod
     def remove(self, pair: Pair, rows: Sequence[Row]) -> Iterator[Row]:
@@ -230,7 +230,7 @@ class Target(ABC, Generic[S]):
         """Release the connection or the subscription to events."""
 
 
-def matches(patterns: Sequence[str], path: Path, *other_forms: str) -> bool:
+def matches(patterns: Sequence[str], path: FolderPath, *other_forms: str) -> bool:
     """Return whether a glob matches the last name of a path, the whole path, or one of its other forms."""
     forms = (unescape_name(path[-1]), "/".join(map(unescape_name, path)), *other_forms)
     return any(fnmatchcase(form, pattern.strip("/")) for pattern in patterns for form in forms)

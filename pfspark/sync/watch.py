@@ -14,8 +14,8 @@ from pfspark.lake.deletion_warnings import warn_about_lost_posts
 from pfspark.replication.round_result import RoundResult
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.options import Reports
-from pfspark.sync.session import Session
 from pfspark.sync.summaries import Deferred
+from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Target
 
 logger = logging.getLogger(__name__)
@@ -26,11 +26,11 @@ RETRY_INTERVAL_S = 120.0
 FIRST_PAUSE_S, LAST_PAUSE_S = 2.0, 60.0
 """The pause after a failed pass, which doubles with each further one."""
 
-RunPass = Callable[[Reports, Deferred], Session]
+RunPass = Callable[[Reports, Deferred], SyncPass]
 
 
 def watch(
-    context: LakeContext, target: Target[Session], run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool
+    context: LakeContext, target: Target[SyncPass], run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool
 ) -> NoReturn:
     """Run until interrupted. The writer lock is held only during rounds."""
     passes, runner = _Passes(context, target, run_pass, reports), context.runner
@@ -64,7 +64,7 @@ def _run_rounds(context: LakeContext, results: Iterable[RoundResult]) -> int:
 class _Passes:
     """Decides when a pass runs, and reports each notice and failure once for as long as it lasts."""
 
-    def __init__(self, context: LakeContext, target: Target[Session], run_pass: RunPass, reports: Reports) -> None:
+    def __init__(self, context: LakeContext, target: Target[SyncPass], run_pass: RunPass, reports: Reports) -> None:
         self._context, self._target, self._run_pass, self._reports = context, target, run_pass, reports
         self._deferred: Deferred = {}
         self._notices: set[tuple[str, str]] = set()
@@ -88,7 +88,7 @@ class _Passes:
             notices.add((path, reason))
 
         try:
-            session = self._run_pass(self._reports._replace(left_out=left_out), self._deferred)
+            sync = self._run_pass(self._reports._replace(left_out=left_out), self._deferred)
         except self._target.temporary_errors as error:
             logger.log(logging.INFO if self._failures else logging.WARNING, "%s The sync keeps trying.", error)
             self._retry_at = time.monotonic() + min(FIRST_PAUSE_S * 2 ** min(self._failures, 10), LAST_PAUSE_S)
@@ -99,5 +99,5 @@ class _Passes:
         self._failures, self._notices = 0, notices
         if self._deferred:
             self._retry_at = min(self._retry_at, time.monotonic() + RETRY_INTERVAL_S)
-        self._reports.on_pass(session.result())
-        return session.has_edits
+        self._reports.on_pass(sync.result())
+        return sync.has_edits

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from threading import Event
 
 from pfspark.sync.files.disk import Disk
-from pfspark.sync.session import Session
+from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Row
 
 THREADS = 16
@@ -19,27 +19,27 @@ Change = Callable[[int, Row], None]
 _Problems = list[tuple[str, int]]
 
 
-def change_files(session: Session, disk: Disk, rows: Iterable[Row], change: Change) -> list[Row]:
+def change_files(sync: SyncPass, disk: Disk, rows: Iterable[Row], change: Change) -> list[Row]:
     """Return the rows whose change is durable, and report the others."""
     by_pair, is_stopped, changed = defaultdict[str, list[Row]](list), Event(), []
     for row in rows:
         by_pair[row["pair"]].append(row)
-    session.renew()
+    sync.renew()
     with ThreadPoolExecutor(THREADS) as threads:
         try:
             futures = {
-                id: threads.submit(_change_directory, disk, session.active[id].name or "", group, change, is_stopped)
+                id: threads.submit(_change_directory, disk, sync.active[id].name or "", group, change, is_stopped)
                 for id, group in by_pair.items()
             }
             while wait(futures.values(), RENEWAL_INTERVAL_S).not_done:
-                session.renew()
+                sync.renew()
         finally:
             is_stopped.set()  # after an interrupt, or if another sync has taken over
     for id, future in futures.items():
         done, problems = future.result()
         changed += done
         for reason, amount in problems:
-            session.leave_out(session.active[id], reason, amount)
+            sync.leave_out(sync.active[id], reason, amount)
     return changed
 
 

@@ -12,7 +12,7 @@ from pfspark.model.constants import MappingKind
 from pfspark.sync.files import disk
 from pfspark.sync.files.disk import ROOT, Disk
 from pfspark.sync.mapping import current
-from pfspark.sync.session import Session
+from pfspark.sync.sync_pass import SyncPass
 
 logger = logging.getLogger(__name__)
 
@@ -26,14 +26,14 @@ class Marker:
         tree: The ID of the tree. A copy has the same one, and takes over from the original.
     """
 
-    def __init__(self, session: Session, tree: Disk) -> None:
+    def __init__(self, sync: SyncPass, tree: Disk) -> None:
         """Raise RefusedError if the marker is gone or older than the lake's record, unless the sync resets the pairing."""
-        self._session, self._disk, self._path = session, tree, tree.root.decode(errors="backslashreplace")
+        self._sync, self._disk, self._path = sync, tree, tree.root.decode(errors="backslashreplace")
         found, self._number = self._read()
-        rows = [row for row in session.mapping.rows(MappingKind.MARKER) if row["folder"] == session.root_name]
+        rows = [row for row in sync.mapping.rows(MappingKind.MARKER) if row["folder"] == sync.root_name]
         by_id = next((row for row in rows if row["identity"] == found), None)
         row = by_id or next((row for row in rows if row["mailbox"] == self._path), None)
-        if row and not session.options.reset and (row is not by_id or self._number < row["occurrence"]):
+        if row and not sync.options.reset and (row is not by_id or self._number < row["occurrence"]):
             problem = "is missing" if found is None else "is older than the last sync" if by_id else "is that of another tree"
             raise RefusedError(
                 f"The marker {self._path}/.pfspark {problem}, so nothing was synchronized. If the directory is not mounted, "
@@ -41,7 +41,7 @@ class Marker:
             )
         self.tree: str = row["identity"] if row else found or uuid.uuid4().hex
         self._number = max(self._number, row["occurrence"] if row else 0)
-        if row is None or (row["mailbox"] != self._path and not session.options.reset):
+        if row is None or (row["mailbox"] != self._path and not sync.options.reset):
             self.advance()
 
     def _read(self) -> tuple[str | None, int]:
@@ -55,8 +55,8 @@ class Marker:
 
     def advance(self) -> None:
         """Make the copies of the tree that exist so far count as older."""
-        session = self._session
-        if session.options.dry_run:
+        sync = self._sync
+        if sync.options.dry_run:
             return
         self._number += 1
         try:
@@ -67,5 +67,5 @@ class Marker:
             raise RefusedError(
                 f"Cannot write the marker {self._path}/.pfspark: {error.strerror}. Check the permissions and the free space."
             ) from error
-        columns = {"folder": session.root_name, "mailbox": self._path, "identity": self.tree, "occurrence": self._number}
-        session.mapping.write([current(MappingKind.MARKER, f"{self.tree} {session.root_name}", **columns)])
+        columns = {"folder": sync.root_name, "mailbox": self._path, "identity": self.tree, "occurrence": self._number}
+        sync.mapping.write([current(MappingKind.MARKER, f"{self.tree} {sync.root_name}", **columns)])

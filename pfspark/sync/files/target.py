@@ -27,7 +27,7 @@ from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
 from pfspark.sync.bodies import UNREADABLE, with_bodies_in_any_order
-from pfspark.sync.decisions import Step
+from pfspark.sync.decisions import SyncAction
 from pfspark.sync.files import disk, marker, plan
 from pfspark.sync.files.changes import change_files
 from pfspark.sync.files.disk import ROOT, Disk, file_name
@@ -35,8 +35,8 @@ from pfspark.sync.files.edits import BATCH_FILES, Edits
 from pfspark.sync.files.events import Events
 from pfspark.sync.mapping import tombstone
 from pfspark.sync.renames import renamed
-from pfspark.sync.session import Session
-from pfspark.sync.target import Container, Pair, Path, Row, Survey, Target, TargetRefusedError, matches
+from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.target import Container, FolderPath, Pair, Row, Survey, Target, TargetRefusedError, matches
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +50,7 @@ _RESERVED = re.compile(r"%(2F|00)|\A%(2E)(?=\.?\Z)")
 """The escapes with which `file_names` writes the names that no directory can have."""
 
 
-class DirectoryTarget(Target[Session]):
+class DirectoryTarget(Target[SyncPass]):
     """See `Target`. A renamed directory shows as the move of its files."""
 
     container_noun, entry_noun, content_column = "directory", "file", "hash"
@@ -62,9 +62,9 @@ class DirectoryTarget(Target[Session]):
         self._disk, self.lock_name = Disk(root), root.decode(errors="backslashreplace")
         self._events = Events(root) if watches else None
 
-    def open(self, session: Session) -> str:
+    def open(self, sync: SyncPass) -> str:
         """Check the marker."""
-        self._session, self._marker = session, marker.Marker(session, self._disk)
+        self._sync, self._marker = sync, marker.Marker(sync, self._disk)
         self._has_changes = False
         return self._marker.tree
 
@@ -78,14 +78,14 @@ class DirectoryTarget(Target[Session]):
 
         def is_excluded(path: bytes) -> bool:
             name = os.path.basename(path)
-            if name == disk.TEMPORARY and self._session.options.pushes and not self._session.options.dry_run:
+            if name == disk.TEMPORARY and self._sync.options.pushes and not self._sync.options.dry_run:
                 with suppress(OSError):
                     os.unlink(path)  # left by a pass that was killed
             return bool(
-                _IS_EXCLUDED(decoded(name)) or (self._session.options.exclude and self.is_excluded(self.path(name_of(path))))
+                _IS_EXCLUDED(decoded(name)) or (self._sync.options.exclude and self.is_excluded(self.path(name_of(path))))
             )
 
-        tree = Tree(os.fsdecode(root), is_lake=self._session.context.tables.is_stored_at, is_excluded=is_excluded)
+        tree = Tree(os.fsdecode(root), is_lake=self._sync.context.tables.is_stored_at, is_excluded=is_excluded)
         for index, files in groupby(tree.files(), lambda file: file.directory):
             directory = name_of(tree.directories[index].path)
             for file in files:
@@ -106,7 +106,7 @@ class DirectoryTarget(Target[Session]):
         for name, reason in skipped.items():
             parent, _, entry = name.rpartition("/")
             self._skipped[parent][entry] = reason
-        first_new = MATCHED if recorded and not self._session.options.reset else MATCHING
+        first_new = MATCHED if recorded and not self._sync.options.reset else MATCHING
         for name in directories - self._survey.unreadable.keys():
             self._survey.containers[name] = self._container(name)._replace(first_new=first_new)
         for name in (*self._survey.containers, *self._survey.unreadable):
@@ -117,27 +117,27 @@ class DirectoryTarget(Target[Session]):
         listing = sorted(self._stamps[name].items()), sorted(self._skipped[name].items())
         return Container(0, hashlib.sha256(repr(listing).encode()).hexdigest(), len(self._stamps[name]), MATCHED)
 
-    def path(self, name: str) -> Path:
+    def path(self, name: str) -> FolderPath:
         """Return the path of the folder for a directory, as an import does, but reversing the escapes of `_name`."""
         levels = (unescape_item_name(level) for level in name.split("/")[1:])
         return tuple(escape_name(_RESERVED.sub(lambda found: chr(int(found[1] or found[2], 16)), level)) for level in levels)
 
-    def _name(self, path: Path) -> str:
+    def _name(self, path: FolderPath) -> str:
         """Return the name of the directory for a path, below the directories that exist."""
         parent = self._survey.name_of(path[:-1])
         level = item_name(next(file_names(unescape_name(path[-1]), "", is_directory=True)))
         return f"{parent or self._name(path[:-1])}/{level}"
 
-    def is_excluded(self, path: Path) -> bool:
+    def is_excluded(self, path: FolderPath) -> bool:
         """Return whether a default or given pattern matches a file or directory, or one of its ancestors."""
-        patterns = self._session.options.exclude
+        patterns = self._sync.options.exclude
         return any(_IS_EXCLUDED(path[depth - 1]) or matches(patterns, path[:depth]) for depth in range(1, len(path) + 1))
 
-    def may_hide(self, path: Path) -> bool:
+    def may_hide(self, path: FolderPath) -> bool:
         """Return whether the path or one of its parents was skipped."""
         return any(path[:depth] in self._skipped_paths for depth in range(1, len(path) + 1))
 
-    def rename(self, name: str, path: Path) -> str:
+    def rename(self, name: str, path: FolderPath) -> str:
         """Rename a directory."""
         new = self._name(path)
         self._begin_changes()
@@ -159,71 +159,69 @@ class DirectoryTarget(Target[Session]):
 
     def compare(self, unread: Collection[str]) -> DataFrame:
         """Hash the files whose stamp has changed. An unreadable directory puts no other in doubt, because moves can be undone."""
-        session, evaluator = self._session, self._session.evaluator
-        listing = evaluator.spooled((row for pair in session.active.values() for row in self._listing(pair)), plan.LISTING).node
+        sync, evaluator = self._sync, self._sync.evaluator
+        listing = evaluator.spooled((row for pair in sync.active.values() for row in self._listing(pair)), plan.LISTING).node
         self._versions = versions = self._read_versions()
-        records = session.records(session.active)
-        if not (lost := session.lost(evaluator.run(plan.without_version(records.node, versions=versions.node)))).is_empty:
+        records = sync.records(sync.active)
+        if not (lost := sync.lost(evaluator.run(plan.without_version(records.node, versions=versions.node)))).is_empty:
             for page in evaluator.pages(lost, ["pair", "uid"]):
-                session.mapping.write(tombstone(row["kind"], row["pair"], row["uid"]) for row in page.to_pylist())
+                sync.mapping.write(tombstone(row["kind"], row["pair"], row["uid"]) for row in page.to_pylist())
             records = evaluator.run(decisions.except_records(records.node, others=lost.node))
         unhashed = evaluator.run(plan.unread(listing, records=records.node))
         hashes = evaluator.spooled(self._hashes(unhashed), plan.HASHES)
         names = evaluator.spooled(self._file_names(evaluator.run(plan.contents(versions.node))), plan.NAMES)
         named = plan.named(versions.node, names=names.node)
         self._named = evaluator.run(plan.with_recorded_names(named, records=records.node, listing=listing))
-        self._edits = Edits(session, evaluator.records(plan.contested(self._named.node), ["folder", "base"]))
-        matched = Relation.of(
-            ({"pair": each.id} for each in session.active.values() if each.first_new == MATCHING), "pair string"
-        )
+        self._edits = Edits(sync, evaluator.records(plan.contested(self._named.node), ["folder", "base"]))
+        matched = Relation.of(({"pair": each.id} for each in sync.active.values() if each.first_new == MATCHING), "pair string")
         found = plan.found(listing, records=records.node, hashes=hashes.node, versions=versions.node, matched=matched.node)
         return decisions.decide(records.node, found, plan.shown(self._named.node, records.node, found, versions=versions.node))
 
     def _listing(self, pair: Pair) -> Iterator[Row]:
         key, directory = {"pair": pair.id, "occurrence": 1}, pair.name or ""
         for name, stamp in self._stamps[directory].items():
-            is_excluded = self._session.options.exclude and self._is_file_excluded(pair, file_name(name))
+            is_excluded = self._sync.options.exclude and self._is_file_excluded(pair, file_name(name))
             yield key | {"identity": name, "stamp": stamp, "doubt": "" if is_excluded else None}
         for name, reason in sorted(self._skipped[directory].items()):
             if f"{directory}/{name}" not in self._survey.unreadable:  # which is listed already
-                self._session.leave_out(pair, f"{name!r}: {reason}", is_lasting=True)
+                self._sync.leave_out(pair, f"{name!r}: {reason}", is_lasting=True)
             yield key | {"identity": name, "doubt": ""}
 
     def _read_versions(self) -> Relation:
-        session = self._session
+        sync = self._sync
         rows = [
-            {"org": session.org, "store": session.store, "folder": each, "pair": pair.id}
-            for pair in session.active.values()
+            {"org": sync.org, "store": sync.store, "folder": each, "pair": pair.id}
+            for pair in sync.active.values()
             for each in pair.folders
         ]
         scope, folders = Relation.of(rows, "org string, folder string"), Relation.of(rows, plan.FOLDERS).node
-        state = session.lookup.state.restricted(scope).restricted(Relation.of(rows[:1], "store string"))
-        changes = session.evaluator.cache_if_small(state.relation("changes")).node
+        state = sync.lookup.state.restricted(scope).restricted(Relation.of(rows[:1], "store string"))
+        changes = sync.evaluator.cache_if_small(state.relation("changes")).node
         held = items.held_versions(changes, applied=store_state.readable_content(state))
-        pending = pending_items.changes(session.lookup, session.org, session.store, folder=[row["folder"] for row in rows])
-        return session.evaluator.run(plan.versions(plan.history(changes, pending, held=held, folders=folders), folders=folders))
+        pending = pending_items.changes(sync.lookup, sync.org, sync.store, folder=[row["folder"] for row in rows])
+        return sync.evaluator.run(plan.versions(plan.history(changes, pending, held=held, folders=folders), folders=folders))
 
     def _hashes(self, files: Relation) -> Iterator[Row]:
-        for done, row in enumerate(self._session.evaluator.records(files, ["pair", "identity"]), 1):
+        for done, row in enumerate(self._sync.evaluator.records(files, ["pair", "identity"]), 1):
             content = self._read(row)
             yield row | ({"hash": content[1]} if content else {"doubt": ""})
-            self._session.reports.progress(done, files.estimated_rows)
+            self._sync.reports.progress(done, files.estimated_rows)
 
     def _read(self, row: Row, digest: str | None = None) -> tuple[bytes, str, str] | None:
-        session, pair = self._session, self._session.active[row["pair"]]
-        session.renew()
+        sync, pair = self._sync, self._sync.active[row["pair"]]
+        sync.renew()
         try:
             return self._disk.read(pair.name or "", row["identity"], row["stamp"], digest)
         except OSError as error:
-            session.leave_out(pair, f"{row['identity']!r}: {error.strerror}")
+            sync.leave_out(pair, f"{row['identity']!r}: {error.strerror}")
             return None
 
     def _file_names(self, contents: Relation) -> Iterator[Row]:
         """Name the files as an export does. One that lost a conflict, or whose name is taken, gets a suffix."""
-        session = self._session
-        ordered = session.evaluator.records(contents, ["pair", "is_loser", "rank", "name", "hash"])
+        sync = self._sync
+        ordered = sync.evaluator.records(contents, ["pair", "is_loser", "rank", "name", "hash"])
         for id, rows in groupby(ordered, lambda row: row["pair"]):
-            pair = session.active[id]
+            pair = sync.active[id]
             taken = {next(file_names(unescape_name(each), "", is_directory=True)) for each in pair.subfolders}
             for row in rows:
                 candidates = file_names(unescape_item_name(row["name"]), row["label"], is_loser=row["is_loser"])
@@ -232,34 +230,34 @@ class DirectoryTarget(Target[Session]):
 
     def _is_file_excluded(self, pair: Pair, name: bytes) -> bool:
         """Test both paths of a pair, which differ while a rename has not traveled."""
-        paths = {pair.path, self.path(pair.name) if pair.name and self._session.options.exclude else pair.path}
+        paths = {pair.path, self.path(pair.name) if pair.name and self._sync.options.exclude else pair.path}
         return any(self.is_excluded((*path, escape_name(decoded(name)))) for path in paths)
 
     def prepare(self, actions: Relation, totals: Mapping[str, Counter[str]]) -> None:
         """Advance the marker before anything is recorded that an earlier copy of the tree lacks."""
-        if self._session.options.reset or any(totals[step] for step in Step if step not in (Step.NONE, Step.WAIT)):
+        if self._sync.options.reset or any(totals[step] for step in SyncAction if step not in (SyncAction.NONE, SyncAction.WAIT)):
             self._begin_changes()
-        self._outdated = self._session.lookup.values(actions, "pair", action=Step.WRITE, stamp=Contains(":"))
-        if self._session.options.pulls:
-            self._session.prepare_posts(totals[Step.POST])
-        for pair, amount in totals[Step.KEEP].items():
+        self._outdated = self._sync.lookup.values(actions, "pair", action=SyncAction.WRITE, stamp=Contains(":"))
+        if self._sync.options.pulls:
+            self._sync.prepare_posts(totals[SyncAction.POST])
+        for pair, amount in totals[SyncAction.KEEP].items():
             logger.warning(
                 "The directory %r has %s that was deleted from %s. Such a file is neither pulled nor removed until it is edited.",
-                self._session.active[pair].name, counted(amount, "file"), self._session.label(self._session.active[pair].path),
+                self._sync.active[pair].name, counted(amount, "file"), self._sync.label(self._sync.active[pair].path),
             )  # fmt: skip
 
     def submit(self, actions: Relation) -> None:
         """Read the new and changed files again, and submit them."""
-        session = self._session
-        changed = session.lookup.where(actions, action=(Step.POST, Step.MODIFY))
-        rows = session.evaluator.records(plan.with_recorded_versions(changed.node, versions=self._versions.node), decisions.KEY)
+        sync = self._sync
+        changed = sync.lookup.where(actions, action=(SyncAction.POST, SyncAction.MODIFY))
+        rows = sync.evaluator.records(plan.with_recorded_versions(changed.node, versions=self._versions.node), decisions.KEY)
         self._edits.submit(rows, lambda row: (content[0], content[2]) if (content := self._read(row, row["hash"])) else None)
 
     def items_to_delete(self, row: Row) -> Sequence[Row]:
         """Split a conflict first, so that its other files stay."""
         return self._edits.items(row)
 
-    def create(self, path: Path) -> tuple[str, Container]:
+    def create(self, path: FolderPath) -> tuple[str, Container]:
         """Create a directory."""
         name = self._name(path)
         self._begin_changes()
@@ -269,37 +267,37 @@ class DirectoryTarget(Target[Session]):
 
     def write(self, actions: Relation) -> None:
         """Write files, in batches that share their commits."""
-        session = self._session
-        writable = session.lookup.where(actions, pair=[pair.id for pair in session.active.values() if pair.name])
-        writes = session.evaluator.run(plan.writes(writable.node, named=self._named.node))
+        sync = self._sync
+        writable = sync.lookup.where(actions, pair=[pair.id for pair in sync.active.values() if pair.name])
+        writes = sync.evaluator.run(plan.writes(writable.node, named=self._named.node))
         batch: list[tuple[Row, bytes]] = []
         size = 0
-        for done, (row, body) in enumerate(with_bodies_in_any_order(session, writes, ["pair", "identity"]), 1):
+        for done, (row, body) in enumerate(with_bodies_in_any_order(sync, writes, ["pair", "identity"]), 1):
             if body is None:
-                session.leave_out(session.active[row["pair"]], f"{row['identity']!r}: {UNREADABLE}")
+                sync.leave_out(sync.active[row["pair"]], f"{row['identity']!r}: {UNREADABLE}")
             else:
                 batch.append((row | {"uid": None}, body))
                 size += len(body)
             if size >= limits.MAX_BYTES or len(batch) >= BATCH_FILES or done == writes.count:
                 self._write_batch(batch)
-                session.reports.progress(done, writes.estimated_rows)
+                sync.reports.progress(done, writes.estimated_rows)
                 batch, size = [], 0
 
     def _write_batch(self, batch: list[tuple[Row, bytes]]) -> None:
-        session, written = self._session, []
-        session.intend([row for row, _ in batch], stamp=None)  # the stamp is that of the file to replace
+        sync, written = self._sync, []
+        sync.intend([row for row, _ in batch], stamp=None)  # the stamp is that of the file to replace
         bodies = {(row["pair"], row["identity"]): body for row, body in batch}
 
         def write(directory: int, row: Row) -> None:
             body = bodies[row["pair"], row["identity"]]
             row["stamp"] = disk.write(directory, file_name(row["identity"]), body, row["mtime_ns"], row["stamp"])
 
-        for row in change_files(session, self._disk, [row for row, _ in batch], write):
-            pair = session.active[row["pair"]]
+        for row in change_files(sync, self._disk, [row for row, _ in batch], write):
+            pair = sync.active[row["pair"]]
             self._stamps[pair.name or ""][row["identity"]] = row["stamp"]
-            session.count(pair.path, "pushed")
+            sync.count(pair.path, "pushed")
             written.append(row)
-        session.record(written)
+        sync.record(written)
 
     def remove(self, pair: Pair, rows: Sequence[Row]) -> Iterator[Row]:
         """Remove the files that are still as they were found."""
@@ -307,7 +305,7 @@ class DirectoryTarget(Target[Session]):
         def remove(directory: int, row: Row) -> None:
             disk.remove(directory, file_name(row["identity"]), row["stamp"])
 
-        for row in change_files(self._session, self._disk, rows, remove):
+        for row in change_files(self._sync, self._disk, rows, remove):
             del self._stamps[pair.name or ""][row["identity"]]
             yield row
 
@@ -318,7 +316,7 @@ class DirectoryTarget(Target[Session]):
 
     def conclude(self, pair: Pair) -> Container | None:
         """Return the listing with this pass's changes. The match by content ends once it has dealt with every file."""
-        options = self._session.options
+        options = self._sync.options
         if options.pulls and not pair.needs_retry and (options.pushes or pair.id not in self._outdated):
             pair.first_new = MATCHED
         return self._container(pair.name or "")

@@ -13,27 +13,27 @@ from pfspark.spark.relation import Relation
 from pfspark.sync.bodies import UNREADABLE, with_bodies
 from pfspark.sync.imap import items
 from pfspark.sync.mapping import current
-from pfspark.sync.session import Session
+from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Row
 
 
-def read_copies(session: Session) -> Relation:
+def read_copies(sync: SyncPass) -> Relation:
     """Return the `items.copies` of the active pairs' folders, and report the items that a push leaves out."""
-    evaluator, pairs = session.evaluator, session.active
+    evaluator, pairs = sync.evaluator, sync.active
     folders = Relation.of(({"folder": each, "pair": pair.id} for pair in pairs.values() for each in pair.folders), items.FOLDERS)
-    versions = items.item_versions(session.lookup, session.org, session.store, folders)
-    mapping = session.lookup.where(session.mapping.stored, "hash", "identity", "is_mail")
+    versions = items.item_versions(sync.lookup, sync.org, sync.store, folders)
+    mapping = sync.lookup.where(sync.mapping.stored, "hash", "identity", "is_mail")
     identities = evaluator.run(items.identities(mapping.node, versions=versions.node))
     unread = evaluator.run(items.unidentified(versions.node, identities=identities.node))
-    identities = identities.union(evaluator.spooled(_identify(session, unread), identities.columns))
+    identities = identities.union(evaluator.spooled(_identify(sync, unread), identities.columns))
     identified = items.identified(versions.node, identities=identities.node)
     outputs = {"copies": items.copies(identified)}
-    if session.options.pushes:
+    if sync.options.pushes:
         outputs["not_mail"] = items.not_mail(identified)
     results = evaluator.run_all(outputs)
-    for row in evaluator.records(results["not_mail"], ["pair", "item"]) if session.options.pushes else ():
+    for row in evaluator.records(results["not_mail"], ["pair", "item"]) if sync.options.pushes else ():
         reason = UNREADABLE if row["is_unreadable"] else "it is not mail"
-        session.leave_out(pairs[row["pair"]], f"{item_label(row)}: {reason}", is_lasting=not row["is_unreadable"])
+        sync.leave_out(pairs[row["pair"]], f"{item_label(row)}: {reason}", is_lasting=not row["is_unreadable"])
     return results["copies"]
 
 
@@ -42,7 +42,7 @@ def item_label(row: Row) -> str:
     return f"item {row['item']}" + ("" if row["name"] == row["item"] else f" {row['name']!r}")
 
 
-def _identify(session: Session, unread: Relation) -> Iterator[Row]:
+def _identify(sync: SyncPass, unread: Relation) -> Iterator[Row]:
     """Yield the identities of bodies, and record them so that no later sync reads these bodies for that."""
     rows = (
         {
@@ -50,12 +50,12 @@ def _identify(session: Session, unread: Relation) -> Iterator[Row]:
             "identity": identify(body, envelope_of(row)),
             "is_mail": not mime.COMMON_FIELDS.isdisjoint(mime.read_headers(body)[1]),
         }
-        for row, body in with_bodies(session, unread, ["hash"])
+        for row, body in with_bodies(sync, unread, ["hash"])
         if body is not None
     )
     while page := list(islice(rows, PAGE_ROWS)):
-        session.renew()
-        session.mapping.write(current(MappingKind.BODY, str(row["hash"]), **row) for row in page)
+        sync.renew()
+        sync.mapping.write(current(MappingKind.BODY, str(row["hash"]), **row) for row in page)
         yield from page
 
 

@@ -10,7 +10,7 @@ from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
 from pfspark.sync.imap import plan
 from pfspark.sync.mapping import current, tombstone
-from pfspark.sync.session import Session
+from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Row
 
 logger = logging.getLogger(__name__)
@@ -21,18 +21,18 @@ DOUBT = (
 )
 
 
-def check_emptied(session: Session, links: Relation, copies: Relation) -> tuple[Relation, list[Row]]:
+def check_emptied(sync: SyncPass, links: Relation, copies: Relation) -> tuple[Relation, list[Row]]:
     """Return the links and the `plan.DOUBTS`. A push without deletions forgets the lost messages, and so appends them again.
 
     The loss is recorded, so that it stays in doubt after new mail has arrived.
     """
-    evaluator, options = session.evaluator, session.options
+    evaluator, options = sync.evaluator, sync.options
     losses = [*evaluator.records(plan.losses(links.node, copies=copies.node), ["pair"])]
     remaining = sum(row["remaining"] for row in losses)
-    remaining += sum(session.counts[session.label(pair.path)]["known"] for pair in session.skipped.values())
+    remaining += sum(sync.counts[sync.label(pair.path)]["known"] for pair in sync.skipped.values())
     is_emptied = not remaining and sum(row["gone"] for row in losses) > 1
     checked = {row["pair"] for row in losses}
-    recorded = {row["id"]: row["first_new_uid"] for row in session.mapping.rows(MappingKind.VANISHED) if row["id"] in checked}
+    recorded = {row["id"]: row["first_new_uid"] for row in sync.mapping.rows(MappingKind.VANISHED) if row["id"] in checked}
     bounds = {row["pair"]: row["highest_uid"] if is_emptied else recorded.get(row["pair"], 0) for row in losses if row["gone"]}
     bounds = {row["pair"]: bounds[row["pair"]] for row in losses if row["gone"] and row["lowest_uid"] <= bounds[row["pair"]]}
     doubts = [{"pair": pair, "highest_uid": bound, "doubt": DOUBT} for pair, bound in bounds.items()]
@@ -41,8 +41,8 @@ def check_emptied(session: Session, links: Relation, copies: Relation) -> tuple[
         gone = evaluator.run(plan.gone(links.node, doubts=Relation.of(doubts, plan.DOUBTS).node))
         logger.warning("The server has lost all %s at once, so it is refilled.", counted(gone.estimated_rows, "mapped email"))
         for page in evaluator.pages(gone, ["pair", "uid"]):
-            session.mapping.write(tombstone(row["kind"], row["pair"], row["uid"]) for row in page.to_pylist())
+            sync.mapping.write(tombstone(row["kind"], row["pair"], row["uid"]) for row in page.to_pylist())
         links, doubts, bounds = evaluator.run(decisions.except_records(links.node, others=gone.node)), [], {}
     changed = (current(MappingKind.VANISHED, pair, first_new_uid=bound) for pair, bound in bounds.items() - recorded.items())
-    session.mapping.write([*changed, *(tombstone(MappingKind.VANISHED, pair) for pair in recorded.keys() - bounds.keys())])
+    sync.mapping.write([*changed, *(tombstone(MappingKind.VANISHED, pair) for pair in recorded.keys() - bounds.keys())])
     return links, [] if deletes and (options.max_delete or 0) > MAX_SYNC_DELETIONS else doubts

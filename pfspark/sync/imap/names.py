@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from pfspark.model.paths import escape_name, unescape_name
-from pfspark.sync.target import Path, matches
+from pfspark.sync.target import FolderPath, matches
 
 _RESERVED = './\\~*%"'
 """Characters that some servers refuse. The escapes are those of a Maildir export."""
@@ -38,12 +38,12 @@ class Names:
         """Return whether a mailbox is the root or below it."""
         return mailbox == self.root or mailbox.startswith(self.root + self.delimiter)
 
-    def path(self, mailbox: str) -> Path:
+    def path(self, mailbox: str) -> FolderPath:
         """Return the path of the folder for a mailbox."""
         levels = mailbox.removeprefix(self.root).split(self.delimiter)[1:]
         return tuple(escape_name(_ESCAPED.sub(lambda found: chr(int(found[1], 16)), level)) for level in levels)
 
-    def mailbox(self, path: Path) -> str:
+    def mailbox(self, path: FolderPath) -> str:
         """Return the plain name of the mailbox for a folder."""
         return self.delimiter.join([self.root, *(self.level(name) for name in path)])
 
@@ -53,7 +53,7 @@ class Names:
         unsafe = rf"[\x00-\x1f\x7f{re.escape(reserved)}]|%(?={_CODE})"
         return re.sub(unsafe, lambda found: f"%{ord(found[0]):02X}", unescape_name(name))
 
-    def is_excluded(self, path: Path) -> bool:
+    def is_excluded(self, path: FolderPath) -> bool:
         """Return whether a pattern matches the name, relative path or mailbox name of the folder or of an ancestor."""
         for depth in range(1, len(path) + 1):
             relative = "/".join(map(unescape_name, path[:depth]))

@@ -27,13 +27,13 @@ from pfspark.model.units import counted
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
-from pfspark.sync.decisions import Recorded, Step
+from pfspark.sync.decisions import Recorded, SyncAction
 from pfspark.sync.imap import plan
 from pfspark.sync.imap.copies import read_copies
 from pfspark.sync.imap.emptied import check_emptied
 from pfspark.sync.imap.mailboxes import Mailboxes
 from pfspark.sync.imap.messages import Fetched, arrival_of
-from pfspark.sync.session import Session
+from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Pair, Row
 
 logger = logging.getLogger(__name__)
@@ -54,9 +54,9 @@ class Pull:
         handled_until: For each pair, the UID below which no new message is left to pull.
     """
 
-    def __init__(self, session: Session, mailboxes: Mailboxes, unread: Collection[str]) -> None:
+    def __init__(self, sync: SyncPass, mailboxes: Mailboxes, unread: Collection[str]) -> None:
         """Mail may have been moved to the `unread` mailboxes."""
-        self._session, self._mailboxes, self._unread = session, mailboxes, {*unread}
+        self._sync, self._mailboxes, self._unread = sync, mailboxes, {*unread}
         self._doubts: list[Row] = []
         self._kept = Counter[str]()
         self.given_up: set[str] = set()
@@ -65,30 +65,30 @@ class Pull:
 
     def run(self) -> DataFrame:
         """Fetch and commit in batches, and return the decisions about everything else."""
-        session, evaluator = self._session, self._session.evaluator
-        listing, records = plan.listing_of(self._listings()), session.records(session.active)
-        self.copies = copies = read_copies(session)
+        sync, evaluator = self._sync, self._sync.evaluator
+        listing, records = plan.listing_of(self._listings()), sync.records(sync.active)
+        self.copies = copies = read_copies(sync)
         links = evaluator.run(plan.links(records.node, listing=listing.node))
-        lost = session.lost(evaluator.run(plan.without_item(links.node, copies=copies.node)))
-        to_repost = lost if session.options.pulls else Relation.empty(lost.columns)
+        lost = sync.lost(evaluator.run(plan.without_item(links.node, copies=copies.node)))
+        to_repost = lost if sync.options.pulls else Relation.empty(lost.columns)
         unrecorded = evaluator.run(plan.unrecorded(listing.node, links=links.node, lost=to_repost.node))
         self._links = evaluator.run(decisions.except_records(links.node, others=lost.node))
         if not unrecorded.is_empty:
-            self._intentions = session.lookup.where(records, "stamp", "identity", recorded=Recorded.INTENDED)
+            self._intentions = sync.lookup.where(records, "stamp", "identity", recorded=Recorded.INTENDED)
             self._pull(unrecorded)
         if self._unread:
             cause = f"the mail may have been moved to the mailbox {min(self._unread)!r}, which is not synchronized"
             self._doubts.append({"doubt": f"{cause}. Fix that, or exclude it"})
         if self.given_up:  # what such a mailbox lacks is unknown
-            readable = session.active.keys() - self.given_up
-            self._links, copies = (session.lookup.where(each, pair=readable) for each in (self._links, copies))
-        links, doubts = check_emptied(session, self._links, copies)
+            readable = sync.active.keys() - self.given_up
+            self._links, copies = (sync.lookup.where(each, pair=readable) for each in (self._links, copies))
+        links, doubts = check_emptied(sync, self._links, copies)
         found = plan.found(links.node, doubts=Relation.of(self._doubts + doubts, plan.DOUBTS).node)
         return decisions.decide(plan.unposted(links.node), found, copies.node)
 
     def _listings(self) -> dict[str, array[int]]:
         listings = {}
-        for pair in self._session.active.values():
+        for pair in self._sync.active.values():
             if pair.name is None:
                 continue
             if (uids := self._mailboxes.uids(pair.name)) is None:
@@ -99,23 +99,23 @@ class Pull:
         return listings
 
     def _give_up(self, pair: Pair, reason: str) -> None:
-        self._session.leave_out(pair, f"the mailbox {pair.name!r} cannot be read: {reason}")
+        self._sync.leave_out(pair, f"the mailbox {pair.name!r} cannot be read: {reason}")
         self._unread.add(pair.name or "")
         self.given_up.add(pair.id)
         self.handled_until.pop(pair.id, None)
 
     def _pull(self, unrecorded: Relation) -> None:
-        session, done = self._session, 0
-        if session.options.pulls:
-            session.prepare_posts(session.lookup.values(unrecorded, "pair"))
+        sync, done = self._sync, 0
+        if sync.options.pulls:
+            sync.prepare_posts(sync.lookup.values(unrecorded, "pair"))
         for batch in self._batches(unrecorded):
             self._commit(batch)
-            session.reports.progress(done := done + len(batch), unrecorded.estimated_rows)
+            sync.reports.progress(done := done + len(batch), unrecorded.estimated_rows)
             batch.clear()
         for pair, amount in self._kept.items():
             logger.warning(
                 "The mailbox %r has %s that was deleted from %s. Such mail is neither pulled nor expunged.",
-                session.active[pair].name, counted(amount, "email"), session.label(session.active[pair].path),
+                sync.active[pair].name, counted(amount, "email"), sync.label(sync.active[pair].path),
             )  # fmt: skip
 
     def _batches(self, unrecorded: Relation) -> Iterator[list[Row]]:
@@ -134,17 +134,17 @@ class Pull:
         yield from [batch] if batch else ()
 
     def _messages(self, unrecorded: Relation) -> Iterator[Row]:
-        session = self._session
-        for page in session.evaluator.pages(unrecorded, ["pair", "uid"]):
+        sync = self._sync
+        for page in sync.evaluator.pages(unrecorded, ["pair", "uid"]):
             for id, rows in groupby(page.to_pylist(), itemgetter("pair")):
-                pair, is_lost = session.active[id], {row["uid"]: row["is_lost"] for row in rows}
+                pair, is_lost = sync.active[id], {row["uid"]: row["is_lost"] for row in rows}
                 assert pair.name is not None
                 flagged = self._mailboxes.statuses[pair.name].flagged
                 self._postpone(pair, flagged & is_lost.keys())
                 uids = [] if id in self.given_up else [uid for uid in is_lost if uid not in flagged]
                 try:
                     for message in self._mailboxes.server.fetch(pair.name, pair.token, uids):
-                        session.renew()
+                        sync.renew()
                         if (raw := message.raw) is None:
                             self._report(pair, message)
                             continue
@@ -161,8 +161,8 @@ class Pull:
 
     def _report(self, pair: Pair, message: Fetched) -> None:
         place = f"UID {message.uid} of the mailbox {pair.name!r}"
-        if message.is_unreadable or self._session.options.pulls:
-            self._session.leave_out(pair, f"{place}: {message.problem}", is_lasting=not message.is_unreadable)
+        if message.is_unreadable or self._sync.options.pulls:
+            self._sync.leave_out(pair, f"{place}: {message.problem}", is_lasting=not message.is_unreadable)
         if message.is_unreadable:
             self._postpone(pair, [message.uid])
             self.unreadable[pair.id].add(message.stamp)
@@ -174,43 +174,43 @@ class Pull:
 
         It could not find that if an earlier edit had the same original ID, so such a message is recorded last.
         """
-        session, evaluator, links, copies = self._session, self._session.evaluator, self._links.node, self.copies.node
+        sync, evaluator, links, copies = self._sync, self._sync.evaluator, self._links.node, self.copies.node
         aliases = self._intentions
         if not all(message["is_new"] for message in batch):  # an earlier pairing of the mailbox may have appended them
-            aliases = session.lookup.where(session.mapping.stored, "stamp", "identity")
+            aliases = sync.lookup.where(sync.mapping.stored, "stamp", "identity")
         fetched = plan.as_appended(Relation.of(batch, plan.FETCHED).node, aliases=aliases.node, copies=copies)
         assigned = evaluator.run(plan.assign(fetched, links=links, copies=copies)).node
-        attempts = duplicates.attempts(session.context, session.org, evaluator.run(plan.new_ids(assigned)).node)
+        attempts = duplicates.attempts(sync.context, sync.org, evaluator.run(plan.new_ids(assigned)).node)
         shown = plan.with_former(plan.of_keys(copies, keys=assigned), assigned=assigned, attempts=attempts)
         decided = decisions.decide(plan.of_keys(links, keys=assigned), assigned, shown)
         rows = evaluator.records(plan.with_edit_ids(decided, assigned=assigned, attempts=attempts), ["pair", "uid"])
         posts, recorded = [], []
         for message, row in zip(sorted(batch, key=itemgetter("pair", "uid")), rows, strict=True):
-            is_posted = row["action"] == Step.POST
+            is_posted = row["action"] == SyncAction.POST
             if is_posted:
                 posts.append((message, row["next_id"]))
                 # A sync that only pushes submits nothing. A later pull finds no edit with the next ID, and posts the mail.
-                row["edit_id"] = row["original_id" if session.options.pulls else "next_id"]
-            if row["action"] == Step.KEEP:
+                row["edit_id"] = row["original_id" if sync.options.pulls else "next_id"]
+            if row["action"] == SyncAction.KEEP:
                 self._kept[row["pair"]] += 1
-            if row["action"] != Step.NONE:
-                state = Recorded.KEPT if row["action"] == Step.KEEP else Recorded.SYNCHRONIZED
+            if row["action"] != SyncAction.NONE:
+                state = Recorded.KEPT if row["action"] == SyncAction.KEEP else Recorded.SYNCHRONIZED
                 flags = {"is_present": True, "is_earlier": False, "is_posted": is_posted}
                 recorded.append(row | flags | {"kind": MappingKind.MESSAGE, "recorded": state})
-        session.record(row for row in recorded if not row["is_posted"] or row["next_id"] == row["original_id"])
-        if posts and session.options.pulls:
+        sync.record(row for row in recorded if not row["is_posted"] or row["next_id"] == row["original_id"])
+        if posts and sync.options.pulls:
             self._post(posts)
-        session.record(row for row in recorded if row["is_posted"] and row["next_id"] != row["original_id"])
+        sync.record(row for row in recorded if row["is_posted"] and row["next_id"] != row["original_id"])
         self._links = self._links.union(Relation.of(recorded, plan.LINKS))
         if self._links.rows is None:  # the driver keeps no more than the cache limits allow
             self._links = evaluator.spilled(self._links)
 
     def _post(self, posts: list[tuple[Row, str]]) -> None:
-        session, now, rows = self._session, datetime.now(UTC), []
+        sync, now, rows = self._sync, datetime.now(UTC), []
         amounts = Counter(message["pair"] for message, _ in posts)
         for pair, amount in amounts.items():
-            session.count(session.active[pair].path, "pulled", amount)
-        if session.options.dry_run:
+            sync.count(sync.active[pair].path, "pulled", amount)
+        if sync.options.dry_run:
             return
         firsts: dict[str, int] = {}
         numbers = {pair: number for number, pair in enumerate(amounts)}
@@ -224,7 +224,7 @@ class Pull:
                     "is_first": firsts.setdefault(message["hash"], position) == position,
                 }
             )  # fmt: skip
-        mails, folders = pa.Table.from_pylist(rows, _POST_SCHEMA), (session.active[pair].folders[0] for pair in numbers)
-        targets = tuple((folder, session.post_time(folder)) for folder in folders)
-        posting = mail.Import(session.org, session.store, targets, (time.time_ns(),) * len(numbers), now)
-        session.submit(pa.Table.from_batches(mail.edits(mails.to_batches(), posting)), mail.bodies(mails, now))
+        mails, folders = pa.Table.from_pylist(rows, _POST_SCHEMA), (sync.active[pair].folders[0] for pair in numbers)
+        targets = tuple((folder, sync.post_time(folder)) for folder in folders)
+        posting = mail.Import(sync.org, sync.store, targets, (time.time_ns(),) * len(numbers), now)
+        sync.submit(pa.Table.from_batches(mail.edits(mails.to_batches(), posting)), mail.bodies(mails, now))

@@ -21,7 +21,7 @@ from pfspark.sync.imap.copies import envelope_of, item_label
 from pfspark.sync.imap.login import DisconnectedError
 from pfspark.sync.imap.mailboxes import Mailboxes
 from pfspark.sync.imap.messages import Outgoing, outgoing, size_stamp, stamp_of
-from pfspark.sync.session import Session
+from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Pair, Row
 
 logger = logging.getLogger(__name__)
@@ -41,9 +41,9 @@ class Push:
         unpushed: The identities of the mail that could not be appended.
     """
 
-    def __init__(self, session: Session, mailboxes: Mailboxes, unreadable: Mapping[str, Collection[str | None]]) -> None:
+    def __init__(self, sync: SyncPass, mailboxes: Mailboxes, unreadable: Mapping[str, Collection[str | None]]) -> None:
         """`unreadable` has the stamps of each pair's messages that could not be fetched."""
-        self._session, self._mailboxes, self._server, self._unreadable = session, mailboxes, mailboxes.server, unreadable
+        self._sync, self._mailboxes, self._server, self._unreadable = sync, mailboxes, mailboxes.server, unreadable
         self.unpushed: set[str] = set()
         self._uid_next: dict[str, int] = {}
         self._keywords: dict[str, set[str] | None] = {}
@@ -56,27 +56,27 @@ class Push:
 
     def run(self, pushes: Relation) -> None:
         """Append the `plan.pushes`."""
-        session, done = self._session, 0
+        sync, done = self._sync, 0
         for batch in self._batches(pushes):
-            session.intend([row for row, _ in batch])
+            sync.intend([row for row, _ in batch])
             try:
                 for pair, entries in groupby(batch, lambda entry: entry[0]["pair"]):
                     for command in self._commands([*entries]):
-                        session.renew()
-                        self._append(session.active[pair], command)
-                        session.reports.progress(done := done + len(command), pushes.estimated_rows)
+                        sync.renew()
+                        self._append(sync.active[pair], command)
+                        sync.reports.progress(done := done + len(command), pushes.estimated_rows)
             finally:
-                session.record(self._appended)
+                sync.record(self._appended)
                 self._appended = []
         for (pair, reason), amount in self._skipped.items():
-            session.leave_out(session.active[pair], f"{counted(amount, 'email')} not pushed: {reason}", amount)
+            sync.leave_out(sync.active[pair], f"{counted(amount, 'email')} not pushed: {reason}", amount)
 
     def _batches(self, pushes: Relation) -> Iterator[list[Entry]]:
-        session, limit = self._session, self._server.limit("APPENDLIMIT")
+        sync, limit = self._sync, self._server.limit("APPENDLIMIT")
         batch: list[Entry] = []
         size = 0
-        for row, body in with_bodies(session, pushes, ["pair", "posted_us", "received", "item", "identity", "occurrence"]):
-            pair = session.active[row["pair"]]
+        for row, body in with_bodies(sync, pushes, ["pair", "posted_us", "received", "item", "identity", "occurrence"]):
+            pair = sync.active[row["pair"]]
             if pair.name is None:  # the cause is listed already
                 self.unpushed.add(row["identity"])
                 continue
@@ -126,7 +126,7 @@ class Push:
             return
         if uids is None:  # the intentions stay, and the next pass matches the messages with them
             self._mailboxes.expect(name)
-            self._session.count(pair.path, "pushed", len(entries))
+            self._sync.count(pair.path, "pushed", len(entries))
             pair.needs_retry = True
             return
         self._uid_next[pair.id] = max(uid_next, max(uids) + 1)
@@ -139,7 +139,7 @@ class Push:
                 self._appended.append(row)
                 row["uid"] = uid
         self._mailboxes.expect(name, appended=len(new))
-        self._session.count(pair.path, "pushed", len(new))
+        self._sync.count(pair.path, "pushed", len(new))
         stamps = self._server.stamps(name, pair.token, [*new])
         for uid, row in new.items():
             row["stamp"] = stamps[uid][0] if uid in stamps else None
@@ -183,11 +183,11 @@ class Push:
             self._over_quota[pair.id] = len(message.content), "the server refused it: the quota is exceeded"
             self._append(pair, entries)
         elif system_flags != message.flags and isinstance(error, ImapRefusedError):  # servers limit their length and number
-            logger.warning("Pushing %s of %s without its keywords: %s", item_label(row), self._session.label(pair.path), cause)
+            logger.warning("Pushing %s of %s without its keywords: %s", item_label(row), self._sync.label(pair.path), cause)
             self._append(pair, [(row, message._replace(flags=system_flags))])
         else:
             self._leave_out(pair, row, f"the server refused it: {cause}")
 
     def _leave_out(self, pair: Pair, row: Row, reason: str, *, is_lasting: bool = False) -> None:
         self.unpushed.add(row["identity"])
-        self._session.leave_out(pair, f"{item_label(row)}: {reason}", is_lasting=is_lasting)
+        self._sync.leave_out(pair, f"{item_label(row)}: {reason}", is_lasting=is_lasting)

@@ -20,8 +20,8 @@ from pfspark.sync.imap.mailboxes import Mailboxes
 from pfspark.sync.imap.pull import Pull
 from pfspark.sync.imap.push import Push
 from pfspark.sync.renames import renamed
-from pfspark.sync.session import Session
-from pfspark.sync.target import Container, Pair, Path, Row, Survey, Target, TargetRefusedError
+from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.target import Container, FolderPath, Pair, Row, Survey, Target, TargetRefusedError
 
 logger = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ REMOVING = " (being removed)"
 """Ends the name under which a mailbox is checked before it is deleted. No mail can arrive under that name."""
 
 
-class ImapTarget(Target[Session]):
+class ImapTarget(Target[SyncPass]):
     """See `Target`."""
 
     container_noun, entry_noun, content_column = "mailbox", "email", "identity"
@@ -44,19 +44,19 @@ class ImapTarget(Target[Session]):
         self._server = server
         self._next_poll = 0.0
 
-    def open(self, session: Session) -> str:
+    def open(self, sync: SyncPass) -> str:
         """Learn the server's delimiter."""
-        self._session, self._names = session, self._server.names(session.options.exclude)
+        self._sync, self._names = sync, self._server.names(sync.options.exclude)
         self._mailboxes = Mailboxes(self._server)
         self.delimiter = self._names.delimiter
         return self._names.root
 
     def survey(self, recorded: Collection[str]) -> Survey:
         """Read the status of each mailbox. If a recorded one is not listed, list again and ask for it by name."""
-        session, server, began = self._session, self._server, time.monotonic()
+        sync, server, began = self._sync, self._server, time.monotonic()
         listed = server.mailboxes(self._names)
         if interrupted := [name for name in listed if name.endswith(REMOVING) and name.removesuffix(REMOVING) in recorded]:
-            for name in interrupted if session.options.pushes and not session.options.dry_run else ():
+            for name in interrupted if sync.options.pushes and not sync.options.dry_run else ():
                 self._rename_back(name)
         if interrupted or {*recorded} - listed.keys():
             listed = {name: each for name, each in listed.items() if name not in interrupted} | server.mailboxes(self._names)
@@ -73,31 +73,31 @@ class ImapTarget(Target[Session]):
                 if name in listed:
                     survey.add(name)
                     survey.unreadable[name] = error.response
-            session.renew()
-        if not (survey.names or recorded or session.options.pushes):
+            sync.renew()
+        if not (survey.names or recorded or sync.options.pushes):
             raise UsageError(
                 f"The server has no mailbox {self._names.root!r}. Check its spelling and case, and the user's rights."
             )
         self._next_poll = time.monotonic() + max(POLL_INTERVAL_S, POLL_SHARE * (time.monotonic() - began))
         return survey
 
-    def path(self, name: str) -> Path:
+    def path(self, name: str) -> FolderPath:
         """See `Names.path`."""
         return self._names.path(name)
 
-    def is_excluded(self, path: Path) -> bool:
+    def is_excluded(self, path: FolderPath) -> bool:
         """See `Names.is_excluded`."""
         return self._names.is_excluded(path)
 
     def invalid(self, changed: Mapping[str, Row]) -> Iterator[str]:
         """Yield each mailbox whose UIDs denote other messages, although its UIDVALIDITY agrees, as after a restore."""
-        session, statuses = self._session, self._mailboxes.statuses
+        sync, statuses = self._sync, self._mailboxes.statuses
         names = {row["id"]: name for name, row in changed.items()}
         listings = {pair: uids for pair, name in names.items() if (uids := self._mailboxes.uids(name)) is not None}
         if not listings:
             return
-        probes = plan.probes(session.records(listings).node, listing=plan.listing_of(listings).node)
-        by_pair = {probe["pair"]: probe for probe in session.evaluator.records(probes, ["pair"])}
+        probes = plan.probes(sync.records(listings).node, listing=plan.listing_of(listings).node)
+        by_pair = {probe["pair"]: probe for probe in sync.evaluator.records(probes, ["pair"])}
         for pair in listings:
             name, probe = names[pair], by_pair.get(pair, {"highest_uid": 0, "uid": None})
             is_valid = max(probe["highest_uid"] + 1, changed[name]["first_new_uid"]) <= statuses[name].uid_next
@@ -109,13 +109,13 @@ class ImapTarget(Target[Session]):
                 logger.warning("The UIDs of the mailbox %r no longer denote the same mail, so it is matched by content.", name)
                 yield name
 
-    def rename(self, name: str, path: Path) -> str:
+    def rename(self, name: str, path: FolderPath) -> str:
         """Rename a mailbox."""
         new = self._under_accepted_name(path, lambda each: self._server.rename(name, each))
         self._mailboxes.rename(lambda each: renamed(each, name, new, self.delimiter))
         return new
 
-    def _under_accepted_name(self, path: Path, command: Callable[[str], None]) -> str:
+    def _under_accepted_name(self, path: FolderPath, command: Callable[[str], None]) -> str:
         """Run a command with the mailbox name for a path, escaping more of the name if the server refuses it."""
         names, survey = self._names, self._survey
         depth = next((depth for depth in range(len(path) - 1, 0, -1) if survey.name_of(path[:depth])), 0)
@@ -137,15 +137,15 @@ class ImapTarget(Target[Session]):
 
     def compare(self, unread: Collection[str]) -> DataFrame:
         """Fetch the unrecorded messages, and post or record them."""
-        self._pull = Pull(self._session, self._mailboxes, unread)
-        self._push = Push(self._session, self._mailboxes, self._pull.unreadable)
+        self._pull = Pull(self._sync, self._mailboxes, unread)
+        self._push = Push(self._sync, self._mailboxes, self._pull.unreadable)
         decided = self._pull.run()
-        self._push.unpushed |= self._session.lookup.values(
+        self._push.unpushed |= self._sync.lookup.values(
             self._pull.copies, "identity", pair=self._pull.given_up, status=EntryStatus.LIVE
         )
         return decided
 
-    def create(self, path: Path) -> tuple[str, Container]:
+    def create(self, path: FolderPath) -> tuple[str, Container]:
         """Create a mailbox. If mail has already arrived in it, the next pass matches that by content."""
         name = self._under_accepted_name(path, self._server.create)
         with _as_refusal():
@@ -155,16 +155,14 @@ class ImapTarget(Target[Session]):
 
     def write(self, actions: Relation) -> None:
         """Append the messages in the order in which they were posted."""
-        self._push.run(self._session.evaluator.run(plan.pushes(actions.node, copies=self._pull.copies.node)))
+        self._push.run(self._sync.evaluator.run(plan.pushes(actions.node, copies=self._pull.copies.node)))
 
     def remove(self, pair: Pair, rows: Sequence[Row]) -> Iterator[Row]:
         """Expunge messages, except those whose mail was moved and could not be appended in its new place."""
-        session, name = self._session, pair.name or ""
+        sync, name = self._sync, pair.name or ""
         by_uid = {row["uid"]: row for row in rows if row["identity"] not in self._push.unpushed}
         if kept := len(rows) - len(by_uid):
-            session.leave_out(
-                pair, f"{counted(kept, 'moved email')} not expunged, because the push to its new place failed", kept
-            )
+            sync.leave_out(pair, f"{counted(kept, 'moved email')} not expunged, because the push to its new place failed", kept)
         uids, remaining, cause = sorted(by_uid), len(by_uid), "the user lacks the right"
         try:
             for start in range(0, len(uids), COMMAND_UIDS):
@@ -176,7 +174,7 @@ class ImapTarget(Target[Session]):
         except ImapRefusedError as error:
             cause = error.response
         if remaining:
-            session.leave_out(pair, f"the server did not expunge {counted(remaining, 'email')}: {cause}", remaining)
+            sync.leave_out(pair, f"the server did not expunge {counted(remaining, 'email')}: {cause}", remaining)
 
     def remove_container(self, name: str) -> None:
         """Delete an empty mailbox. IMAP would also delete one that has just received mail, so it is renamed and checked first."""
@@ -202,7 +200,7 @@ class ImapTarget(Target[Session]):
     def conclude(self, pair: Pair) -> Container | None:
         """Advance `first_new`, so that a message that a restore brings back under its old UID does not count as new."""
         assert pair.name is not None
-        if self._session.options.pulls and (end := self._pull.handled_until.get(pair.id, 0)) < NO_UID_NEXT:
+        if self._sync.options.pulls and (end := self._pull.handled_until.get(pair.id, 0)) < NO_UID_NEXT:
             pair.first_new = max(pair.first_new, end)
         status = self._mailboxes.final_status(pair.name)
         return status and _container(status)

@@ -23,16 +23,16 @@ from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
-from pfspark.sync.decisions import Step
+from pfspark.sync.decisions import SyncAction
 from pfspark.sync.mapping import MappingTable, current, tombstone
 from pfspark.sync.options import Options, Reports
-from pfspark.sync.target import Pair, Path, Row, Target
+from pfspark.sync.target import FolderPath, Pair, Row, Target
 
 COUNTS = ("pulled", "pushed", "known", "deleted", "expunged", "unkept")
 
 
 @dataclass
-class Session:
+class SyncPass:
     """One pass over a target and a folder tree.
 
     Attributes:
@@ -56,7 +56,7 @@ class Session:
     root_name: str
     options: Options
     reports: Reports
-    target: Target[Session]
+    target: Target[SyncPass]
     mapping: MappingTable
     renew: Callable[[], None]
     root_key: str = ""
@@ -78,11 +78,11 @@ class Session:
         assert self.lookup.snapshot is not None
         return self.lookup.snapshot.row.round
 
-    def label(self, path: Path) -> str:
+    def label(self, path: FolderPath) -> str:
         """Return the full path of a folder."""
         return "/".join([self.root_path, *path])
 
-    def count(self, path: Path, name: str, amount: int = 1) -> None:
+    def count(self, path: FolderPath, name: str, amount: int = 1) -> None:
         """Add to one of the `COUNTS` of a folder."""
         self.counts[self.label(path)][name] += amount
 
@@ -90,7 +90,7 @@ class Session:
         """Return the counts as the API does."""
         return {path: {name: self.counts[path][name] for name in COUNTS} for path in sorted({self.root_path, *self.counts})}
 
-    def report(self, path: Path, reason: str, amount: int = 1) -> None:
+    def report(self, path: FolderPath, reason: str, amount: int = 1) -> None:
         """List and count something that is not synchronized."""
         self.count(path, "unkept", amount)
         self.reports.left_out(self.label(path), reason)
@@ -113,7 +113,7 @@ class Session:
         attempts = duplicates.attempts(self.context, self.org, ids.node)
         return self.evaluator.run(decisions.never_ingested(ids.node, attempts=attempts))
 
-    def pages(self, actions: Relation, *steps: Step, pairs: Collection[str] | None = None) -> Iterator[list[Row]]:
+    def pages(self, actions: Relation, *steps: SyncAction, pairs: Collection[str] | None = None) -> Iterator[list[Row]]:
         """Yield the rows that have one of the steps, in key order."""
         rows = self.lookup.where(actions, action=steps, **({} if pairs is None else {"pair": pairs}))
         for page in () if rows.is_empty else self.evaluator.pages(rows, decisions.KEY):
@@ -142,7 +142,7 @@ class Session:
         pair, columns = self.active[row["pair"]], ("identity", "occurrence", "hash", "stamp", "edit_id")
         return current(
             MappingKind.MESSAGE, pair.id, uid=row["uid"] or secrets.randbits(62), mailbox=pair.name, uid_validity=pair.token,
-            is_held=row["action"] == Step.KEEP, **{name: row[name] for name in columns},
+            is_held=row["action"] == SyncAction.KEEP, **{name: row[name] for name in columns},
         )  # fmt: skip
 
     def pair_row(self, pair: Pair) -> Row:
