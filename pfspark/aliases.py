@@ -405,6 +405,8 @@ ALIASES: dict[str, str] = {
     "storage.snapshot:Snapshot.void": ".uncommitted_rounds",
     "storage.table_io:TableIO.folder": ".local_dir",
     "suspension": "rules.suspension",
+    "sync.imap.emptied": "sync.mass_loss",
+    "sync.session": "sync.sync_pass",
     "tables": "model.schemas model.state_schemas model.intermediate_schemas model.table",
     "tables:EVERY": "model.schemas:TABLES_AND_VIEWS",
     "tables:FRAMES": "model.intermediate_schemas:INTERMEDIATE_SCHEMAS",

@@ -19,6 +19,7 @@ from pfspark.config.resources import conf_folder
 
 ROOT = Path(__file__).parents[1]
 NEVER_IMPORTED = {
+    "smbprotocol": "imported as smbclient",
     "databricks_bundles": "provides the bundle models; imported as databricks",
     "hatchling": "builds the wheel",
     "mypy": "a command",

@@ -5,3 +5,5 @@ File names and paths are bytes throughout, so that they do not depend on the loc
 
 MTIME = "mtime_ns"
 """The item property for a file's modification time, in nanoseconds since 1970. It also marks a version that came from a file."""
+EXECUTABLE = "executable"
+"""The item property that is `true` if a file's owner can execute it, and `false` if that held only for an earlier version."""

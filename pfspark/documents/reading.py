@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import stat
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -18,7 +19,7 @@ from pfspark.spark.conversion import arrow, struct
 
 LISTED = "directory int, path binary, size bigint, problem string"
 """An entry of the tree. One that has a `problem` is not read."""
-_CONTENT = "mtime string, problem string, is_inaccessible boolean"
+_CONTENT = "mtime string, is_executable boolean, problem string, is_inaccessible boolean"
 HASHED = f"directory int, path binary, size bigint, name string, keys array<binary>, hash string, {_CONTENT}"
 LOADED = (
     "directory int, path binary, status string, name string, item string, properties map<string,string>, pending_at timestamp, "
@@ -62,10 +63,10 @@ def add_item_keys(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]
         yield batch.append_column("keys", pa.array(keys, pa.list_(pa.binary())))
 
 
-def read_file(path: bytes) -> dict[str, Any]:
-    """Return the `body` and `mtime` of a file that did not change while it was read, or else a `problem`."""
+def read_file(path: bytes, dir_fd: int | None = None) -> dict[str, Any]:
+    """Return the `body`, `mtime` and `is_executable` of a file that did not change while it was read, or else a `problem`."""
     try:
-        with open_regular(path) as file:
+        with open_regular(path, dir_fd) as file:
             for _ in range(READ_ATTEMPTS):
                 before = os.fstat(file.fileno())
                 file.seek(0)
@@ -76,7 +77,7 @@ def read_file(path: bytes) -> dict[str, Any]:
                     return {"problem": f"larger than {MAX_BODY_BYTES // MIB} MiB"}
                 after = os.fstat(file.fileno())
                 if (before.st_size, before.st_mtime_ns) == (after.st_size, after.st_mtime_ns):
-                    return {"body": body, "mtime": str(after.st_mtime_ns)}
+                    return {"body": body, "mtime": str(after.st_mtime_ns), "is_executable": bool(after.st_mode & stat.S_IXUSR)}
     except OSError as error:
         return {"problem": f"unreadable: {error.strerror}", "is_inaccessible": error.errno in (errno.ENOENT, errno.EACCES)}
     return {"problem": "it changed while it was read. Try again when it is complete"}

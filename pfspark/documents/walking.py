@@ -14,12 +14,12 @@ _LAKE = "the lake itself"
 
 
 class File(NamedTuple):
-    """A regular file: the index of its directory, its absolute path, its size and its `stamp_of`."""
+    """A regular file: the index of its directory, its absolute path, its size and its status."""
 
     directory: int
     path: bytes
     size: int
-    stamp: str
+    status: os.stat_result
 
 
 class Directory(NamedTuple):
@@ -43,6 +43,8 @@ class Tree:
     Attributes:
         directories: The directories that `files` has found, parents first.
         skipped: The other entries that `files` has found.
+        excluded: The paths that `files` has ignored.
+        devices: The device of each directory.
     """
 
     def __init__(
@@ -61,12 +63,14 @@ class Tree:
         """
         try:
             os.scandir(root).close()
+            self.devices = [os.stat(root).st_dev]
         except OSError as error:
             raise _root_error(root, error.strerror) from error
         except ValueError as error:
             raise _root_error(root, str(error)) from error
         self._is_lake, self._is_excluded = is_lake, is_excluded
         self.directories = [Directory(None, os.fsencode(os.path.realpath(root)))]
+        self.excluded: list[bytes] = []
         self.skipped: list[Skipped] = []
         if is_lake(self.directories[0].path):
             raise _root_error(root, f"It is {_LAKE}")
@@ -77,7 +81,9 @@ class Tree:
             try:
                 with os.scandir(path) as entries:
                     for entry in entries:
-                        if not self._is_excluded(entry.path) and (file := self._visit(index, entry)):
+                        if self._is_excluded(entry.path):
+                            self.excluded.append(entry.path)
+                        elif file := self._visit(index, entry):
                             yield file
             except OSError as error:
                 if parent is None:
@@ -88,21 +94,17 @@ class Tree:
         try:
             status = entry.stat(follow_symlinks=False)
             if stat.S_ISREG(status.st_mode):
-                return File(directory, entry.path, status.st_size, stamp_of(status))
+                return File(directory, entry.path, status.st_size, status)
             if stat.S_ISDIR(status.st_mode) and not self._is_lake(entry.path):
                 os.scandir(entry.path).close()  # an unreadable directory must not become an empty folder
                 self.directories.append(Directory(directory, entry.path))
+                self.devices.append(status.st_dev)
                 return None
             reason = _LAKE if self._is_lake(entry.path) else _LINK if stat.S_ISLNK(status.st_mode) else "not a regular file"
         except OSError as error:
             reason = f"unreadable: {error.strerror}"
         self.skipped.append(Skipped(directory, entry.path, reason))
         return None
-
-
-def stamp_of(status: os.stat_result) -> str:
-    """Return a value that changes with a file's content, even if its size and modification time stay. It ends in the ctime."""
-    return f"{status.st_size}:{status.st_mtime_ns}:{status.st_ino}:{status.st_ctime_ns}"
 
 
 def _root_error(root: str | os.PathLike[str], cause: str | None) -> UsageError:

@@ -23,6 +23,7 @@ class Document(NamedTuple):
     is_loser: bool
     mtime_ns: int
     body: bytes
+    is_executable: bool = False
 
 
 def write_documents(folders: Mapping[str, TreeFolder], documents: Iterable[Document], target: str | os.PathLike[str]) -> int:
@@ -60,5 +61,5 @@ def write_documents(folders: Mapping[str, TreeFolder], documents: Iterable[Docum
 
 
 def _write(document: Document, path: Path) -> None:
-    write_private(path, document.body)
+    write_private(path, document.body, is_executable=document.is_executable)
     os.utime(path, ns=(document.mtime_ns, document.mtime_ns))

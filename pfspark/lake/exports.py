@@ -14,7 +14,7 @@ from pyspark.sql import Column, DataFrame, Row
 from pyspark.sql import functions as F
 
 from pfspark import cnset, mail
-from pfspark.documents import MTIME
+from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import SUFFIX_PATTERN
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
@@ -196,12 +196,17 @@ class _Source:
         losers = changes.withColumns({"version": cnset.number_of("origin", "cn"), "item": F.col("object")})
         losers = losers.join(lost, ["folder", "version"], "left_semi").select(*_VERSION_COLUMNS, F.lit(True).alias("is_loser"))
         versions = self._items.unionByName(losers, allowMissingColumns=True).withColumn("made_at", F.unix_micros("made_at"))
+        undeletions = changes.where(F.col("action") == Action.UNDELETE).groupBy("folder", F.col("object").alias("item"))
+        versions = versions.join(
+            undeletions.agg(F.unix_micros(F.max("made_at")).alias("undeleted_at")), ["folder", "item"], "left"
+        )
         # An import matches plain names first, so a generated suffix must not take the name of another item.
         resembles_suffix = F.col("name").rlike(SUFFIX_PATTERN)
         order = [
             F.col("is_loser"),
             resembles_suffix.desc(),
             is_mail(F.col("properties.name")),
+            F.col("undeleted_at"),  # another item may have taken the name of a deleted one
             *id_order("item"),
             F.col("version"),
         ]
@@ -210,7 +215,7 @@ class _Source:
             mtime = int(stored) if re.fullmatch("-?[0-9]{1,20}", stored) else 1000 * (row["made_at"] or 0)
             identifier = row["version" if row["is_loser"] else "item"]
             name = row["item"] if row["name"] is None else row["name"]
-            yield Document(row["folder"], name, identifier, row["is_loser"], mtime, body)
+            yield Document(row["folder"], name, identifier, row["is_loser"], mtime, body, _property(row, EXECUTABLE) == "true")
 
     def _with_bodies(self, versions: DataFrame, order: list[Column], *, exports_losers: bool) -> Iterator[tuple[Row, bytes]]:
         """Yield the versions that have a body and report the others. Raise LakeError if a body is missing or damaged."""

@@ -45,8 +45,8 @@ class Sql:
 
         State tables, such as `replica_lists`, contain their current rows, without the columns `deleted` and `round`, and so
         does `imap_mapping`. Other tables contain their committed rows. The views `current_items`, `current_mail`,
-        `current_cnsets`, `current_replicas`, `pending_edits` and `folder_paths` are also available. The session's temporary views
-        are not changed. See `pfspark docs sql`.
+        `current_cnsets`, `current_replicas`, `pending_edits`, `folder_paths`, `sync_pairs`, `sync_entries` and `sync_trees` are
+        also available. The session's temporary views are not changed. See `pfspark docs sql`.
 
         Args:
             query: One query. Statements that change data or metadata are rejected.
@@ -70,7 +70,8 @@ class Sql:
         else:
             snapshot = context.tables.snapshot(round_or_time(as_of), org)
             state = context.state(snapshot.row.round)
-        optional = OPTIONAL_TABLES.keys() & parsed.tables  # most lakes lack them, so errors do not suggest them
+        # Most lakes lack these, so errors do not suggest them.
+        optional = {*OPTIONAL_TABLES, *imap_mapping.VIEWS} & parsed.tables
         return parsed.run(state.spark, [*TABLES, *optional, *VIEWS, *ITEM_VIEWS], partial(_load, context, snapshot, state))
 
 
@@ -101,6 +102,8 @@ def _load(context: LakeContext, snapshot: Snapshot, state: ReplicationState, nam
         return state.evaluator.dataframe(state.evaluator.view(VIEWS[name](state)))
     if name in STATE_TABLES:
         return state.evaluator.dataframe(state.relation(name))
+    if name in imap_mapping.VIEWS:
+        return imap_mapping.VIEWS[name](snapshot.read(IMAP_MAPPING))
     if name == IMAP_MAPPING:
         return imap_mapping.current_rows(snapshot.read(name)).drop("deleted")
     return snapshot.read(name)

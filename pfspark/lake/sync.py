@@ -49,8 +49,8 @@ class Sync:
             direction: `"pull"` changes only the lake, `"push"` only the server, and `"both"` either.
             exclude: Glob patterns for the names or relative paths of subtrees to leave out on both sides.
             delete: Also apply deletions, in the same direction.
-            max_delete: Skip the deletions of a folder that has more than this many. Defaults to 100. Only a higher limit
-                also applies the deletions of a server that has lost all its mail at once.
+            max_delete: Skip the deletions of a folder that has more than this many, or of a pass that also empties most of the
+                tree. Defaults to 100. Only a higher limit applies the deletions of a server that has lost all its mail at once.
             ca_file: PEM file with the certificates to trust instead of those of the system.
             dry_run: Count without changing the lake or the server.
             org: Organization name. Optional if the lake has only one.
@@ -78,6 +78,7 @@ class Sync:
         options = Options(direction, patterns(exclude), delete, delete_folders, max_delete, dry_run, reset, watch, rounds)
         if find_spec("imapclient") is None:
             raise ImapError("A sync requires the `imap` extra. Run `pip install '.[imap]'` in a clone of the repository.")
+        from pfspark.lake.sync_store import open_store
         from pfspark.sync.imap.connection import Connection
         from pfspark.sync.imap.target import ImapTarget
         from pfspark.sync.run import synchronize
@@ -88,7 +89,8 @@ class Sync:
                 server.connect()
             return ImapTarget(endpoint.account, server)
 
-        return synchronize(self._context, open_target, org, store, folder, options, Reports.of(left_out, progress, on_pass))
+        reports = Reports.of(left_out, progress, on_pass)
+        return synchronize(open_store(self._context, org, store, folder), open_target, options, reports)
 
     def sync_files(
         self,
@@ -117,10 +119,11 @@ class Sync:
             directory: Root of the tree. The sync keeps the file `.pfspark` in it.
             store: Store whose items are read and at which the edits are made.
             folder: Folder path or ID.
-            direction: `"pull"` changes only the lake, `"push"` only the directory, and `"both"` either.
+            direction: `"pull"` changes the lake, `"push"` the directory, and `"both"` either. Each writes the marker.
             exclude: Glob patterns for the names or relative paths of files and subtrees to leave out on both sides.
             delete: Also apply the deletions of files and directories, in the same direction.
-            max_delete: Skip the deletions of a folder that has more than this many, not counting moves. Defaults to 100.
+            max_delete: Skip the deletions of a folder that has more than this many, or of a pass that also empties most of the
+                tree. Moves do not count. Defaults to 100.
             dry_run: Count without changing the lake or the directory.
             org: Organization name. Optional if the lake has only one.
             left_out: Called with the folder path and reason for everything counted as `unkept`. The default logs a warning.
@@ -140,6 +143,7 @@ class Sync:
             RefusedError: If the marker is missing, older than the last sync or not writable, or the store is retired or belongs
                 to another host.
         """
+        from pfspark.lake.sync_store import open_store
         from pfspark.sync.files.target import DirectoryTarget
         from pfspark.sync.run import synchronize
 
@@ -147,4 +151,6 @@ class Sync:
         options = Options(direction, patterns(exclude), delete, delete, max_delete, dry_run, reset, watch, rounds)
         root = Tree(directory, is_lake=context.tables.is_stored_at).directories[0].path
         reports = Reports.of(left_out, progress, on_pass)
-        return synchronize(context, lambda: DirectoryTarget(root, watches=watch), org, store, folder, options, reports)
+        return synchronize(
+            open_store(context, org, store, folder), lambda: DirectoryTarget(root, watches=watch), options, reports
+        )

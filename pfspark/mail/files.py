@@ -79,9 +79,9 @@ class RawMessage(NamedTuple):
     """The identity of a converted item, which does not depend on `raw`."""
 
 
-def open_regular(path: Path | bytes) -> BinaryIO:
+def open_regular(path: Path | bytes, dir_fd: int | None = None) -> BinaryIO:
     """Open a regular file for reading. Raise OSError for a link or a special file, since a pipe might never end."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
         raise OSError(errno.EINVAL, "Not a regular file")

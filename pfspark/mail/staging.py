@@ -43,9 +43,9 @@ def staged(target: str | os.PathLike[str]) -> Iterator[Path]:
         rollback.pop_all()
 
 
-def write_private(path: Path, content: bytes) -> None:
+def write_private(path: Path, content: bytes, *, is_executable: bool = False) -> None:
     """Create a file that only its owner can read."""
-    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o700 if is_executable else 0o600)) as file:
         file.write(content)
 
 

@@ -49,7 +49,8 @@ def obsolete(rows: DataFrame, *, content: DataFrame) -> DataFrame:
     current = current_rows(rows)
     removed = _matching(_of(rows, MappingKind.MAILBOX), _of(current, MappingKind.MAILBOX), MAILBOX_KEY, "left_anti")
     abandoned = _matching(_of(current, MappingKind.MESSAGE, MappingKind.INTENTION, MappingKind.VANISHED), removed, MAILBOX_KEY)
-    without_body = _of(current, MappingKind.BODY).join(content.select(F.col("hash").alias("id")), "id", "left_anti")
+    by_hash = _of(current, MappingKind.BODY, MappingKind.ACCESS)
+    without_body = by_hash.join(content.select(F.col("hash").alias("id")), "id", "left_anti")
     hidden = _matching(rows, current, ROW_ID, "left_anti")
     return hidden.unionByName(abandoned).unionByName(without_body).select(*ROW_ID).distinct()
 

@@ -143,6 +143,12 @@ class MappingKind(StrEnum):
     """The result of the last pass over a folder, which holds until a side changes."""
     MARKER = "marker"
     """The last pass that changed a directory tree."""
+    MOUNT = "mount"
+    """A mount point within a directory tree."""
+    PATTERN = "pattern"
+    """A pattern whose matches a pass has left out."""
+    ACCESS = "access"
+    """Who could use a file that a sync has removed."""
     BODY = "body"
     LEASE = "lease"
 

@@ -48,7 +48,7 @@ edit_id | string | edit ID
 item | string | item that the edit applies to
 base | string | version that the edit's author saw
 has_default_time | boolean | whether the edit's submitter gave no time
-is_additional | boolean | whether an edit by name stands for this edit in addition to another, which gets the receipt
+step_index | int | position among the edits that one edit by name stands for, from 0; the first gets the receipt
 object | string | ID of the item or, in the hierarchy, of the folder
 target | string | folder that the edit applies to; `@` plus the edit ID if it is created in this round
 parent | string | parent folder ID; empty for a top-level folder
@@ -150,7 +150,7 @@ _STATE = f"{_KEYS} entry about origin cn_min cn_max relayed"
 _MESSAGE = "org recipient store folder message_id lost type sender carries asks responders flags at now"
 _EDIT = "org store folder item edit_id at place action name properties size hash base has_default_time now"
 _FOLDER_EDIT = f"{_EDIT} position caused_at"
-_ITEM_EDIT = f"{_EDIT} reason is_additional"
+_ITEM_EDIT = f"{_EDIT} reason step_index"
 _EDIT_ORDER = "struct<at:timestamp,place:bigint,edit_id:string>"
 _RESOLVED_EDIT = f"{_FOLDER_EDIT} parent target"
 _NUMBERED_FOLDER = f"{_FOLDER_EDIT} parent object reason is_listed label cn"

@@ -29,7 +29,7 @@ _ITEM, _NAME, _QUEUE = ([*REPLICA_KEY, column] for column in ("item", "name", "q
 _POSITION = "struct<at:timestamp,place:bigint,edit_id:string>"
 _STEP = (
     "struct<edit_id:string,action:string,item:string,name:string,current_name:string,reason:string,"
-    f"predecessors:{predecessors.TYPE},is_additional:boolean>"
+    f"predecessors:{predecessors.TYPE},step_index:int>"
 )
 
 
@@ -92,7 +92,7 @@ def apply_in_order(
 def with_steps(validated: DataFrame, *, dependent: DataFrame, steps: DataFrame) -> DataFrame:
     """Replace each edit that has steps with them. They keep its ID. An edit by name without any gets the reason `unchanged`."""
     step = F.col("step")
-    kept = {name: F.col(name) for name in ("action", "item", "name", "current_name", "predecessors", "is_additional")}
+    kept = {name: F.col(name) for name in ("action", "item", "name", "current_name", "predecessors", "step_index")}
     kept["reason"] = F.coalesce("reason", F.when(edit_refs.is_by_name(), Reason.UNCHANGED))
     columns = {name: F.when(step.isNull(), value).otherwise(step[name]) for name, value in kept.items()}
     has_content = ~(edit_refs.is_by_name() & step["action"].eqNullSafe(Action.DELETE))
@@ -213,7 +213,7 @@ def _apply_step(item: Column, action: Column, edit: Column, index: Column) -> Co
         )
         step = _struct(
             edit_id=edit["edit_id"], action=action, item=F.when(action != Action.POST, item["item"]), name=name,
-            current_name=current_name, reason=_refusal(item, action, edit), predecessors=superseded, is_additional=index > 0,
+            current_name=current_name, reason=_refusal(item, action, edit), predecessors=superseded, step_index=index,
         )  # fmt: skip
         return _struct(step=step, target=target)
 

@@ -334,7 +334,7 @@ def receipts(edits: DataFrame, folder_edits: DataFrame, item_edits: DataFrame) -
     """
     refused_early = edits.where("reason is not null")
     user_edits = folder_edits.where("caused_at is null")
-    first_edits = item_edits.where("is_additional is not true")
+    first_edits = item_edits.where("coalesce(step_index, 0) = 0")
     outcomes = refused_early.unionByName(user_edits, allowMissingColumns=True).unionByName(first_edits, allowMissingColumns=True)
     reason, unchanged = F.col("reason"), F.lit(str(Reason.UNCHANGED))
     is_redundant = reason.isin(Reason.UNCHANGED, Reason.LATE)

@@ -111,7 +111,7 @@ def validate_folder(edits: DataFrame, *, effects: DataFrame, replicas: DataFrame
 
 def with_folder_verdict(edits: DataFrame, reason: Column) -> DataFrame:
     """Return the edits with the columns of `validated_items`."""
-    types = {"is_additional": "boolean", "predecessors": predecessors.TYPE, "current_name": "string"}
+    types = {"step_index": "int", "predecessors": predecessors.TYPE, "current_name": "string"}
     return edits.withColumns({"reason": reason, **{name: F.lit(None).cast(kind) for name, kind in types.items()}})
 
 
@@ -207,7 +207,7 @@ def number(validated: DataFrame, *, blocks: DataFrame, replicas: DataFrame, last
     )
     is_accepted = F.col("reason").isNull()
     # `block` comes first, because Spark sorts fastest by the first column. One edit by name can revise several items.
-    in_order = Window.partitionBy("block", *REPLICA_KEY).orderBy(*EDIT_ORDER, "item")
+    in_order = Window.partitionBy("block", *REPLICA_KEY).orderBy(*EDIT_ORDER, "step_index")
     accepted_so_far = F.count_if(is_accepted).over(in_order.rowsBetween(Window.unboundedPreceding, Window.currentRow))
     cn = F.coalesce("last_cn", F.lit(0)) + F.coalesce("accepted_before", F.lit(0)) + accepted_so_far
     return joined.withColumns({"label": F.when(is_accepted, F.col("_label")), "cn": F.when(is_accepted, cn)}).drop(

@@ -126,11 +126,15 @@ def flush(paths: Iterable[Path]) -> None:
 def _flush(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        # On macOS, fsync leaves the data in the drive's cache. File systems without the stronger call still have fsync.
-        if full_sync := getattr(fcntl, "F_FULLFSYNC", None):
-            with suppress(OSError):
-                fcntl.fcntl(descriptor, full_sync)
-                return
-        os.fsync(descriptor)
+        flush_descriptor(descriptor)
     finally:
         os.close(descriptor)
+
+
+def flush_descriptor(descriptor: int) -> None:
+    """Sync an open file or directory. On macOS, also empty the drive's cache, in which `fsync` leaves the data of all files."""
+    if full_sync := getattr(fcntl, "F_FULLFSYNC", None):
+        with suppress(OSError):  # file systems without this call still have fsync
+            fcntl.fcntl(descriptor, full_sync)
+            return
+    os.fsync(descriptor)

@@ -10,36 +10,36 @@ from contextlib import closing
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
+from pfspark.model.output_schemas import JsonRecord
 from pfspark.query.body_stream import stream_bodies
 from pfspark.spark import limits
 from pfspark.spark.evaluator import PAGE_ROWS
 from pfspark.spark.relation import Relation
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Row
 
 UNREADABLE = "its body is missing or damaged. Run `pfspark audit`"
 
 
-def with_bodies(sync: SyncPass, rows: Relation, order: Sequence[str]) -> Iterator[tuple[Row, bytes | None]]:
+def with_bodies(sync: SyncPass, rows: Relation, order: Sequence[str]) -> Iterator[tuple[JsonRecord, bytes | None]]:
     """Yield rows that have a `hash` and a `size` in a total order, each with its body or None if that is missing or damaged."""
     if rows.is_empty:
         return
-    lookup = sync.context.current()
+    lookup = sync.store.current()
     if _fit_in_memory(rows):
         stored = lookup.records(lookup.history("content", "body", hash=lookup.values(rows, "hash")))
         bodies = {hashlib.sha256(each["body"]).hexdigest(): each["body"] for each in stored if each["body"] is not None}
         yield from ((row, bodies.get(row["hash"])) for row in sync.evaluator.records(rows, order))
         return
-    versions = rows.frame(sync.evaluator.spark).withColumn("org", F.lit(sync.org))
-    with closing(stream_bodies(versions, sync.context.tables.read("content"), [*map(F.col, order)])) as stream:
+    versions = rows.frame(sync.evaluator.spark).withColumn("org", F.lit(sync.store.org))
+    with closing(stream_bodies(versions, sync.store.tables.read("content"), [*map(F.col, order)])) as stream:
         yield from ((row.asDict(recursive=True), body if is_intact else None) for row, body, is_intact in stream)
 
 
-def with_bodies_in_any_order(sync: SyncPass, rows: Relation, order: Sequence[str]) -> Iterator[tuple[Row, bytes | None]]:
+def with_bodies_in_any_order(sync: SyncPass, rows: Relation, order: Sequence[str]) -> Iterator[tuple[JsonRecord, bytes | None]]:
     """Do the same as `with_bodies`, but take many bodies as they are stored if that needs no Spark, which would shuffle them."""
-    snapshot = sync.context.current().snapshot
+    snapshot = sync.store.current().snapshot
     if snapshot and rows.rows is not None and not rows.is_empty and not _fit_in_memory(rows):
-        waiting = defaultdict[str, list[Row]](list)
+        waiting = defaultdict[str, list[JsonRecord]](list)
         for row in sync.evaluator.records(rows, order):
             waiting[row["hash"]].append(row)
         for body in snapshot.fetch_bodies([*waiting]):

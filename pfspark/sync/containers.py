@@ -8,10 +8,11 @@ from pfspark.model.constants import MappingKind
 from pfspark.spark.relation import Relation
 from pfspark.sync.decisions import SyncAction
 from pfspark.sync.folders import FolderTree
-from pfspark.sync.mapping import tombstone
 from pfspark.sync.pairing import Pairing
+from pfspark.sync.records import PairRecord, Tombstone
+from pfspark.sync.survey import FolderPath, Pair
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import FolderPath, Pair, TargetRefusedError
+from pfspark.sync.target import TargetRefusedError, Tree
 
 
 class Containers:
@@ -21,8 +22,8 @@ class Containers:
         removed: The pairs whose container this pass has removed.
     """
 
-    def __init__(self, sync: SyncPass, tree: FolderTree, pairing: Pairing) -> None:
-        self._sync, self._tree, self._pairing = sync, tree, pairing
+    def __init__(self, sync: SyncPass, tree: FolderTree, target: Tree, pairing: Pairing) -> None:
+        self._sync, self._tree, self._target, self._pairing = sync, tree, target, pairing
         self.removed: set[str] = set()
 
     def mark_vanished(self, actions: Relation, skipped: Collection[str]) -> None:
@@ -33,7 +34,7 @@ class Containers:
             sync.forget(rows)  # their UIDs mean nothing in a new container
         # A parent that cannot hold entries has no pair that could vanish.
         parents = {path for pair in pairs for path in _ancestors(pair.path) if not self._exists(path)}
-        paired = {pair.path for pair in pairing.pairs.values() if pair.row}
+        paired = {pair.path for pair in pairing.pairs.values() if pair.record}
         self._tree.mark({pair.path for pair in pairs} | (parents - paired), is_removed=True)
         self._unpair(pairs)
 
@@ -41,13 +42,13 @@ class Containers:
         return self._pairing.survey.shows(path)
 
     def _unpair(self, pairs: Collection[Pair]) -> None:
-        self._sync.mapping.write(tombstone(MappingKind.MAILBOX, pair.id) for pair in pairs)
+        self._sync.mapping.write(Tombstone(MappingKind.MAILBOX, pair.id) for pair in pairs)
         for pair in pairs:
-            pair.name, pair.row, pair.is_vanished = None, None, False
+            pair.name, pair.record, pair.is_vanished = None, None, False
 
     def create(self, to_write: Mapping[str, int]) -> None:
         """Create the missing containers, parents first. `to_write` has the number of entries that each pair is to get."""
-        sync, pairing, noun = self._sync, self._pairing, self._sync.target.container_noun
+        sync, pairing, noun = self._sync, self._pairing, self._sync.traits.container_noun
         missing = {pair.path: pair for pair in pairing.pairs.values() if pair.name is None and not pair.is_vanished}
         vanishing = {parent for pair in pairing.pairs.values() if pair.is_vanished for parent in _ancestors(pair.path)}
 
@@ -57,19 +58,19 @@ class Containers:
 
         wanted = {path for path, pair in missing.items() if is_due(pair)}
         wanted |= {parent for path in wanted for parent in _ancestors(path) if not self._exists(parent)}
-        rows = []
+        rows: list[PairRecord | Tombstone] = []
         try:
             for pair in (missing[path] for path in sorted(wanted & missing.keys())):
                 try:
-                    pair.name, container = sync.target.create(pair.path)
+                    pair.name, container = self._target.create(pair.path)
                 except TargetRefusedError as error:
                     sync.leave_out(pair, f"the {noun} cannot be created: {error}", to_write.get(pair.id, 1))
                     continue
                 pair.token, pair.first_new = container.token, container.first_new
                 pairing.survey.add(pair.name)
-                rows.append(sync.pair_row(pair))
+                rows.append(sync.update_record(pair))
                 if old := pairing.vanished.pop(pair.path, None):
-                    rows.append(tombstone(MappingKind.MAILBOX, old["id"]))
+                    rows.append(old.removal())
         finally:
             sync.mapping.write(rows)
 
@@ -84,12 +85,12 @@ class Containers:
             if not (pair.name and pair.path and self._tree.is_removed(pair.path)) or pair.path in needed or pair.notices:
                 continue
             counts = sync.counts[sync.label(pair.path)]
-            if counts["known"] or counts["pulled"] or pairing.survey.has_children(sync.target.path(pair.name)):
+            if counts["known"] or counts["pulled"] or pairing.survey.has_children(pairing.survey.path(pair.name)):
                 continue
             try:
-                sync.target.remove_container(pair.name)
+                self._target.remove(pair.name)
             except TargetRefusedError as error:
-                sync.report(pair.path, f"the {sync.target.container_noun} {pair.name!r} cannot be removed: {error}")
+                sync.report(pair.path, f"the {sync.traits.container_noun} {pair.name!r} cannot be removed: {error}")
                 continue
             pairing.survey.remove(pair.name)
             removed.append(pair)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from enum import StrEnum
 from functools import reduce
-from typing import NamedTuple
+from typing import NamedTuple, TypedDict
 
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import MappingKind
+from pfspark.query.imap_mapping import Recorded, recorded_state
 from pfspark.spark.dag import rule
 
 KEY = ["pair", "identity", "occurrence"]
@@ -19,8 +21,11 @@ RECORDS = (
     f"{_KEY}, kind string, uid bigint, recorded string, content string, hash string, stamp string, edit_id string, at timestamp"
 )
 """What earlier passes recorded. `edit_id` is the edit that made the version, and `content` compares equal on both sides."""
-FOUND = f"{_KEY}, uid bigint, content string, hash string, stamp string, is_new boolean, doubt string"
-"""An entry of the target, or a `doubt` about it. `uid` is null if the key alone identifies it. See `Found` for `is_new`."""
+FOUND = f"{_KEY}, uid bigint, content string, hash string, stamp string, is_new boolean, is_unknown boolean, doubt string"
+"""An entry of the target, or one that `is_unknown`. `uid` is null if the key alone identifies it. See `Found` for `is_new`.
+
+`doubt` is why the entry is unknown, unless the target has listed that already.
+"""
 ITEMS = "items array<struct<folder:string,item:string,base:string,pending_at:timestamp>>"
 """The undeleted items that stand for an entry, lowest ID first. Sites that post it independently create one each."""
 SHOWN = f"{_KEY}, status string, is_pending boolean, content string, edit_id string, {ITEMS}"
@@ -28,9 +33,58 @@ SHOWN = f"{_KEY}, status string, is_pending boolean, content string, edit_id str
 DECISIONS = (
     f"{_KEY}, action string, shown string, is_present boolean, uid bigint, content string, hash string, stamp string, "
     f"edit_id string, recorded_edit_id string, {ITEMS}, records array<struct<kind:string,uid:bigint>>, intention bigint, "
-    "doubt string"
+    "doubt string, recorded_stamp string"
 )
-"""`content` is what the action transfers or deletes, `records` are all records of the key, and `intention` is a UID for one."""
+ARRIVALS = "content string"
+
+
+class ItemRef(TypedDict):
+    """One of the `ITEMS`. `base` names the version that the entry stands for, and `pending_at` is the time of its last edit."""
+
+    folder: str
+    item: str
+    base: str
+    pending_at: datetime | None
+
+
+class RecordKey(TypedDict):
+    """Identifies a record within its pair."""
+
+    kind: str
+    uid: int
+
+
+class Decision(TypedDict):
+    """A row of `DECISIONS`.
+
+    Attributes:
+        action: A `SyncAction`.
+        shown: A `Shown`.
+        is_present: Whether the target has the entry.
+        content: What the action transfers or deletes.
+        hash: The hash of the entry at the target.
+        stamp: Identifies the entry at the target without reading it.
+        edit_id: The edit that made the version that the store shows.
+        recorded_edit_id: The edit that made the version that the target last had.
+        records: All records of the key.
+        intention: The UID for a record that the action is about to be carried out.
+    """
+
+    pair: str
+    identity: str
+    occurrence: int
+    action: str
+    shown: str
+    is_present: bool
+    uid: int | None
+    content: str
+    hash: str | None
+    stamp: str | None
+    edit_id: str | None
+    recorded_edit_id: str | None
+    items: list[ItemRef] | None
+    records: list[RecordKey] | None
+    intention: int
 
 
 class Status(StrEnum):
@@ -39,18 +93,6 @@ class Status(StrEnum):
     LIVE = "live"
     DELETED = "deleted"
     FORMER = "former"
-
-
-class Recorded(StrEnum):
-    """What an earlier pass recorded about an entry."""
-
-    NOTHING = "nothing"
-    SYNCHRONIZED = "synchronized"
-    """Both sides had it."""
-    INTENDED = "intended"
-    """The pass was about to write or remove it at the target, and may or may not have."""
-    KEPT = "kept"
-    """The target had it when it was paired, although its item was deleted."""
 
 
 class Found(StrEnum):
@@ -128,14 +170,8 @@ TABLE = (
 @rule(RECORDS)
 def records(mapping: DataFrame, *, content: str) -> DataFrame:
     """Return the records among the current rows of the mapping. `content` names the column by which entries are compared."""
-    kind = F.col("kind")
-    recorded = (
-        F.when(kind == MappingKind.INTENTION, Recorded.INTENDED)
-        .when(F.col("is_held"), Recorded.KEPT)
-        .otherwise(Recorded.SYNCHRONIZED)
-    )
-    rows = mapping.where(kind.isin(MappingKind.MESSAGE, MappingKind.INTENTION))
-    return rows.withColumns({"pair": F.col("id"), "recorded": recorded, "content": F.col(content)})
+    rows = mapping.where(F.col("kind").isin(MappingKind.MESSAGE, MappingKind.INTENTION))
+    return rows.withColumns({"pair": F.col("id"), "recorded": recorded_state(), "content": F.col(content)})
 
 
 @rule(DECISIONS)
@@ -166,7 +202,7 @@ def decide(records: DataFrame, found: DataFrame, shown: DataFrame) -> DataFrame:
         F.when(is_write, F.col("version.content")).otherwise(F.coalesce("entry.content", "record.content")).alias("content"),
         F.coalesce("version.edit_id", "record.edit_id").alias("edit_id"), F.col("record.edit_id").alias("recorded_edit_id"),
         F.transform("all", lambda each: F.struct(each["kind"].alias("kind"), each["uid"].alias("uid"))).alias("records"),
-        F.when(is_write, new_uid).otherwise(uid).alias("intention"),
+        F.when(is_write, new_uid).otherwise(uid).alias("intention"), F.col("record.stamp").alias("recorded_stamp"),
     )  # fmt: skip
     covered = shown.where((F.col("status") == Status.DELETED) & ~F.col("is_pending") & (F.size("items") > 0))
     late = covered.select(*KEY, "items", F.lit(str(SyncAction.DELETE)).alias("action"), F.lit(False).alias("is_present"))
@@ -188,7 +224,7 @@ def _applicable_record() -> Column:
 
 def _found() -> Column:
     return (
-        F.when(F.col("entry.doubt").isNotNull(), Found.UNKNOWN)
+        F.when(F.col("entry.is_unknown"), Found.UNKNOWN)
         .when(F.col("entry.content").isNull(), Found.ABSENT)
         .when(F.col("entry.content") == F.col("record.content"), Found.UNCHANGED)
         .when(F.col("record").isNotNull() | F.col("entry.is_new"), Found.CHANGED)
@@ -230,15 +266,35 @@ def totals(decisions: DataFrame) -> DataFrame:
     return decisions.groupBy("pair", "action", "is_present", doubt).agg(F.count("*").alias("entries"))
 
 
+@rule(like="actions", adds="is_move boolean")
+def deletions(actions: DataFrame, *, arrivals: DataFrame) -> DataFrame:
+    """Return the deletions of items. One `is_move` if its content has appeared elsewhere at the target in the same pass."""
+    appeared = actions.where(F.col("action").isin(SyncAction.POST, SyncAction.MODIFY)).select("content", "identity")
+    places = appeared.unionByName(arrivals, allowMissingColumns=True)
+    return _with_moves(actions.where(F.col("action") == SyncAction.DELETE), places)
+
+
 @rule("pair string, action string, entries bigint")
-def losses(actions: DataFrame, *, records: DataFrame) -> DataFrame:
-    """Count the deletions and removals whose content remains nowhere in the tree. The others are moves."""
+def losses(actions: DataFrame, *, arrivals: DataFrame, records: DataFrame) -> DataFrame:
+    """Count the deletions and removals that are not moves.
+
+    The two halves of a move can fall into different passes, so any entry that stays in the tree can be the new place.
+    """
     is_deletion = F.col("action").isin(SyncAction.DELETE, SyncAction.REMOVE)
-    untouched = records.join(actions, KEY, "left_anti").select("content")
-    remaining = actions.where(F.col("action") != SyncAction.FORGET).select("pair", "action", "content")
-    rows = remaining.unionByName(untouched, allowMissingColumns=True)
-    is_lost = F.bool_and(is_deletion.eqNullSafe(True)).over(Window.partitionBy("content"))
-    return rows.withColumn("is_lost", is_lost).where("is_lost").groupBy("pair", "action").agg(F.count("*").alias("entries"))
+    untouched = records.join(actions, KEY, "left_anti").select("content", "identity")
+    staying = actions.where(~is_deletion & (F.col("action") != SyncAction.FORGET)).select("content", "identity")
+    places = untouched.union(staying).unionByName(arrivals, allowMissingColumns=True)
+    lost = _with_moves(actions.where(is_deletion), places).where("not is_move")
+    return lost.groupBy("pair", "action").agg(F.count("*").alias("entries"))
+
+
+def _with_moves(deleted: DataFrame, places: DataFrame) -> DataFrame:
+    """Match each of the `places` with at most one deleted entry that has its content, preferably one that has its name too."""
+    amounts = places.groupBy("content").agg(F.count("*").alias("places"))
+    names = places.distinct().withColumn("has_same_name", F.lit(True))
+    joined = deleted.join(amounts, "content", "left").join(names, ["content", "identity"], "left")
+    rank = F.row_number().over(Window.partitionBy("content", "action").orderBy(F.desc("has_same_name"), *KEY))
+    return joined.withColumn("is_move", rank <= F.coalesce("places", F.lit(0)))
 
 
 @rule(like="orphans", adds="original_id string")

@@ -19,6 +19,7 @@ from pfspark.query.imap_mapping import current_rows
 from pfspark.spark.conversion import rows_of, to_arrow
 from pfspark.storage import table_creation
 from pfspark.storage.tables import Tables
+from pfspark.sync.records import LeaseRecord
 
 LEASE = timedelta(minutes=15)
 """How long a sync that was killed on another machine keeps others out."""
@@ -50,7 +51,7 @@ class _Lease:
     def __init__(self, tables: Tables, scope: Mapping[str, str]) -> None:
         self._tables, self._account = tables, scope["endpoint"]
         holder = f"{socket.gethostname()}:{os.getpid()}"
-        self._row = {**scope, "kind": str(MappingKind.LEASE), "id": uuid.uuid4().hex, "uid": 0, "stamp": holder}
+        self._row = {**scope, **LeaseRecord(id=uuid.uuid4().hex, holder=holder).row()}
         self._written = datetime.min.replace(tzinfo=UTC)
 
     @contextmanager

@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-import time
-import uuid
 from collections import defaultdict
 from collections.abc import Iterable
 
 from pfspark.errors import RefusedError
-from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.edits import check_edit, start_batch, submit_batch
-from pfspark.lake.folders import ensure_folders
-from pfspark.lake.importing.mail_history import stable_names
-from pfspark.model.constants import MAX_FOLDER_DEPTH, NAME, PARENT, REMOVED, Action
-from pfspark.model.edit_rows import edit_row
+from pfspark.model.constants import MAX_FOLDER_DEPTH
 from pfspark.model.paths import unescape_name
 from pfspark.query import pending
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
+from pfspark.sync.spellings import Spellings
+from pfspark.sync.survey import FolderPath
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import FolderPath
 
 
 class FolderTree:
@@ -33,23 +27,33 @@ class FolderTree:
 
     def __init__(self, sync: SyncPass) -> None:
         """Read the tree, and set the pass's `lookup` and `root_path`."""
-        self._sync = sync
+        self._sync, self._spellings = sync, Spellings(set(), set())
         self._load()
 
     def _load(self) -> None:
         sync = self._sync
-        sync.lookup = sync.context.current()
-        root = self._resolved(sync.root)
-        self._view = view = StoreView(RelatedFolders(sync.lookup, sync.org, sync.store).of_subtrees([root]), sync.store)
+        sync.lookup = sync.store.current()
+        root = self._resolved(sync.store.root)
+        self._view = view = StoreView(
+            RelatedFolders(sync.lookup, sync.store.org, sync.store.name).of_subtrees([root]), sync.store.name
+        )
         if (root_path := view.path(root)) is None:
-            raise RefusedError(f"Folder {sync.root_path} is deleted or unknown at {sync.store}. Choose another folder.")
+            raise RefusedError(f"Folder {sync.root_path} is deleted or unknown at {sync.store.name}. Choose another folder.")
         sync.root_path = root_path
-        self.by_path = defaultdict[FolderPath, list[str]](list)
+        self._stored_paths = {}
         for folder, depth in sorted(view.descendants(root).items()):
             chain = [view.folders[each] for each in reversed(view.ancestors(folder)[:depth])]
             if not any(each.dead for each in chain):
-                self.by_path[tuple(each.name for each in chain)].append(folder)
-        self.names = stable_names(sync.context, sync.org, [each for group in self.by_path.values() for each in group])
+                self._stored_paths[folder] = tuple(each.name for each in chain)
+        self.names = sync.store.folder_names(self._stored_paths)
+        self.spell(self._spellings)
+
+    def spell(self, spellings: Spellings) -> None:
+        """Index the folders by their paths as the target spells them."""
+        self._spellings = spellings
+        self.by_path = defaultdict[FolderPath, list[str]](list)
+        for folder, path in self._stored_paths.items():
+            self.by_path[spellings.of(path)].append(folder)
         self.paths = {self.names[folder]: path for path, group in self.by_path.items() for folder in group}
         self._subfolders = defaultdict[FolderPath, list[str]](list)
         for path in sorted(self.by_path):
@@ -57,7 +61,7 @@ class FolderTree:
                 self._subfolders[path[:-1]].append(path[-1])
 
     def _resolved(self, name: str) -> str:
-        return pending.resolve(self._sync.lookup, self._sync.org, name) if name.startswith("@") else name
+        return pending.resolve(self._sync.lookup, self._sync.store.org, name) if name.startswith("@") else name
 
     def open_folders(self, path: FolderPath) -> list[str]:
         """Return the folders at a path of which the store has a replica, in an order on which all sites agree."""
@@ -78,17 +82,17 @@ class FolderTree:
         changed = [path for path in paths if self.is_removed(path) != is_removed]
         folders = [each for path in changed for each in self.by_path.get(path, ())]
         if folders and not sync.options.dry_run:
-            batch = start_batch(sync.context, sync.org, sync.store, [self._resolved(sync.root)])
+            sync.store.mark_folders(self._resolved(sync.store.root), [*map(self._resolved, folders)], is_removed=is_removed)
             for folder in folders:
-                batch.add(Action.SET_FOLDER, self._resolved(folder), {REMOVED: str(is_removed).lower()})
                 self._view.folders[folder].is_removed = is_removed
-            submit_batch(sync.context, batch, None)
             sync.has_edits = True
 
     def was_deleted(self, name: str) -> bool:
         """Return whether a folder that is not in the subtree was deleted or moved away. Otherwise a restore has lost it."""
         folder, sync = self._resolved(name), self._sync
-        return folder in self._view.folders or sync.lookup.exists("hierarchy", org=sync.org, store=sync.store, folder=folder)
+        return folder in self._view.folders or sync.lookup.exists(
+            "hierarchy", org=sync.store.org, store=sync.store.name, folder=folder
+        )
 
     def create(self, paths: Iterable[FolderPath]) -> dict[FolderPath, str]:
         """Create folders and their ancestors, and return the reason for each that the store refuses."""
@@ -103,7 +107,7 @@ class FolderTree:
         for anchor, wanted in by_anchor.items():
             relative = [tuple(map(unescape_name, path[len(anchor) :])) for path in wanted]
             try:
-                ensure_folders(sync.context, sync.org, sync.store, self._parent(anchor), relative, None)
+                sync.store.create_folders(self._parent(anchor), relative)
             except RefusedError as error:
                 refused |= dict.fromkeys(wanted, str(error))
         if by_anchor:
@@ -117,18 +121,10 @@ class FolderTree:
 
     def move(self, path: FolderPath, target: FolderPath) -> None:
         """Give all folders at a path another one. Raise RefusedError if the store refuses."""
-        sync, context = self._sync, self._sync.context
+        sync = self._sync
         for reason in self.create([target[:-1]]).values():
             raise RefusedError(reason)
         parent = None if target[:-1] == path[:-1] else self._parent(target[:-1])
-        properties = [(NAME, target[-1]), *([(PARENT, parent)] if parent else [])]
-        rows = []
-        for folder in self.by_path[path]:
-            at = context.default_time(sync.org, sync.store, folder, parent=parent, is_update=True)
-            edit_id = f"{Action.SET_FOLDER}:{uuid.uuid4().hex}"
-            row = edit_row(sync.org, sync.store, Action.SET_FOLDER, folder, edit_id, at, time.time_ns())
-            rows.append({**row, "properties": properties})
-            check_edit(context, rows[-1], sync.label(path))  # one at a time, because a batch would refuse the shared path
-        append_edits(context, rows)
+        sync.store.move_folders(self.by_path[path], target[-1], parent, label=sync.label(path))
         sync.has_edits = True
         self._load()

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
 from operator import itemgetter
-from typing import Any
+from typing import TypeVar
 
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame
@@ -24,9 +24,18 @@ from pfspark.spark.relation import Relation
 from pfspark.storage import table_creation
 from pfspark.storage.tables import Tables
 from pfspark.sync import decisions
-from pfspark.sync.target import Row
+from pfspark.sync.records import Record, Tombstone
 
-_PER_CONTAINER = (MappingKind.MAILBOX, MappingKind.SUMMARY, MappingKind.VANISHED, MappingKind.MARKER)
+R = TypeVar("R", bound=Record)
+
+_PER_CONTAINER = (
+    MappingKind.MAILBOX,
+    MappingKind.SUMMARY,
+    MappingKind.VANISHED,
+    MappingKind.MARKER,
+    MappingKind.MOUNT,
+    MappingKind.PATTERN,
+)
 
 
 class MappingTable:
@@ -46,10 +55,10 @@ class MappingTable:
         self._latest = {(row["kind"], row["id"]): row for row in rows}
         self._last_write: datetime = rows[-1]["at"] if rows else MIN_TIME
 
-    def rows(self, kind: MappingKind) -> list[Row]:
-        """Return the current rows of a kind that has at most one for each container, latest first."""
-        current = (row for row in self._latest.values() if row["kind"] == kind and not row["deleted"])
-        return sorted(current, key=itemgetter("at"), reverse=True)
+    def current(self, kind: type[R]) -> list[R]:
+        """Return the records of a kind that does not describe entries, latest first. They include what this pass has written."""
+        rows = (row for row in self._latest.values() if row["kind"] == kind.KIND and not row["deleted"])
+        return [*map(kind.of, sorted(rows, key=itemgetter("at"), reverse=True))]
 
     @cached_property
     def stored(self) -> Relation:
@@ -66,29 +75,21 @@ class MappingTable:
         self._last_write = max(self._last_write, pc.max(evaluator.collect(results["last"])["at"]).as_py() or MIN_TIME)
         return results["records"]
 
-    def write(self, rows: Iterable[Mapping[str, Any]]) -> None:
-        """Append the result of `current` and `tombstone` in one commit. Of rows with one key, the last counts.
+    def write(self, records: Iterable[Record | Tombstone]) -> None:
+        """Append records in one commit. Of those with one key, the last counts.
 
         They become current even if the system clock was set back.
         """
         self._last_write = max(datetime.now(UTC), self._last_write + TICK)
         shared = {**self._scope, "at": self._last_write}
-        by_key = {(row["kind"], row["id"], row["uid"]): {**row, **shared} for row in rows}
+        rows = (each.row() | shared for each in records)
+        by_key = {(row["kind"], row["id"], row["uid"]): row for row in rows}
+        self._latest |= {(kind, id): row for (kind, id, _), row in by_key.items() if kind in _PER_CONTAINER}
         if by_key and not self._is_dry_run:
             if not self._exists:
                 table_creation.add_tables(self._tables, [IMAP_MAPPING])
                 self._exists = True
             self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, by_key.values()))
-
-
-def current(kind: MappingKind, id: str, **columns: object) -> Row:
-    """Return a row to write."""
-    return {"uid": 0, **columns, "kind": str(kind), "id": id, "deleted": False}
-
-
-def tombstone(kind: str, id: str, uid: int = 0) -> Row:
-    """Return the row that removes a key."""
-    return {"kind": str(kind), "id": id, "uid": uid, "deleted": True}
 
 
 @rule("at timestamp")

@@ -8,11 +8,13 @@ from collections import Counter
 
 from pfspark.model.constants import MappingKind
 from pfspark.sync.folders import FolderTree
-from pfspark.sync.mapping import tombstone
+from pfspark.sync.records import PairRecord, Tombstone
 from pfspark.sync.renames import Renames
+from pfspark.sync.spellings import Spellings
 from pfspark.sync.summaries import Summaries
+from pfspark.sync.survey import FolderPath, Pair
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import FolderPath, Pair, Row
+from pfspark.sync.target import Tree
 
 logger = logging.getLogger(__name__)
 
@@ -23,17 +25,17 @@ class Pairing:
     Attributes:
         survey: The containers.
         pairs: The pairs by ID. Missing containers are created later, by `containers`.
-        vanished: The rows of the containers that are gone without a consequence, by path. They stay until another container
+        vanished: The records of the containers that are gone without a consequence, by path. They stay until another container
             takes their place, so that a container that returns still has its records.
     """
 
-    def __init__(self, sync: SyncPass, tree: FolderTree, summaries: Summaries) -> None:
+    def __init__(self, sync: SyncPass, tree: FolderTree, target: Tree, summaries: Summaries) -> None:
         """Pair the containers and folders, and update the mapping."""
-        self._sync, self._tree, self._target = sync, tree, sync.target
-        rows = [row for row in sync.mapping.rows(MappingKind.MAILBOX) if row["root"] == sync.root_key]
-        self.survey = self._target.survey({row["mailbox"] for row in rows})
+        self._sync, self._tree, self._target, self.survey = sync, tree, target, target.survey
+        records, path = sync.recorded_pairs, self.survey.path
+        tree.spell(Spellings({*map(path, self.survey.names)}, {path(each.name) for each in records}))
         self.pairs: dict[str, Pair] = {}
-        self.vanished: dict[FolderPath, Row] = {}
+        self.vanished: dict[FolderPath, PairRecord] = {}
         self._left_alone = {*self.survey.unreadable}
         """The containers that are not paired although they are recorded, or may be."""
         self._excluded: set[str] = set()
@@ -42,80 +44,82 @@ class Pairing:
         self._left_folders: set[FolderPath | None] = set()
         self._deleted_folders: set[FolderPath] = set()
         for name, reason in sorted(self.survey.unreadable.items()):
-            sync.report(self._target.path(name), f"the {self._target.container_noun} {name!r} cannot be read: {reason}")
+            sync.report(self.survey.path(name), f"the {sync.traits.container_noun} {name!r} cannot be read: {reason}")
 
-        matched, gone = self._match([] if sync.options.reset else rows)
+        matched, gone = self._match([] if sync.options.reset else records)
         changed = {
-            name: row
-            for name, row in matched.items()
-            if summaries.has_target_changed(row["folder"], name, self.survey.containers[name])
+            name: record
+            for name, record in matched.items()
+            if summaries.has_target_changed(record.folder_name, name, self.survey.containers[name])
         }
         for name in self._target.invalid(changed):
-            self._replaced.append(matched.pop(name)["id"])
-        self._replaced += [row["id"] for row in rows if sync.options.reset]
+            self._replaced.append(matched.pop(name).id)
+        self._replaced += [record.id for record in records if sync.options.reset]
         self._keep(matched)
-        renames = Renames(sync, tree, self.survey, self.pairs, self._refusal_to_create)
+        renames = Renames(sync, tree, target, self.pairs, self._refusal_to_create)
         if not sync.options.dry_run:
             self._left_alone = set(map(renames.follow(), self._left_alone))
         self._pair_new_containers()
         self._keep_vanished(gone)
         self._pair_new_folders()
-        to_save = [pair for pair in self.pairs.values() if pair.name and (pair.row is None or renames.is_changed(pair))]
-        sync.mapping.write([*(tombstone(MappingKind.MAILBOX, each) for each in self._replaced), *map(sync.pair_row, to_save)])
+        to_save = [pair for pair in self.pairs.values() if pair.name and (pair.record is None or renames.is_changed(pair))]
+        sync.mapping.write(
+            [*(Tombstone(MappingKind.MAILBOX, each) for each in self._replaced), *map(sync.update_record, to_save)]
+        )
         self.pairs = {pair.id: pair for pair in self.pairs.values() if self._find_folders(pair)}
 
-    def _match(self, rows: list[Row]) -> tuple[dict[str, Row], list[Row]]:
-        """Return the row of each container, and the rows whose container is gone.
+    def _match(self, records: list[PairRecord]) -> tuple[dict[str, PairRecord], list[PairRecord]]:
+        """Return the record of each container, and the records whose container is gone.
 
-        A row is matched by name, or else by a unique token, which a rename keeps, or else by the path of its folder, to which an
-        interrupted pass may have renamed the container.
+        A record is matched by name, or else by a unique token, which a rename keeps, or else by the path of its folder, to
+        which an interrupted pass may have renamed the container.
         """
         target, containers = self._target, self.survey.containers
         uses = Counter(each.token for each in containers.values())
         by_token = {each.token: name for name, each in containers.items() if each.token and uses[each.token] == 1}
-        by_path = {target.path(name): name for name in containers}
-        matched: dict[str, Row] = {}
+        by_path = {self.survey.path(name): name for name in containers}
+        matched: dict[str, PairRecord] = {}
 
-        def match(name: str | None, row: Row) -> bool:
+        def match(name: str | None, record: PairRecord) -> bool:
             is_free = name is not None and name in containers and name not in matched
-            return is_free and containers[name or ""].token == row["uid_validity"] and matched.setdefault(name or "", row) is row
+            return is_free and containers[name or ""].token == record.token and matched.setdefault(name or "", record) is record
 
         displaced = []
-        for row in rows:
-            if row["mailbox"] in self.survey.unreadable or target.is_excluded(target.path(row["mailbox"])):
-                self._left_folders.add(self._tree.paths.get(row["folder"]))
-            elif not match(row["mailbox"], row):
-                displaced.append(row)
+        for record in records:
+            if record.name in self.survey.unreadable or target.is_excluded(self.survey.path(record.name)):
+                self._left_folders.add(self._tree.paths.get(record.folder_name))
+            elif not match(record.name, record):
+                displaced.append(record)
         gone = []
-        for row in displaced:
-            path = self._tree.paths.get(row["folder"])
-            names = (by_token.get(row["uid_validity"]), None if path is None else by_path.get(path))
-            if not (path != () and any(match(name, row) for name in names if name and target.path(name))):
-                gone.append(row)
+        for record in displaced:
+            path = self._tree.paths.get(record.folder_name)
+            names = (by_token.get(record.token), None if path is None else by_path.get(path))
+            if not (path != () and any(match(name, record) for name in names if name and self.survey.path(name))):
+                gone.append(record)
         return matched, gone
 
-    def _keep(self, matched: dict[str, Row]) -> None:
+    def _keep(self, matched: dict[str, PairRecord]) -> None:
         sync, target, tree = self._sync, self._target, self._tree
         paired: set[FolderPath] = set()
         # Two folders can have been given one path. The container that already has that name keeps it.
-        for name in sorted(matched, key=lambda name: tree.paths.get(matched[name]["folder"]) != target.path(name)):
-            row, own_path = matched[name], target.path(name)
-            path = tree.paths.get(row["folder"])
-            if path is None and own_path not in tree.by_path and tree.was_deleted(row["folder"]):
+        for name in sorted(matched, key=lambda name: tree.paths.get(matched[name].folder_name) != self.survey.path(name)):
+            record, own_path = matched[name], self.survey.path(name)
+            path = tree.paths.get(record.folder_name)
+            if path is None and own_path not in tree.by_path and tree.was_deleted(record.folder_name):
                 self._deleted_folders.add(own_path)
                 self._left_alone.add(name)
                 if sync.options.pulls:
-                    remedy = f"Delete the {target.container_noun} {name!r}, exclude it, or create the folder again"
+                    remedy = f"Delete the {sync.traits.container_noun} {name!r}, exclude it, or create the folder again"
                     sync.report(own_path, f"the folder was deleted or moved out of {sync.root_path}. {remedy}")
             elif path is None or path in paired:
-                self._replaced.append(row["id"])
+                self._replaced.append(record.id)
             elif target.is_excluded(path):
                 self._left_alone.add(name)
                 self._excluded.add(name)
             else:
                 paired.add(path)
-                self.pairs[row["id"]] = Pair(
-                    row["id"], path, name, row["uid_validity"], row["first_new_uid"], row["folder"], row=row
+                self.pairs[record.id] = Pair(
+                    record.id, path, name, record.token, record.first_new, record.folder_name, record=record
                 )
 
     def _refusal_to_create(self, path: FolderPath) -> str | None:
@@ -124,12 +128,12 @@ class Pairing:
         return next((f"its parent {self._sync.label(parent)} was deleted or moved" for parent in parents), None)
 
     def _pair_new_containers(self) -> None:
-        sync, tree, noun = self._sync, self._tree, self._target.container_noun
+        sync, tree, noun = self._sync, self._tree, self._sync.traits.container_noun
         by_path = {pair.path: pair for pair in self.pairs.values()}
         taken = {pair.name for pair in self.pairs.values()} | self._left_alone
         new: dict[FolderPath, Pair] = {}
         for name, container in sorted(self.survey.containers.items()):
-            path = self._target.path(name)
+            path = self.survey.path(name)
             if name in taken or not (sync.options.pulls or path in tree.by_path):
                 continue
             if other := by_path.get(path) or new.get(path):
@@ -151,46 +155,44 @@ class Pairing:
         pair.folder_name = self._tree.names[folders[0]] if folders else self._sync.label(pair.path)
         self.pairs[pair.id] = pair
 
-    def _keep_vanished(self, gone: list[Row]) -> None:
+    def _keep_vanished(self, gone: list[PairRecord]) -> None:
         """Let the absence of a container travel only if another one shows that the tree is intact."""
-        tree, options, noun = self._tree, self._sync.options, self._target.container_noun
-        travels = options.delete_folders and options.pulls and any(pair.row for pair in self.pairs.values())
+        tree, options, noun = self._tree, self._sync.options, self._sync.traits.container_noun
+        travels = options.delete_folders and options.pulls and any(pair.record for pair in self.pairs.values())
         paired = {pair.path for pair in self.pairs.values()}
-        for row in gone:
-            path = tree.paths.get(row["folder"])
-            if (
-                path is None
-                or path in paired
-                or row["mailbox"] in self.survey.containers
-                or (not travels and tree.is_removed(path))
-            ):
-                self._replaced.append(row["id"])
+        for record in gone:
+            path = tree.paths.get(record.folder_name)
+            if path is None or path in paired or record.name in self.survey.containers or (not travels and tree.is_removed(path)):
+                self._replaced.append(record.id)
                 continue
             paired.add(path)
-            if self._target.is_excluded(path) or self._target.may_hide(path):
+            if self._target.is_excluded(path) or self.survey.may_hide(path):
                 self._left_folders.add(path)
                 continue
-            if travels and path:
-                self.pairs[row["id"]] = Pair(row["id"], path, folder_name=row["folder"], row=row, is_vanished=True)
+            if self._target.is_excluded(self.survey.path(record.name), self._sync.patterns.dropped):
+                self._replaced.append(record.id)  # it vanished while it was excluded, so it is filled again
                 continue
-            self.vanished[path] = row
+            if travels and path:
+                self.pairs[record.id] = Pair(record.id, path, folder_name=record.folder_name, record=record, is_vanished=True)
+                continue
+            self.vanished[path] = record
             if options.pushes:
-                option = "--delete" if self._target.deletes_containers else "--delete --delete-folders"
+                option = "--delete" if self._sync.traits.deletes_containers else "--delete --delete-folders"
                 logger.warning(
                     "The %s %r has vanished, so it is refilled. With %s, deleting one of several removes it at all sites.",
-                    noun, row["mailbox"], option,
+                    noun, record.name, option,
                 )  # fmt: skip
 
     def _pair_new_folders(self) -> None:
         sync, tree, target = self._sync, self._tree, self._target
-        known = {pair.path for pair in self.pairs.values()} | self._left_folders | set(map(target.path, self._left_alone))
-        taken = {target.path(pair.name): pair for pair in self.pairs.values() if pair.name}
+        known = {pair.path for pair in self.pairs.values()} | self._left_folders | set(map(self.survey.path, self._left_alone))
+        taken = {self.survey.path(pair.name): pair for pair in self.pairs.values() if pair.name}
         for path in sorted(tree.by_path.keys() - known) if sync.options.pushes else ():
             if target.is_excluded(path) or not tree.open_folders(path):
                 continue
             if other := taken.get(path):
                 owner = sync.label(other.path)
-                sync.report(path, f"the folder is skipped, because its {target.container_noun} belongs to {owner}")
+                sync.report(path, f"the folder is skipped, because its {sync.traits.container_noun} belongs to {owner}")
             else:
                 self._add(Pair(uuid.uuid4().hex, path))
 
@@ -198,12 +200,13 @@ class Pairing:
         """Set the folders of a pair, and return whether it can be synchronized."""
         sync = self._sync
         pair.folders, pair.subfolders = self._tree.open_folders(pair.path), self._tree.subfolders(pair.path)
+        pair.is_removed = self._tree.is_removed(pair.path)
         if pair.folders or pair.path not in self._tree.by_path:  # a dry run has not created the folder
             sync.count(pair.path, "known", 0)
             return True
         if sync.options.pulls and pair.name and (entries := self.survey.containers[pair.name].entries):
             remedy = "Add one with `pfspark replica add`, or exclude the folder"
-            sync.report(pair.path, f"{sync.store} has no replica of the folder. {remedy}", entries)
+            sync.report(pair.path, f"{sync.store.name} has no replica of the folder. {remedy}", entries)
         return False
 
     def unread(self) -> set[str]:

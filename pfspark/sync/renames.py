@@ -6,8 +6,9 @@ from collections.abc import Callable, Mapping
 
 from pfspark.errors import RefusedError
 from pfspark.sync.folders import FolderTree
+from pfspark.sync.survey import FolderPath, Pair
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import FolderPath, Pair, Survey, TargetRefusedError
+from pfspark.sync.target import TargetRefusedError, Tree
 
 
 class Renames:
@@ -17,13 +18,14 @@ class Renames:
         self,
         sync: SyncPass,
         tree: FolderTree,
-        survey: Survey,
+        target: Tree,
         pairs: Mapping[str, Pair],
         refusal: Callable[[FolderPath], str | None],
     ) -> None:
         """The `pairs` are the recorded ones. `refusal` returns why no folder may have a path."""
-        self._sync, self._tree, self._survey, self._pairs, self._refusal = sync, tree, survey, dict(pairs), refusal
-        self._recorded = {pair.id: (pair.row["mailbox"], tuple(pair.row["path"])) for pair in pairs.values() if pair.row}
+        self._sync, self._tree, self._target, self._survey = sync, tree, target, target.survey
+        self._pairs, self._refusal = dict(pairs), refusal
+        self._recorded = {pair.id: (pair.record.name, tuple(pair.record.path)) for pair in pairs.values() if pair.record}
         self._changed: set[str] = set()
         self._applied: list[tuple[str, str]] = []
 
@@ -38,7 +40,7 @@ class Renames:
             differing.sort(key=lambda pair: len(pair.path))  # a parent takes its children along
             if not any(self._rename(pair, problems) for pair in differing):
                 break
-        noun = self._sync.target.container_noun
+        noun = self._sync.traits.container_noun
         for pair in differing:
             if problem := problems.get(pair.id):
                 self._sync.report(pair.path, f"the folder and its {noun} {pair.name!r} keep different names: {problem}")
@@ -50,7 +52,7 @@ class Renames:
         return pair.id in self._changed or (has_moved and self._container_path(pair) == pair.path)
 
     def _container_path(self, pair: Pair) -> FolderPath:
-        return self._sync.target.path(pair.name or "")
+        return self._survey.path(pair.name or "")
 
     def _rename(self, pair: Pair, problems: dict[str, str]) -> bool:
         """Rename the side that still has the recorded name, or the container if both changed. Return whether that was done."""
@@ -69,7 +71,7 @@ class Renames:
             problems[pair.id] = str(error).rstrip(".")
             return False
         # Each pair is renamed at most once, even if the result is not the intended name.
-        self._recorded[pair.id] = pair.name, pair.path
+        self._recorded[pair.id] = pair.name or "", pair.path
         self._changed.add(pair.id)
         return True
 
@@ -91,7 +93,7 @@ class Renames:
 
     def _rename_container(self, pair: Pair) -> None:
         old = pair.name or ""
-        rename = [(old, self._sync.target.rename(old, pair.path))]
+        rename = [(old, self._target.rename(old, pair.path))]
         self._applied += rename
         self._survey.rename(lambda name: self._renamed(name, rename))
         for each in self._pairs.values():
@@ -99,7 +101,7 @@ class Renames:
 
     def _renamed(self, name: str, renames: list[tuple[str, str]]) -> str:
         for old, new in renames:
-            name = renamed(name, old, new, self._sync.target.delimiter)
+            name = renamed(name, old, new, self._survey.delimiter)
         return name
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -10,9 +9,9 @@ from typing import NamedTuple
 
 from pfspark.model.constants import ITEM_ACTIONS, Entry, MappingKind
 from pfspark.sync.folders import FolderTree
-from pfspark.sync.mapping import current, tombstone
+from pfspark.sync.records import SummaryRecord, Tombstone, digest
+from pfspark.sync.survey import Container, Pair
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Container, Pair, Row
 
 
 class Summary(NamedTuple):
@@ -35,10 +34,10 @@ class Summaries:
     def __init__(self, sync: SyncPass, tree: FolderTree, deferred: Deferred) -> None:
         """Note the state of the folders. It is never later than what the pass reads, so no change is missed."""
         self._sync, self._tree, self._deferred = sync, tree, deferred
-        rows = (row for row in sync.mapping.rows(MappingKind.SUMMARY) if row["root"] == sync.root_key)
-        self._stored = {row["folder"]: Summary(*json.loads(row["stamp"])) for row in rows}
+        records = (each for each in sync.mapping.current(SummaryRecord) if each.root == sync.root_key)
+        self._stored = {each.folder_name: Summary(*json.loads(each.summary)) for each in records}
         self._summaries = {} if sync.options.reset else self._stored | deferred
-        lookup, at_store = sync.lookup, {"org": sync.org, "store": sync.store}
+        lookup, at_store = sync.lookup, {"org": sync.store.org, "store": sync.store.name}
         self._pending = Counter(lookup.table("edits", "folder", action=ITEM_ACTIONS, **at_store)["folder"].to_pylist())
         self._last_rounds = defaultdict[str, list[object]](list)
         for table, matches in (("state", {"entry": (Entry.APPLIED, Entry.EMPTY)}), ("replicas", {})):
@@ -65,8 +64,8 @@ class Summaries:
                 self._sync.leave_out(pair, reason, amount, is_lasting=True)
         return skipped
 
-    def updates(self, pairs: Iterable[Pair], containers: Mapping[str, Container | None]) -> Iterator[Row]:
-        """Yield the rows to write after a pass. `containers` has the result of `Target.conclude` for each changed pair."""
+    def updates(self, pairs: Iterable[Pair], containers: Mapping[str, Container | None]) -> Iterator[SummaryRecord | Tombstone]:
+        """Yield the rows to write after a pass. `containers` has that of `Entries.outcome` for each changed pair."""
         sync, obsolete = self._sync, {*self._stored}
         for pair in pairs:
             name = pair.folder_name
@@ -82,18 +81,18 @@ class Summaries:
                 else:
                     obsolete.discard(name)
                     if (stamp := json.dumps(summary)) != json.dumps(self._stored.get(name)):
-                        yield current(MappingKind.SUMMARY, self._id(name), root=sync.root_key, folder=name, stamp=stamp)
-        yield from (tombstone(MappingKind.SUMMARY, self._id(name)) for name in obsolete)
+                        yield SummaryRecord(id=self._id(name), root=sync.root_key, folder_name=name, summary=stamp)
+        yield from (Tombstone(MappingKind.SUMMARY, self._id(name)) for name in obsolete)
 
     def _id(self, folder_name: str) -> str:
-        return _digest(self._sync.root_key, folder_name)
+        return digest(self._sync.root_key, folder_name)
 
     def _lake_digest(self, pair: Pair) -> str:
         """Pending edits are only counted: their number falls only in a round, which changes the state unless it refuses them."""
         sync, tree, options = self._sync, self._tree, self._sync.options
         refs = {ref for folder in pair.folders for ref in (folder, tree.names[folder])}
-        return _digest(
-            pair.row and pair.id, pair.is_vanished, pair.path, tree.is_removed(pair.path), pair.subfolders,
+        return digest(
+            pair.record and pair.id, pair.is_vanished, pair.path, tree.is_removed(pair.path), pair.subfolders,
             [(folder, self._last_rounds[folder]) for folder in pair.folders],
             sum(self._pending[ref] + sync.submitted[ref] for ref in refs),
             options.direction, options.exclude, options.delete, options.delete_folders, options.max_delete,
@@ -101,8 +100,4 @@ class Summaries:
 
 
 def _target_digest(name: str | None, container: Container | None) -> str:
-    return _digest(name, container and container.signature)
-
-
-def _digest(*values: object) -> str:
-    return hashlib.sha256(json.dumps(values, default=str).encode()).hexdigest()[:32]
+    return digest(name, container and container.signature)

@@ -2,44 +2,62 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import NamedTuple
 
 import pyarrow as pa
 
-from pfspark.lake.context import LakeContext
-from pfspark.lake.edit_writer import Rows, append_edits
-from pfspark.lake.submission import duplicates
 from pfspark.model.constants import Action, MappingKind
-from pfspark.model.edit_rows import edit_row
+from pfspark.model.edit_rows import EditRow, edit_row
 from pfspark.model.units import TICK
-from pfspark.query.lookup import Lookup
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
-from pfspark.sync.decisions import SyncAction
-from pfspark.sync.mapping import MappingTable, current, tombstone
+from pfspark.sync.decisions import Decision, ItemRef, RecordKey, SyncAction
+from pfspark.sync.mapping import MappingTable
 from pfspark.sync.options import Options, Reports
-from pfspark.sync.target import FolderPath, Pair, Row, Target
+from pfspark.sync.patterns import PatternHistory
+from pfspark.sync.records import EntryRecord, IntentionRecord, PairRecord, Tombstone
+from pfspark.sync.store import Bodies, Store
+from pfspark.sync.survey import FolderPath, Pair
 
 COUNTS = ("pulled", "pushed", "known", "deleted", "expunged", "unkept")
 
 
-@dataclass
+class Traits(NamedTuple):
+    """How the kinds of target differ.
+
+    Attributes:
+        content_column: The column of the mapping by which entries are compared.
+        counts_moves: Whether a move counts toward the limit on the deletions of a folder.
+        deletes_containers: Whether `delete` includes `delete_folders`.
+        removes_first: Whether removals precede writes, because they can free a name.
+    """
+
+    container_noun: str
+    entry_noun: str
+    content_column: str
+    counts_moves: bool
+    deletes_containers: bool
+    removes_first: bool
+
+
 class SyncPass:
     """One pass over a target and a folder tree.
 
     Attributes:
         lookup: The state of the lake that the folder IDs belong to. A round replaces `@EDIT_ID` with an ID.
-        root: The ID of the top folder, `root_path` its path and `root_name` its name in the mapping.
+        root_path: The path of the top folder.
         renew: Keeps other syncs out for one more batch.
-        root_key: Identifies the two roots in the mapping.
+        root_key: Identifies the top folder and the root of the target in the mapping.
+        recorded_pairs: The pairs that earlier passes have recorded for these roots.
+        patterns: The exclusions of earlier passes.
         active: The pairs of which a side has changed, by ID.
         skipped: The others.
         counts: The `COUNTS` by folder path.
@@ -47,36 +65,29 @@ class SyncPass:
         has_edits: Whether this pass has submitted any edit.
     """
 
-    context: LakeContext
-    lookup: Lookup
-    org: str
-    store: str
-    root: str
-    root_path: str
-    root_name: str
-    options: Options
-    reports: Reports
-    target: Target[SyncPass]
-    mapping: MappingTable
-    renew: Callable[[], None]
-    root_key: str = ""
-    active: dict[str, Pair] = field(default_factory=dict)
-    skipped: dict[str, Pair] = field(default_factory=dict)
-    counts: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
-    submitted: Counter[str] = field(default_factory=Counter)
-    has_edits: bool = False
-    _times: dict[str, datetime] = field(default_factory=dict)
+    def __init__(
+        self, store: Store, endpoint: str, traits: Traits, options: Options, reports: Reports, renew: Callable[[], None]
+    ) -> None:
+        self.store, self.traits, self.options, self.reports, self.renew = store, traits, options, reports, renew
+        self.lookup, self.root_path = store.current(), store.root_path
+        scope = {"org": store.org, "store": store.name, "endpoint": endpoint}
+        self.mapping = MappingTable(store.tables, self.lookup, scope, dry_run=options.dry_run)
+        self.active: dict[str, Pair] = {}
+        self.skipped: dict[str, Pair] = {}
+        self.counts = defaultdict[str, Counter[str]](Counter)
+        self.submitted, self.has_edits = Counter[str](), False
+        self._times: dict[str, datetime] = {}
+
+    def select_root(self, name: str) -> None:
+        """Set `root_key`, `recorded_pairs` and `patterns`, once the target knows the name of its root."""
+        self.root_key = json.dumps([self.store.root_name, name], ensure_ascii=False)
+        self.recorded_pairs = [each for each in self.mapping.current(PairRecord) if each.root == self.root_key]
+        self.patterns = PatternHistory(self.mapping, self.root_key, self.options.exclude)
 
     @property
     def evaluator(self) -> Evaluator:
         """Runs the rules."""
         return self.lookup.evaluator
-
-    @property
-    def round(self) -> int:
-        """The last round that the pass has read."""
-        assert self.lookup.snapshot is not None
-        return self.lookup.snapshot.row.round
 
     def label(self, path: FolderPath) -> str:
         """Return the full path of a folder."""
@@ -103,84 +114,91 @@ class SyncPass:
 
     def records(self, pairs: Collection[str]) -> Relation:
         """Return the `decisions.RECORDS` of some pairs."""
-        return self.mapping.records(pairs, self.target.content_column)
+        return self.mapping.records(pairs, self.traits.content_column)
 
     def lost(self, orphans: Relation) -> Relation:
         """Return the `decisions.never_ingested` among the records whose version the store does not have."""
         ids = self.evaluator.run(decisions.with_original_ids(orphans.node))
         if ids.is_empty:
             return Relation.empty(orphans.columns)
-        attempts = duplicates.attempts(self.context, self.org, ids.node)
+        attempts = self.store.attempts(ids.node)
         return self.evaluator.run(decisions.never_ingested(ids.node, attempts=attempts))
 
-    def pages(self, actions: Relation, *steps: SyncAction, pairs: Collection[str] | None = None) -> Iterator[list[Row]]:
-        """Yield the rows that have one of the steps, in key order."""
-        rows = self.lookup.where(actions, action=steps, **({} if pairs is None else {"pair": pairs}))
+    def discard(self, invalid: Relation, among: Relation) -> Relation:
+        """Remove `decisions.RECORDS` from the mapping, and return the others of `among`."""
+        for page in () if invalid.is_empty else self.evaluator.pages(invalid, ["pair", "uid", "kind"]):
+            self.mapping.write(Tombstone(row["kind"], row["pair"], row["uid"]) for row in page.to_pylist())
+        return self.evaluator.run(decisions.except_records(among.node, others=invalid.node))
+
+    def pages(self, actions: Relation, *kinds: SyncAction, pairs: Collection[str] | None = None) -> Iterator[list[Decision]]:
+        """Yield the decisions that have one of these actions, in key order."""
+        rows = self.lookup.where(actions, action=kinds, **({} if pairs is None else {"pair": pairs}))
         for page in () if rows.is_empty else self.evaluator.pages(rows, decisions.KEY):
             self.renew()
             yield page.to_pylist()
 
-    def intend(self, rows: Sequence[Row], **columns: object) -> None:
-        """Record that these decisions are about to be carried out at the target. `columns` replaces values of the rows."""
+    def intend(self, rows: Sequence[Decision]) -> None:
+        """Record that these decisions are about to be carried out at the target, and add that to their `records`."""
         new = []
         for row in rows:
-            if (key := {"kind": str(MappingKind.INTENTION), "uid": row["intention"]}) not in (row["records"] or ()):
+            if (key := RecordKey(kind=MappingKind.INTENTION, uid=row["intention"])) not in (row["records"] or ()):
                 row["records"] = [*(row["records"] or ()), key]
-                new.append({**self.record_of(row), **key, **columns})
+                new.append(self._record_of(row, IntentionRecord, row["intention"]))
         self.mapping.write(new)
 
-    def record(self, rows: Iterable[Row]) -> None:
-        """Replace the records of these decisions' keys with one that both sides have the entry."""
-        self.mapping.write(each for row in rows for each in (*_tombstones(row), self.record_of(row)))
+    def record(self, rows: Iterable[Decision]) -> None:
+        """Replace the records of these decisions' keys with one that both sides have the entry. A missing UID is made up."""
+        new: list[EntryRecord | Tombstone] = []
+        for row in rows:
+            new += [*_tombstones(row), self._record_of(row, EntryRecord, row["uid"] or secrets.randbits(62))]
+        self.mapping.write(new)
 
-    def forget(self, rows: Iterable[Row]) -> None:
+    def forget(self, rows: Iterable[Decision]) -> None:
         """Remove the records of these decisions' keys."""
         self.mapping.write(each for row in rows for each in _tombstones(row))
 
-    def record_of(self, row: Row) -> Row:
-        """Return the row of the mapping for a decision. An entry without a UID gets a random one."""
-        pair, columns = self.active[row["pair"]], ("identity", "occurrence", "hash", "stamp", "edit_id")
-        return current(
-            MappingKind.MESSAGE, pair.id, uid=row["uid"] or secrets.randbits(62), mailbox=pair.name, uid_validity=pair.token,
-            is_held=row["action"] == SyncAction.KEEP, **{name: row[name] for name in columns},
+    def _record_of(self, row: Decision, kind: type[EntryRecord], uid: int) -> EntryRecord:
+        pair = self.active[row["pair"]]
+        return kind(
+            id=pair.id, uid=uid, container=pair.name, token=pair.token, identity=row["identity"], occurrence=row["occurrence"],
+            hash=row["hash"], stamp=row["stamp"], edit_id=row["edit_id"], is_kept=row["action"] == SyncAction.KEEP,
         )  # fmt: skip
 
-    def pair_row(self, pair: Pair) -> Row:
-        """Set and return the row of the mapping that describes a pair."""
-        pair.row = current(
-            MappingKind.MAILBOX, pair.id, mailbox=pair.name, uid_validity=pair.token, root=self.root_key, folder=pair.folder_name,
-            path=list(pair.path), first_new_uid=pair.first_new,
+    def update_record(self, pair: Pair) -> PairRecord:
+        """Set and return the record of a pair that has a container."""
+        assert pair.name is not None
+        pair.record = PairRecord(
+            id=pair.id, root=self.root_key, name=pair.name, token=pair.token, folder_name=pair.folder_name, path=list(pair.path),
+            first_new=pair.first_new,
         )  # fmt: skip
-        return pair.row
+        return pair.record
 
     def post_time(self, folder: str) -> datetime:
         """Return the time for posts to a folder, which follows its pending creation."""
         if folder not in self._times:
-            self._times[folder] = self.context.default_time(self.org, self.store, folder)
+            self._times |= self.store.post_times([folder])
         return self._times[folder]
 
     def prepare_posts(self, pairs: Collection[str]) -> None:
         """Find the `post_time` of these pairs with one look at the lake, before there are many pending edits to search."""
         if pairs and not self.options.dry_run:
-            with self.context.pinned():
-                for pair in pairs:
-                    self.post_time(self.active[pair].folders[0])
+            self._times |= self.store.post_times([self.active[pair].folders[0] for pair in pairs])
 
-    def revision(self, action: Action, edit_id: str, item: Mapping[str, Any]) -> Row:
-        """Return an edit of one of the `decisions.ITEMS`, which follows its pending edits."""
+    def revision(self, action: Action, edit_id: str, item: ItemRef) -> EditRow:
+        """Return an edit of an item, which follows its pending edits."""
         now = datetime.now(UTC)
         at = max(now, item["pending_at"] + TICK) if item["pending_at"] else now
-        edit = edit_row(self.org, self.store, action, item["folder"], edit_id, at, time.time_ns())
+        edit = edit_row(self.store.org, self.store.name, action, item["folder"], edit_id, at, time.time_ns())
         return {**edit, "item": item["item"], "base": item["base"], "written": now}
 
-    def submit(self, edits: Sequence[Row] | pa.Table, bodies: Rows | None = None) -> None:
+    def submit(self, edits: Sequence[EditRow] | pa.Table, bodies: Bodies | None = None) -> None:
         """Append item edits, unless this is a dry run."""
         table = edits if isinstance(edits, pa.Table) else rows_of("edits", edits)
         if table.num_rows and not self.options.dry_run:
-            append_edits(self.context, table, bodies=bodies)
+            self.store.submit(table, bodies)
             self.submitted.update(table["folder"].to_pylist())
             self.has_edits = True
 
 
-def _tombstones(row: Row) -> Iterator[Row]:
-    return (tombstone(each["kind"], row["pair"], each["uid"]) for each in row["records"] or ())
+def _tombstones(row: Decision) -> Iterator[Tombstone]:
+    return (Tombstone(each["kind"], row["pair"], each["uid"]) for each in row["records"] or ())

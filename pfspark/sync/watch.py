@@ -9,11 +9,10 @@ from collections.abc import Callable, Iterable
 from typing import NoReturn
 
 from pfspark.errors import OtherWriterError
-from pfspark.lake.context import LakeContext
-from pfspark.lake.deletion_warnings import warn_about_lost_posts
 from pfspark.replication.round_result import RoundResult
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.options import Reports
+from pfspark.sync.store import Store
 from pfspark.sync.summaries import Deferred
 from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Target
@@ -29,11 +28,9 @@ FIRST_PAUSE_S, LAST_PAUSE_S = 2.0, 60.0
 RunPass = Callable[[Reports, Deferred], SyncPass]
 
 
-def watch(
-    context: LakeContext, target: Target[SyncPass], run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool
-) -> NoReturn:
+def watch(store: Store, target: Target, run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool) -> NoReturn:
     """Run until interrupted. The writer lock is held only during rounds."""
-    passes, runner = _Passes(context, target, run_pass, reports), context.runner
+    passes, runner = _Passes(store, target, run_pass, reports), store.runner
     has_news, is_unflushed, flushed_at = True, False, -math.inf
     runner.release_writer()
     while True:
@@ -44,28 +41,28 @@ def watch(
             pause = min(pause, remaining)
         elif runs_rounds:
             try:
-                pause = 0 if _run_rounds(context, runner.flush() if is_unflushed else runner.poll()) else pause
+                pause = 0 if _run_rounds(store, runner.flush() if is_unflushed else runner.poll()) else pause
                 is_unflushed, flushed_at = False, time.monotonic() if is_unflushed else flushed_at
             except OtherWriterError as error:
                 logger.info("Postponing the rounds: %s", error)
         has_news = target.wait(pause)
 
 
-def _run_rounds(context: LakeContext, results: Iterable[RoundResult]) -> int:
+def _run_rounds(store: Store, results: Iterable[RoundResult]) -> int:
     count = 0
     try:
         for count, result in enumerate(results, 1):  # noqa: B007
-            warn_about_lost_posts(context, result)
+            store.warn_about_lost_posts(result)
     finally:
-        context.runner.release_writer()
+        store.runner.release_writer()
     return count
 
 
 class _Passes:
     """Decides when a pass runs, and reports each notice and failure once for as long as it lasts."""
 
-    def __init__(self, context: LakeContext, target: Target[SyncPass], run_pass: RunPass, reports: Reports) -> None:
-        self._context, self._target, self._run_pass, self._reports = context, target, run_pass, reports
+    def __init__(self, store: Store, target: Target, run_pass: RunPass, reports: Reports) -> None:
+        self._store, self._target, self._run_pass, self._reports = store, target, run_pass, reports
         self._deferred: Deferred = {}
         self._notices: set[tuple[str, str]] = set()
         self._version: object = None
@@ -74,7 +71,7 @@ class _Passes:
 
     def run_if_due(self, has_news: bool) -> bool:
         """Return whether the pass may have submitted edits."""
-        version, is_retry = self._context.version(), time.monotonic() >= self._retry_at
+        version, is_retry = self._store.version(), time.monotonic() >= self._retry_at
         if not (is_retry or (not self._failures and (has_news or version != self._version))):
             return False
         if is_retry:
@@ -93,7 +90,7 @@ class _Passes:
             logger.log(logging.INFO if self._failures else logging.WARNING, "%s The sync keeps trying.", error)
             self._retry_at = time.monotonic() + min(FIRST_PAUSE_S * 2 ** min(self._failures, 10), LAST_PAUSE_S)
             self._failures += 1
-            return self._context.version() != version
+            return self._store.version() != version
         if self._failures:
             logger.warning("The sync works again.")
         self._failures, self._notices = 0, notices

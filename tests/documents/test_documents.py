@@ -268,6 +268,9 @@ def test_file_that_vanishes_during_the_import_is_listed(sales, tmp_path):
     source, skipped = write_files(tmp_path / "source", {"a": b"a", "b": b"b"}), {}
     counts = imported(sales, source, per_file=lambda *_: (source / "a").unlink(missing_ok=True), left_out=skipped.__setitem__)
     assert (counts, skipped) == ({"posted": 1, "unkept": 1}, {str(source / "a"): "unreadable: No such file or directory"})
+    (source / "b").rename(source / "moved")
+    counts = imported(sales, source, delete=True, per_file=lambda *_: (source / "moved").unlink(missing_ok=True))
+    assert counts == {"missing": 1, "unkept": 1}
 
 
 @pytest.mark.exhaustive

@@ -1,6 +1,7 @@
 """One store and a directory that is restored, unreadable, full or changed during a pass."""
 
 import errno
+import itertools
 import json
 import os
 import re
@@ -15,8 +16,9 @@ from pfspark import cli
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
 from pfspark.sync import bodies
-from pfspark.sync.files import disk, events
+from pfspark.sync.files import disk, events, target
 from tests.support.file_sync import contents, put
+from tests.support.lakes import mounted
 from tests.support.syncs import Killed, items, lake_with_stores, sync
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
@@ -61,7 +63,7 @@ def test_empty_or_restored_root_is_refused_until_a_reset(lake, tree, tmp_path, c
 
     assert sync(lake, copy, "A", "pull", delete=True, reset=True) == {"pulled": 1, "known": 1}
     assert sync(lake, copy, delete=True) == {"pushed": 2, "known": 2}
-    assert cli.run([*shlex.split(undo), "--lake", lake.where]) == 0
+    assert cli.run(shlex.split(undo)) == 0
     lake.round()
     assert sync(lake, copy, delete=True) == {"pushed": 2, "known": 3}
     named = {re.sub(r"A-\d+", "ID", name): text for name, text in contents(copy / "d").items()}
@@ -76,26 +78,26 @@ def test_faults_of_single_files_block_no_others_and_lose_nothing(lake, tree, mon
     lake.delete("A", "/Shared", "removed")
     lake.round()
     put(tree, {"growing": "half"})
-    scandir, read_file, write, remove, reported = os.scandir, disk.read_file, disk.write, disk.remove, []
+    scandir, read_file, write, remove, reported = os.scandir, disk.read_file, disk.Disk.write, disk.Disk.remove, []
 
     def refusing_scandir(path):
         if os.fsdecode(path).endswith("locked"):
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
         return scandir(path)
 
-    def read_while_growing(path):
-        content = read_file(path)
+    def read_while_growing(path, directory):
+        content = read_file(path, directory)
         if path.endswith(b"growing"):
             put(tree, {"growing": "whole file"})
         return content
 
-    def write_to_a_busy_disk(directory, name, *args):
+    def write_to_a_busy_disk(self, directory, name, *args):
         if name == b"raced":
             put(tree, {"raced": "by a user"})
         with monkeypatch.context() as full:
             if name == b"full":
                 full.setattr(os, "fsync", no_space)
-            return write(directory, name, *args)
+            return write(self, directory, name, *args)
 
     def no_space(descriptor):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -103,8 +105,8 @@ def test_faults_of_single_files_block_no_others_and_lose_nothing(lake, tree, mon
     with monkeypatch.context() as patch:
         patch.setattr(os, "scandir", lambda path=".": refusing_scandir(path) if isinstance(path, bytes) else scandir(path))
         patch.setattr(disk, "read_file", read_while_growing)
-        patch.setattr(disk, "write", write_to_a_busy_disk)
-        patch.setattr(disk, "remove", lambda *args: (put(tree, {"removed": "by a user"}), remove(*args)))
+        patch.setattr(disk.Disk, "write", write_to_a_busy_disk)
+        patch.setattr(disk.Disk, "remove", lambda *args: (put(tree, {"removed": "by a user"}), remove(*args)))
         assert sync(lake, tree, delete=True, left_out=lambda *each: reported.append(each)) == {
             "pushed": 1,
             "known": 1,
@@ -126,7 +128,7 @@ def test_faults_of_single_files_block_no_others_and_lose_nothing(lake, tree, mon
 def test_change_that_keeps_the_stamp_is_not_stored_under_the_old_hash(lake, tree, monkeypatch):
     put(tree, {"mapped": "new"})
     read_file, earlier = disk.read_file, [{"body": b"old"}]
-    monkeypatch.setattr(disk, "read_file", lambda path: read_file(path) | (earlier.pop() if earlier else {}))
+    monkeypatch.setattr(disk, "read_file", lambda *args: read_file(*args) | (earlier.pop() if earlier else {}))
     assert sync(lake, tree) == {"unkept": 1}
     assert sync(lake, tree) == {"pulled": 1}
     assert lake._context.tables.arrow("content").select(["hash", "body"]).to_pylist() == [
@@ -164,6 +166,61 @@ def test_hidden_too_deep_and_vanished_directories_delete_nothing_and_come_to_res
     assert sync(lake, tree, delete=True)["deleted"] == 1 and (tree / "new/linked").is_symlink()
 
 
+def test_absence_that_may_be_no_deletion_deletes_nothing(lake, tree, tmp_path, monkeypatch):
+    """A volume is unmounted, a directory is moved too deep, one is moved during the walk, and a moved file cannot be posted."""
+    put(tree, {"too deep/f": "deep", "walked/f": "walked!", "failing": "failing file", "covered/f": "covered file!"})
+    put(tmp_path, {"volume/sub/f": "on the volume"})
+    (tree / "mount point").mkdir()
+    with mounted(["--bind", str(tmp_path / "volume")], tree / "mount point"):
+        assert sync(lake, tree) == {"pulled": 5}
+    os.renames(tree / "too deep", tree / "/".join("d" * 32))
+    (tree / "failing").rename(tree / "moved")
+    (tree / "walked").rename(tmp_path / "walked")
+    read_file, reads, reported = disk.read_file, itertools.count(), []
+
+    def fail_second_read(*args):
+        if next(reads) == 0:
+            return read_file(*args)
+        (tmp_path / "walked").rename(tree / "walked here")
+        return {"problem": "unreadable"}
+
+    with mounted(["-t", "tmpfs", "tmpfs"], tree / "covered"), monkeypatch.context() as patch:
+        patch.setattr(disk, "read_file", fail_second_read)
+        assert sync(lake, tree, delete=True, left_out=lambda *each: reported.append(each)).keys() == {"unkept"}
+    assert {path for path, reason in reported if "postponed" in reason} == {"/Shared", "/Shared/too deep", "/Shared/walked"}
+    assert {path for path, reason in reported if "not mounted" in reason} == {"/Shared/mount point", "/Shared/mount point/sub"}
+    assert lake.sql("TABLE sync_trees").first()["mount_points"] == ["./covered", "./mount point"]
+
+    shutil.rmtree(tree / "d")
+    assert sync(lake, tree, "A", "pull", delete=True)["deleted"] == 3
+    lake.round()
+    assert sync(lake, tree, delete=True, reset=True) == {"known": 3, "pushed": 1}
+    assert contents(tree)["mount point/sub/f"] == "on the volume"
+    assert sync(lake, tree, delete=True) == {"known": 4}
+
+
+def test_deletion_of_most_of_a_tree_is_limited_as_a_whole(lake, tree, tmp_path, monkeypatch):
+    put(tree, {f"{directory}/{name}": "equal" for directory in range(16) for name in range(20)})
+    sync(lake, tree)
+    listing = target.Listing
+
+    def list_after_an_unmount(*args):
+        tree.rename(tmp_path / "unmounted")
+        tree.mkdir()
+        return listing(*args)
+
+    with monkeypatch.context() as patch, pytest.raises(RefusedError, match="vanished during the pass"):
+        patch.setattr(target, "Listing", list_after_an_unmount)
+        sync(lake, tree, delete=True, max_delete=1000)
+    (tmp_path / "unmounted").rename(tree)
+    for directory in range(15):
+        shutil.rmtree(tree / str(directory))
+    assert sync(lake, tree, delete=True) == {"known": 20, "unkept": 300}
+    put(tree, {"0/new": "new"})  # only one of the folders changes
+    assert sync(lake, tree, delete=True) == {"known": 20, "pulled": 1, "unkept": 300}
+    assert sync(lake, tree, delete=True, max_delete=300) == {"known": 21, "deleted": 300}
+
+
 def test_idle_pass_needs_no_spark_and_reads_no_file(lake, tree, monkeypatch, capsys):
     def no_spark():
         raise AssertionError("Spark was started")
@@ -176,7 +233,7 @@ def test_idle_pass_needs_no_spark_and_reads_no_file(lake, tree, monkeypatch, cap
     assert cli.run([*command, "--lake", lake.where, "--json"]) == 1
     assert [json.loads(line)["pulled"] for line in capsys.readouterr().out.splitlines()] == [0, 1, 1]
     read, read_file, tables = [], disk.read_file, lake._context.tables
-    monkeypatch.setattr(disk, "read_file", lambda path: read.append(os.path.basename(path)) or read_file(path))
+    monkeypatch.setattr(disk, "read_file", lambda *args: read.append(args) or read_file(*args))
     for step in (lake.round, lambda: None):
         version, reported = tables.version("imap_mapping"), []
         with Lake.open(f"file:{lake.where}", no_spark) as cold:

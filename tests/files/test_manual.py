@@ -8,7 +8,7 @@ import typer
 
 from pfspark import cli
 from pfspark.sync.decisions import TABLE
-from pfspark.sync.files.target import EXCLUDED
+from pfspark.sync.files.paths import EXCLUDED
 
 ROOT = Path(__file__).parents[2]
 

@@ -288,3 +288,32 @@ def test_watch_waits_for_the_server_and_adds_no_version_while_idle(lake, server,
     with pytest.raises(Killed):
         sync(lake, proxy, watch=True, on_pass=on_pass)
     assert caplog.text.count("The sync keeps trying") == 1 and items(lake) == {"New": ["delivered"]}
+
+
+def test_exclusions_moves_and_unseen_versions_lose_and_duplicate_nothing(lake, server, caplog):
+    for mailbox, names in {
+        "Removed": ["removed"],
+        "Emptied": ["emptied"],
+        "A": ["moved", "deleted", "modified"],
+        "B": ["b"],
+    }.items():
+        server.append(mailbox, *map(mail, names))
+    sync(lake, server)
+    lake.run(flush=True)
+    sync(lake, server, exclude=["Removed", "Emptied"])
+    server.delete("Removed")
+    for mailbox, subject in (("Emptied", "emptied"), ("A", "deleted"), ("A", "modified")):
+        server.expunge(mailbox, subject)
+    server.move("A", "B", "moved")
+    lake.modify("A", "/Shared/A", "modified", mail("new version"))
+    assert sync(lake, server, delete=True, delete_folders=True) == {"known": 1, "pulled": 1, "pushed": 2, "deleted": 3}
+    batch = re.search(r"--batch (\S+)", caplog.text)[1]
+    assert lake.undelete("A", "/Shared", batch=batch, recursive=True) == {"undeleted": 1, "unkept": 0}
+    lake.run(flush=True)
+    sync(lake, server, delete=True)
+    assert subjects(server) == {
+        "A": ["deleted", "new version"],
+        "B": ["b", "moved"],
+        "Emptied": ["emptied"],
+        "Removed": ["removed"],
+    }

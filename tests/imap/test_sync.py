@@ -73,7 +73,7 @@ def test_interruptions_lose_and_duplicate_nothing(lake, server, other, monkeypat
 
     def killed_before_mapping(self, rows):
         rows = list(rows)
-        if any(row["kind"] == MappingKind.MESSAGE for row in rows):
+        if any(each.row()["kind"] == MappingKind.MESSAGE for each in rows):
             raise Killed
         write(self, rows)
 

@@ -12,6 +12,7 @@ import pyarrow.parquet as pq
 import pytest
 from pyspark.sql import SparkSession
 
+from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.maintenance.integrity import mismatches
 from pfspark.model.schemas import TABLES
@@ -153,3 +154,8 @@ def test_compaction_records_digests_of_rewritten_tables(copy_one_round_lake: Lak
     spark.sql(f"UPDATE {lake._context.tables.name('state')} SET at = at + INTERVAL 1 SECOND WHERE round < {number}")
     forged = next(record for record in lake.audit() if record.get("id") == "facts")
     assert (forged["rows"], json.loads(forged["sample"])) == (1, {"table": "state", "round": number})
+
+
+def test_audit_runs_when_it_is_called(lake: Lake) -> None:
+    with pytest.raises(UsageError, match="Cannot compare a past round"):
+        lake.audit(1, peers=True)

@@ -163,9 +163,7 @@ def test_refused_edits_get_a_receipt_and_go_no_further(spark: SparkSession) -> N
     """This includes an edit without an action, which would otherwise trigger rounds forever."""
     found = ingest(spark, edits(spark, BAD))
     assert not intake.select_folder_edits(found).count() + intake.select_item_edits(found).count()
-    receipts = intake.receipts(
-        found, intake.with_positions(found).limit(0), found.limit(0).selectExpr("*", "false AS is_additional")
-    )
+    receipts = intake.receipts(found, intake.with_positions(found).limit(0), found.limit(0).selectExpr("*", "0 AS step_index"))
     outcomes = {row["edit_id"]: (row["outcome"], row["reason"]) for row in receipts.collect()}
     assert outcomes == dict.fromkeys(BAD, ("refused", "bad_value"))
 

@@ -642,7 +642,7 @@ class Simulation:
             item = _id(number := self._next_number(replica))
             self._ingest(replica, Change(folder, number, item, Action.POST, step.at, step.args["size"]))
             self.names[folder, item], self.revised[step.number, item] = name, item
-        for item in sorted(live):  # the changes of one edit are numbered by the text of their item IDs
+        for item in live:
             if step.verb != "upsert" or item != live[0]:
                 self._revise(step, replica, folder, item, Action.DELETE)
             elif self.heads(replica, folder, item)[0].size != step.args["size"]:

@@ -98,9 +98,9 @@ def pfspark(*args: str, **env: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def start_python(script: str, *args: str) -> subprocess.Popen[str]:
+def start_python(script: str, *args: str, launcher: Sequence[str] = ()) -> subprocess.Popen[str]:
     """Start a script in a new process group, with pipes for stdin and stdout and with this process's stderr."""
-    pipe, command = subprocess.PIPE, [sys.executable, "-c", script, *args]
+    pipe, command = subprocess.PIPE, [*launcher, sys.executable, "-c", script, *args]
     return subprocess.Popen(command, env=environment(), stdin=pipe, stdout=pipe, text=True, start_new_session=True)
 
 

@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 
 from pyspark import SparkConf, SparkContext
 from pyspark.java_gateway import launch_gateway
@@ -16,10 +17,10 @@ from pfspark.spark.small import enable_plan_cache
 from tests.support.processes import start_python
 
 
-def start_attached(spark: SparkSession, script: str, *args: str) -> subprocess.Popen[str]:
+def start_attached(spark: SparkSession, script: str, *args: str, launcher: Sequence[str] = ()) -> subprocess.Popen[str]:
     """Start a script that calls `attach` before it reads anything else from stdin."""
     gateway = spark.sparkContext._gateway.gateway_parameters
-    child = start_python(script, *args)
+    child = start_python(script, *args, launcher=launcher)
     print(json.dumps([gateway.port, gateway.auth_token]), file=child.stdin, flush=True)
     return child
 

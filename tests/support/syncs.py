@@ -77,8 +77,8 @@ def items(lake, store: str = "A") -> dict[str, list[str]]:
     return found
 
 
-def lake_with_stores(path, spark, stores: str = "AB") -> Lake:
-    """Return a lake whose stores, named by one letter each, all have `/Shared`."""
+def lake_with_stores(path, spark, stores="AB") -> Lake:
+    """Return a lake whose stores all have `/Shared`."""
     lake = Lake.create(path, spark, ahead=True)
     folders, sites = {"/Shared": {"replicas": [*stores]}}, {store: {"site": "S"} for store in stores}
     lake.apply({"profile": "modern", "stores": sites, "folders": folders})

@@ -30,7 +30,7 @@ def sync(
     delete_folders: Annotated[bool, typer.Option("--delete-folders", help="With --delete, also for whole mailboxes.")] = False,
     max_delete: Annotated[
         int | None,
-        typer.Option(help="Skip a folder's deletions if it has more.", metavar="N", show_default=str(MAX_SYNC_DELETIONS)),
+        typer.Option(help="Skip more deletions than this at once.", metavar="N", show_default=str(MAX_SYNC_DELETIONS)),
     ] = None,
     ca_file: Annotated[str | None, typer.Option(help="Trust the certificates in this PEM file.", metavar="FILE")] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the counts without changing anything.")] = False,
@@ -59,7 +59,8 @@ def sync(
                 screen.print_json({"kind": "sync", "folder": path, **counts})
         elif shown:
             rows = [[path, *(f"{count:,}" for count in counts.values())] for path, counts in shown.items()]
-            screen.print_table(["folder", *next(iter(shown.values()))], rows, "Dry run: nothing was changed" if dry_run else "")
+            headings = ("skipped" if name == "unkept" else name for name in next(iter(shown.values())))
+            screen.print_table(["folder", *headings], rows, "Dry run: nothing was changed" if dry_run else "")
 
     with options.open_lake(lake, "synchronizing") as opened:
         method = partial(opened.sync_imap, ca_file=ca_file, delete_folders=delete_folders) if is_url else opened.sync_files

@@ -15,7 +15,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.documents import MTIME, reading
+from pfspark.documents import EXECUTABLE, MTIME, reading
 from pfspark.documents.folders import match_folders
 from pfspark.documents.walking import Tree
 from pfspark.errors import UsageError
@@ -72,7 +72,7 @@ class DocumentImport:
         items = current_items(context.current(), org, store, {*match.existing.values(), *match.complete})
         keyed = self._mapped(items, lambda rows: rows, reading.add_item_keys, f"{ITEMS}, keys array<binary>")
         self._compared = self._evaluator.run(compare(hashed.node, keyed.node, directories=directories.node))
-        self._counts = Counter[str]()
+        self._counts, self._may_delete = Counter[str](), True
         for row in self._evaluator.records(_totals(self._compared.node), ["directory", "status"]):
             self._counts[row["status"]] += row["files"]
             if row["status"] == Status.NEW and (target := match.existing.get(row["directory"])):
@@ -92,7 +92,7 @@ class DocumentImport:
         return {
             "posted": counts[Status.NEW], "modified": counts[Status.CHANGED],
             "known": counts[Status.KNOWN] + counts[Status.OUTDATED], "missing": counts[Status.MISSING],
-            "deleted": counts[Status.MISSING] if delete else 0, "unkept": counts[Status.UNKEPT],
+            "deleted": counts[Status.MISSING] if delete and self._may_delete else 0, "unkept": counts[Status.UNKEPT],
         }  # fmt: skip
 
     def differences(self) -> Iterator[tuple[str, str]]:
@@ -107,8 +107,12 @@ class DocumentImport:
         """Read the new and changed files, create their folders, and submit the edits."""
         evaluator, edited = self._evaluator, self._with_status(Status.NEW, Status.CHANGED)
         loaded = self._read(edited, reading.load_files, reading.LOADED, returns_bodies=True)
+        new_files = self._counts[Status.NEW]
         self._report_problems(loaded)  # files that became unreadable after they were hashed
-        missing = self._with_status(*[Status.MISSING] * delete)
+        if delete and self._counts[Status.MISSING] and self._counts[Status.NEW] < new_files:
+            logger.warning("Nothing is deleted, because a new file that could not be read may be a moved one. Import again.")
+            self._may_delete = False
+        missing = self._with_status(*[Status.MISSING] * (delete and self._may_delete))
         folders = Relation.of(({"directory": index, "folder": each} for index, each in self._create_folders(at)), DIRECTORIES)
         if not (loaded.is_empty and missing.is_empty):
             clock = Relation.of([{"now": at or datetime.now(UTC)}], "now timestamp")
@@ -209,12 +213,15 @@ def _problems(files: DataFrame) -> DataFrame:
 def _edits(files: DataFrame, missing: DataFrame, *, folders: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the rows for `submit`. A new version keeps the name and the other properties of its item."""
     is_new = F.col("item").isNull()
-    others = F.map_filter(F.coalesce("properties", F.create_map().cast("map<string,string>")), lambda name, _: name != MTIME)
+    earlier = F.coalesce("properties", F.create_map().cast("map<string,string>"))
+    others = F.map_filter(earlier, lambda name, _: ~name.isin(MTIME, EXECUTABLE))
+    executable = F.when(F.col("is_executable") | F.map_contains_key(earlier, EXECUTABLE), F.col("is_executable").cast("string"))
+    of_file = F.map_filter(F.create_map(F.lit(MTIME), "mtime", F.lit(EXECUTABLE), executable), lambda _, value: value.isNotNull())
     written = files.where("problem is null").join(F.broadcast(folders.select("directory", "folder")), "directory")
     written = written.select(
         F.when(is_new, Action.POST).otherwise(Action.MODIFY).alias("action"), "folder", "item", "body", "pending_at",
         F.when(is_new, F.col("name")).alias("name"),
-        F.map_concat(others, F.create_map(F.lit(MTIME), "mtime")).alias("properties"),
+        F.map_concat(others, of_file).alias("properties"),
     )  # fmt: skip
     deletions = missing.select(F.lit(str(Action.DELETE)).alias("action"), "folder", "item", "pending_at")
     edits = written.unionByName(deletions, allowMissingColumns=True).crossJoin(F.broadcast(clock))

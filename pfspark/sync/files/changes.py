@@ -6,22 +6,24 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from threading import Event
+from typing import TypeVar
 
+from pfspark.sync.decisions import Decision
 from pfspark.sync.files.disk import Disk
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Row
 
 THREADS = 16
 RENEWAL_INTERVAL_S = 10.0
 
-Change = Callable[[int, Row], None]
+D = TypeVar("D", bound=Decision)
+Change = Callable[[int, D], None]
 """Changes a decision's file in the directory that has the given descriptor, or raises OSError."""
 _Problems = list[tuple[str, int]]
 
 
-def change_files(sync: SyncPass, disk: Disk, rows: Iterable[Row], change: Change) -> list[Row]:
+def change_files(sync: SyncPass, disk: Disk, rows: Iterable[D], change: Change[D]) -> list[D]:
     """Return the rows whose change is durable, and report the others."""
-    by_pair, is_stopped, changed = defaultdict[str, list[Row]](list), Event(), []
+    by_pair, is_stopped, changed = defaultdict[str, list[D]](list), Event(), []
     for row in rows:
         by_pair[row["pair"]].append(row)
     sync.renew()
@@ -44,11 +46,11 @@ def change_files(sync: SyncPass, disk: Disk, rows: Iterable[Row], change: Change
 
 
 def _change_directory(
-    disk: Disk, name: str, rows: Sequence[Row], change: Change, is_stopped: Event
-) -> tuple[list[Row], _Problems]:
+    disk: Disk, name: str, rows: Sequence[D], change: Change[D], is_stopped: Event
+) -> tuple[list[D], _Problems]:
     changed, problems = [], []
     try:
-        with disk.opened(name) as directory:
+        with disk.changing(name) as directory:
             for row in rows:
                 if is_stopped.is_set():
                     break

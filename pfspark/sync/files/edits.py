@@ -5,115 +5,132 @@ from __future__ import annotations
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable
 from datetime import UTC, datetime
+from functools import cached_property
+from typing import cast
 
-from pfspark.documents import MTIME
+from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import file_names, item_name, unescape_item_name
 from pfspark.model.constants import Action
-from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
-from pfspark.model.edit_rows import edit_row
+from pfspark.model.edit_rows import EditRow, edit_row, resolution_rows
 from pfspark.spark import limits
-from pfspark.sync.decisions import Shown, SyncAction
+from pfspark.spark.relation import Relation
+from pfspark.sync.decisions import KEY, Decision, ItemRef, Shown, SyncAction
+from pfspark.sync.deletions import deletion_edit
+from pfspark.sync.files import plan
+from pfspark.sync.files.comparison import Comparison
+from pfspark.sync.files.disk import Content
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Row
 
 BATCH_FILES = 10_000
-Reader = Callable[[Row], tuple[bytes, str] | None]
-"""Returns the content and modification time of a decision's file, or None if it no longer has the decision's hash."""
 
 
 class Edits:
-    """The edits of one pass."""
+    """The edits of one pass. Each names as its bases only versions that the directory has had."""
 
-    def __init__(self, sync: SyncPass, contested: Iterable[Row]) -> None:
-        """`contested` has the rows of `plan.contested`."""
-        self._sync = sync
-        self._conflicts = defaultdict[tuple[str, str], list[Row]](list)
-        for version in contested:
-            self._conflicts[version["folder"], version["item"]].append(version)
-        self._successors: dict[tuple[str, str], Row] = {}
+    def __init__(self, sync: SyncPass, comparison: Comparison) -> None:
+        self._sync, self._comparison = sync, comparison
+        self._successors: dict[tuple[str, str], ItemRef] = {}
         """The item that has taken over each version of a split conflict, by folder and version."""
 
-    def submit(self, rows: Iterable[Row], read: Reader) -> None:
-        """Submit the rows of `plan.with_recorded_versions` in batches."""
-        batch: list[tuple[Row, bytes, str]] = []
+    @cached_property
+    def _conflicts(self) -> dict[tuple[str, str], list[plan.Version]]:
+        """The `plan.contested` versions of the items that are not split yet, by folder and item, the winner first."""
+        contested = plan.contested(self._comparison.named.node, records=self._comparison.records.node)
+        conflicts = defaultdict(list)
+        for version in self._sync.evaluator.records(contested, ["folder", "item", "precedence"]):
+            conflicts[version["folder"], version["item"]].append(cast(plan.Version, version))
+        return conflicts
+
+    def submit(self, actions: Relation) -> None:
+        """Submit the posts and modifications in batches."""
+        sync = self._sync
+        changed = sync.lookup.where(actions, action=(SyncAction.POST, SyncAction.MODIFY))
+        batch: list[tuple[plan.Save, Content]] = []
         size = 0
-        for row in rows:
-            if self._sync.options.dry_run:
-                self._sync.count(self._sync.active[row["pair"]].path, "pulled")
-            elif (row["shown"] != Shown.UNCHANGED or self.items(row)) and (content := read(row)):
-                batch.append((row, *content))
-                size += len(content[0])
+        for row in sync.evaluator.records(
+            plan.with_recorded_versions(changed.node, versions=self._comparison.versions.node), KEY
+        ):
+            if sync.options.dry_run:
+                sync.count(sync.active[row["pair"]].path, "pulled")
+            elif read := self._comparison.read(row["pair"], row["identity"], row["stamp"], row["hash"]):
+                batch.append((cast(plan.Save, row), read[0]))
+                size += len(read[0].body)
             if size >= limits.MAX_BYTES or len(batch) >= BATCH_FILES:
                 self._commit(batch)
                 batch, size = [], 0
         self._commit(batch)
 
-    def _commit(self, batch: list[tuple[Row, bytes, str]]) -> None:
+    def _commit(self, batch: list[tuple[plan.Save, Content]]) -> None:
         """Record the files first. Such a record counts only once its edit exists, and until then the earlier one does."""
         sync, now = self._sync, datetime.now(UTC)
-        edits, records = [], []
-        for row, body, mtime in batch:
-            edit, *deletions = self._modification(row) if row["action"] == SyncAction.MODIFY else [self._post_of(row)]
-            properties = {**dict(row["version"]["properties"] or () if row["action"] == SyncAction.MODIFY else ()), MTIME: mtime}
-            edits += [edit | {"hash": row["hash"], "size": len(body), "properties": sorted(properties.items())}, *deletions]
+        edits, records, bodies = [], list[Decision](), {}
+        for row, content in batch:
+            is_new, stored = row["action"] == SyncAction.POST, {"hash": row["hash"], "size": len(content.body)}
+            edit, *deletions = [self._post(row)] if is_new else self._modification(row)
+            edits += [edit | stored | {"properties": _properties(() if is_new else row["properties"] or (), content)}, *deletions]
             records.append(row | {"uid": None, "edit_id": edit["edit_id"], "records": None})
-        bodies = {row["hash"]: {"hash": row["hash"], "body": body, "size": len(body), "at": now} for row, body, _ in batch}
+            bodies[row["hash"]] = stored | {"body": content.body, "at": now}
         sync.record(records)
         sync.submit(edits, [*bodies.values()])
-        sync.forget(row for row, _, _ in batch)
-        for row, _, _ in batch:
+        sync.forget(row for row, _ in batch)
+        for row, _ in batch:
             sync.count(sync.active[row["pair"]].path, "pulled")
 
-    def _modification(self, row: Row) -> list[Row]:
+    def _modification(self, row: plan.Save) -> list[EditRow]:
         """Modify the lowest of the items that the file stands for, and delete the others."""
-        first, *others = self.items(row) if row["shown"] == Shown.UNCHANGED else [row["version"]]
-        deletions = (self._sync.revision(Action.DELETE, f"{SYNC_DELETION_PREFIX}{uuid.uuid4().hex}", each) for each in others)
-        return [self._sync.revision(Action.MODIFY, _edit_id(), first), *deletions]
+        first, *others = self.separate(row) if row["shown"] == Shown.UNCHANGED else [row["version"]]
+        return [self._sync.revision(Action.MODIFY, _edit_id(), first), *(deletion_edit(self._sync, each) for each in others)]
 
-    def _post_of(self, row: Row) -> Row:
+    def _post(self, row: Decision) -> EditRow:
         """A file that has another content than the store shows under its name, and no base, becomes a conflict copy."""
-        name, sync = row["identity"], self._sync
+        name, sync, store = row["identity"], self._sync, self._sync.store
         if row["items"]:
-            label = f"{sync.store}:{int(row['hash'][:6], 16)}"
+            label = f"{store.name}:{int(row['content'][:6], 16)}"
             name = item_name(next(file_names(unescape_item_name(name), label, is_loser=True)))
-        return self._post(sync.active[row["pair"]].folders[0], name)
-
-    def _post(self, folder: str, name: str) -> Row:
-        sync = self._sync
-        edit = edit_row(sync.org, sync.store, Action.POST, folder, _edit_id(), sync.post_time(folder), time.time_ns())
+        folder = sync.active[row["pair"]].folders[0]
+        edit = edit_row(store.org, store.name, Action.POST, folder, _edit_id(), sync.post_time(folder), time.time_ns())
         return edit | {"name": name, "written": datetime.now(UTC)}
 
-    def items(self, row: Row) -> list[Row]:
-        """Return the items that a file stands for. A conflict among them is split first, so that each has one file.
+    def separate(self, row: Decision) -> list[ItemRef]:
+        """Return the items that a file stands for. A conflict among them is split first, so that each has one file."""
+        items = {}
+        for shown in row["items"] or ():
+            if versions := self._conflicts.pop((shown["folder"], shown["item"]), None):
+                self._split(versions)
+            item = self._successors.get((shown["folder"], shown["base"]), shown)
+            items[item["folder"], item["item"]] = item
+        return [*items.values()]
 
-        That supersedes all versions that the store has. If a round may have brought another, nothing is split or returned.
-        """
-        sync = self._sync
-        for key in {(item["folder"], item["item"]) for item in row["items"]} & self._conflicts.keys():
-            if sync.context.tables.snapshot().row.round != sync.round:
-                sync.leave_out(sync.active[row["pair"]], f"{row['identity']!r}: its conflict is left for the next pass")
-                return []
-            self._split(self._conflicts.pop(key))
-        items = (self._successors.get((item["folder"], item["base"]), item) for item in row["items"])
-        return [*{(item["folder"], item["item"]): item for item in items}.values()]
-
-    def _split(self, versions: list[Row]) -> None:
-        """Keep the winner in the item, and post each other version under the name of its file, as `resolve` with `all` does."""
-        winner = min(versions, key=lambda version: version["is_loser"])
-        resolution = self._sync.revision(Action.MODIFY, _edit_id(), winner | {"base": None})
-        edits = {winner["identity"]: resolution | _content(winner)}
+    def _split(self, versions: list[plan.Version]) -> None:
+        """Resolve a conflict as `resolve` does with `all`, but give each new item the name of its file."""
+        contents = {
+            each["identity"]: {
+                "name": each["identity"],
+                "hash": each["hash"],
+                "size": each["size"],
+                "properties": each["properties"],
+            }
+            for each in versions
+        }
+        kept, *copies = contents.values()
+        seen = [*(each["base"] for each in versions), *versions[0]["deletions"]]
+        edits = resolution_rows(self._sync.revision(Action.MODIFY, _edit_id(), versions[0]), seen=seen, kept=kept, copies=copies)
+        by_file = dict(zip(contents, edits, strict=True))
         for version in versions:
-            edit = edits.setdefault(version["identity"], self._post(version["folder"], version["identity"]) | _content(version))
+            edit = by_file[version["identity"]]
             base = f"@{edit['edit_id']}"
-            successor = {"folder": edit["folder"], "item": edit["item"] or base, "base": base, "pending_at": edit["at"]}
+            successor = ItemRef(folder=edit["folder"], item=edit["item"] or base, base=base, pending_at=edit["at"])
             self._successors[version["folder"], version["base"]] = successor
-        self._sync.submit([*edits.values()])
+        self._sync.submit(edits)
 
 
-def _content(version: Mapping[str, object]) -> Row:
-    return {name: version[name] for name in ("hash", "size", "properties")}
+def _properties(earlier: Iterable[tuple[str, str]], content: Content) -> list[tuple[str, str]]:
+    properties = {**dict(earlier), MTIME: str(content.mtime_ns)}
+    if content.is_executable or EXECUTABLE in properties:
+        properties[EXECUTABLE] = str(content.is_executable).lower()
+    return sorted(properties.items())
 
 
 def _edit_id() -> str:

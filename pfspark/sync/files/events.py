@@ -13,6 +13,8 @@ SCAN_INTERVAL_S = 30.0
 """The time between scans without an event. Network shares send none for the changes of other machines."""
 QUIET_MS, LONGEST_DELAY_MS = 300, 3_000
 """Events are reported after a pause, so that an editor can finish saving in several steps."""
+FIRST_PAUSE_S, LAST_PAUSE_S = 0.5, 600.0
+"""The pause before a new subscription, which doubles until an event arrives."""
 
 
 class Events:
@@ -24,15 +26,26 @@ class Events:
         self._thread.start()
 
     def _listen(self, root: str) -> None:
+        """Subscribe again after an error, which one file name that is not UTF-8 can cause."""
         try:
             import watchfiles
-
-            options = {"step": QUIET_MS, "debounce": LONGEST_DELAY_MS, "stop_event": self._stop, "ignore_permission_denied": True}
-            for _ in watchfiles.watch(root, watch_filter=None, raise_interrupt=False, **options):  # type: ignore[arg-type]
-                self._changed.set()
-        except (ImportError, OSError, RuntimeError, ValueError) as error:
-            hint = " Install the `watch` extra." if isinstance(error, ImportError) else ""
-            logger.warning("Scanning %s every %d seconds, because it sends no events: %s.%s", root, SCAN_INTERVAL_S, error, hint)
+        except ImportError as error:
+            logger.warning(
+                "Scanning %s every %d seconds: %s. For events, install the `watch` extra.", root, SCAN_INTERVAL_S, error
+            )
+            return
+        options = {"step": QUIET_MS, "debounce": LONGEST_DELAY_MS, "stop_event": self._stop, "ignore_permission_denied": True}
+        pause = 0.0
+        while not self._stop.wait(pause):
+            try:
+                for _ in watchfiles.watch(root, watch_filter=None, raise_interrupt=False, **options):  # type: ignore[arg-type]
+                    self._changed.set()
+                    pause = 0
+            except (OSError, RuntimeError, ValueError) as error:
+                level = logging.INFO if pause else logging.WARNING
+                logger.log(level, "Scanning %s every %d seconds until it sends events again: %s.", root, SCAN_INTERVAL_S, error)
+                self._changed.set()  # events were lost
+            pause = min(max(2 * pause, FIRST_PAUSE_S), LAST_PAUSE_S)
 
     def wait(self, seconds: float) -> bool:
         """Wait at most this long, and return whether the tree should be scanned."""

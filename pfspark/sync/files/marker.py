@@ -8,15 +8,13 @@ import os
 import uuid
 
 from pfspark.errors import RefusedError
-from pfspark.model.constants import MappingKind
-from pfspark.sync.files import disk
-from pfspark.sync.files.disk import ROOT, Disk
-from pfspark.sync.mapping import current
+from pfspark.mail.files import open_regular
+from pfspark.sync.files.disk import Disk, temporary_file
+from pfspark.sync.files.paths import MARKER, ROOT, TEMPORARY
+from pfspark.sync.records import MarkerRecord
 from pfspark.sync.sync_pass import SyncPass
 
 logger = logging.getLogger(__name__)
-
-NAME = b".pfspark"
 
 
 class Marker:
@@ -26,46 +24,68 @@ class Marker:
         tree: The ID of the tree. A copy has the same one, and takes over from the original.
     """
 
-    def __init__(self, sync: SyncPass, tree: Disk) -> None:
+    def __init__(self, sync: SyncPass, disk: Disk) -> None:
         """Raise RefusedError if the marker is gone or older than the lake's record, unless the sync resets the pairing."""
-        self._sync, self._disk, self._path = sync, tree, tree.root.decode(errors="backslashreplace")
-        found, self._number = self._read()
-        rows = [row for row in sync.mapping.rows(MappingKind.MARKER) if row["folder"] == sync.root_name]
-        by_id = next((row for row in rows if row["identity"] == found), None)
-        row = by_id or next((row for row in rows if row["mailbox"] == self._path), None)
-        if row and not sync.options.reset and (row is not by_id or self._number < row["occurrence"]):
+        self._sync, self._disk, self._path = sync, disk, disk.root.decode(errors="backslashreplace")
+        found, number = self._on_disk = self._read()
+        records = [each for each in sync.mapping.current(MarkerRecord) if each.folder_name == sync.store.root_name]
+        by_id = next((each for each in records if each.tree == found), None)
+        record = by_id or next((each for each in records if each.directory == self._path), None)
+        if record and not sync.options.reset and (record is not by_id or number < record.number):
             problem = "is missing" if found is None else "is older than the last sync" if by_id else "is that of another tree"
-            raise RefusedError(
-                f"The marker {self._path}/.pfspark {problem}, so nothing was synchronized. If the directory is not mounted, "
-                "mount it. If it was restored or replaced, run the sync once with --reset, which deletes nothing."
-            )
-        self.tree: str = row["identity"] if row else found or uuid.uuid4().hex
-        self._number = max(self._number, row["occurrence"] if row else 0)
-        if row is None or (row["mailbox"] != self._path and not sync.options.reset):
-            self.advance()
+            raise self._refusal(f"{problem}, so nothing was synchronized")
+        self.tree = record.tree if record else found or uuid.uuid4().hex
+        self._number, self._has_changes = max(number, record.number if record else 0), False
+        if record is None or (record.directory != self._path and not sync.options.reset):
+            self._advance()
 
     def _read(self) -> tuple[str | None, int]:
         try:
-            with open(os.path.join(self._disk.root, NAME), "rb") as file:
+            with open_regular(os.path.join(self._disk.root, MARKER)) as file:
                 marker = json.loads(file.read(1000))
             return str(marker["tree"]), int(marker["pass"])
         except (OSError, ValueError, KeyError, TypeError, OverflowError) as error:
             logger.info("No valid marker in %s: %r", self._path, error)
             return None, 0
 
-    def advance(self) -> None:
-        """Make the copies of the tree that exist so far count as older."""
+    def _refusal(self, problem: str) -> RefusedError:
+        return RefusedError(
+            f"The marker {self._path}/.pfspark {problem}. If the directory is not mounted, mount it. If it was restored or "
+            "replaced, run the sync once with --reset, which deletes nothing."
+        )
+
+    def check(self) -> None:
+        """Raise RefusedError if the tree was unmounted or replaced since the pass began."""
+        tree, number = self._read()  # a dry run can see a later number, which a running sync has written
+        if tree != self._on_disk[0] or number < self._on_disk[1]:
+            raise self._refusal("has changed or vanished during the pass, so the pass was stopped")
+
+    def begin_changes(self) -> None:
+        """Advance the marker before the pass first records something that an earlier copy of the tree lacks."""
+        if not self._has_changes:
+            self._advance()
+            self._has_changes = True
+
+    def end_changes(self) -> None:
+        """Advance the marker again, because a copy that was made during the pass has only some of its changes."""
+        if self._has_changes:
+            self._advance()
+
+    def _advance(self) -> None:
         sync = self._sync
         if sync.options.dry_run:
             return
         self._number += 1
+        body = json.dumps({"tree": self.tree, "pass": self._number}).encode()
         try:
-            with self._disk.opened(ROOT) as root:
-                body = json.dumps({"tree": self.tree, "pass": self._number}).encode()
-                disk.write(root, NAME, body, None, disk.current_stamp(root, NAME))
+            with self._disk.changing(ROOT) as root, temporary_file(root, body, 0o666) as file:
+                os.fsync(file)
+                self.check()
+                os.rename(TEMPORARY, MARKER, src_dir_fd=root, dst_dir_fd=root)
         except OSError as error:
             raise RefusedError(
                 f"Cannot write the marker {self._path}/.pfspark: {error.strerror}. Check the permissions and the free space."
             ) from error
-        columns = {"folder": sync.root_name, "mailbox": self._path, "identity": self.tree, "occurrence": self._number}
-        sync.mapping.write([current(MappingKind.MARKER, f"{self.tree} {sync.root_name}", **columns)])
+        self._on_disk, folder = (self.tree, self._number), sync.store.root_name
+        id = f"{self.tree} {folder}"
+        sync.mapping.write([MarkerRecord(id=id, folder_name=folder, directory=self._path, tree=self.tree, number=self._number)])

@@ -6,28 +6,65 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import cnset
-from pfspark.documents import MTIME
+from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.model.constants import Action
 from pfspark.model.keys import CHANGE_KEY, ITEM_KEY
 from pfspark.query.documents import id_order, is_mail
+from pfspark.query.imap_mapping import Recorded
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items
 from pfspark.spark.dag import rule
-from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Recorded, Status
+from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Decision, ItemRef, Status
 
 FOLDERS = "folder string, pair string, store string"
-LISTING = "pair string, identity string, occurrence bigint, stamp string, doubt string"
-HASHES = "pair string, identity string, hash string, doubt string"
+LISTING = "pair string, identity string, occurrence bigint, stamp string, is_unknown boolean"
+HASHES = "pair string, identity string, hash string"
+"""A file that was read. `hash` is null if that failed."""
+REVIEWED = "pair string, identity string, kind string, uid bigint, is_absent boolean"
+LOCAL_NAMES = "pair string, identity string, local_name string"
+"""The name under which the records of a file apply, or null if they do not apply in this pass."""
+UNSAVED = "pair string, directory string, identity string, stamp string, hash string"
 NAMES = "pair string, name string, hash string, identity string, is_excluded boolean"
 """The file name of the live versions that have a name and a hash."""
 _PROPERTIES = "properties map<string,string>"
 VERSIONS = (
     "pair string, folder string, item string, base string, edit_id string, name string, hash string, size bigint, "
     f"{_PROPERTIES}, made_at timestamp, label string, is_live boolean, is_loser boolean, is_contested boolean, "
-    "is_pending boolean, pending_at timestamp"
+    "is_pending boolean, pending_at timestamp, precedence int, deletions array<string>, undeleted_at timestamp"
 )
-"""`item` and `base` are `@EDIT_ID` while they are pending. `label` is the ID that a file name needs to be unique."""
-_CONTENT = ["pair", "name", "hash"]
+"""`item` and `base` are `@EDIT_ID` while they are pending. `label` is the ID that a file name needs to be unique.
+
+The winner of an item has the `precedence` 1. `deletions` names the item's deletions that no version supersedes.
+"""
+_CONTENT, _FILE = ["pair", "name", "hash"], ["pair", "identity"]
+Properties = list[tuple[str, str]] | None
+
+
+class Version(ItemRef):
+    """A row of `contested`."""
+
+    identity: str
+    hash: str
+    size: int
+    properties: Properties
+    deletions: list[str]
+
+
+class Save(Decision):
+    """A row of `with_recorded_versions`."""
+
+    version: ItemRef
+    properties: Properties
+
+
+class Write(Decision):
+    """A row of `writes`, with its body."""
+
+    body: bytes
+    mtime_ns: int | None
+    is_executable: bool | None
+    replaced_stamp: str | None
+    replaced_hash: str | None
 
 
 @rule("versions_held", adds="is_held boolean, is_pending boolean")
@@ -48,12 +85,16 @@ def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
     """Return the versions of files that the store has, or that it has successors of. Mail is left out."""
     item, is_pending = Window.partitionBy(*ITEM_KEY), F.col("is_pending")
     is_head, reference = ~F.col("dominated"), F.concat(F.lit("@"), "edit_id")
-    number, is_loser = cnset.number_of("origin", "cn"), F.col("is_loser")
-    known = items.versions(history).where("is_held or dominated")
+    number, is_loser = cnset.number_of("origin", "cn"), F.col("precedence") > 1
+    known = (
+        items.versions(history).where("is_held or dominated").withColumn("base", F.when(is_pending, reference).otherwise(number))
+    )
     marked = known.withColumns(
         {
             "item": F.coalesce(F.max(F.when(is_pending & (F.col("action") == Action.POST), reference)).over(item), "object"),
-            "is_loser": F.row_number().over(item.orderBy("dominated", *items.winners_first())) > 1,
+            "precedence": F.row_number().over(item.orderBy("dominated", *items.winners_first())),
+            "deletions": F.collect_list(F.when(is_head & (F.col("action") == Action.DELETE), F.col("base"))).over(item),
+            "undeleted_at": F.max(F.when(F.col("action") == Action.UNDELETE, F.col("made_at"))).over(item),
             "is_contested": F.count_if(is_head).over(item) > 1,
             "pending_at": F.max(F.when(is_pending, F.col("made_at"))).over(item),
             "properties": F.map_from_arrays("properties.name", "properties.value"),
@@ -63,15 +104,19 @@ def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
     return (
         marked.where(is_file)
         .join(F.broadcast(folders.select("folder", "pair")), "folder")
-        .withColumns({"base": F.when(is_pending, reference).otherwise(number), "edit_id": original_id("edit_id")})
+        .withColumns({"is_loser": is_loser, "edit_id": original_id("edit_id")})
         .withColumns({"is_live": is_head, "label": F.when(is_loser, number).otherwise(F.col("object"))})
     )
 
 
 @rule("pair string, name string, hash string, label string, is_loser boolean, rank int")
 def contents(versions: DataFrame) -> DataFrame:
-    """Return one row for each file. Of those with one name, the winner of the lowest item ID has rank 1."""
-    order = F.struct(*_member_order())
+    """Return one row for each file. Of those with one name, the winner of the lowest item ID has rank 1.
+
+    An item that was undeleted comes later, because another file may have taken its name meanwhile.
+    """
+    is_loser, *by_id = _member_order()
+    order = F.struct(is_loser, F.col("undeleted_at"), *by_id)
     files = (
         versions.where("is_live")
         .groupBy(*_CONTENT)
@@ -118,7 +163,7 @@ def with_recorded_names(named: DataFrame, *, records: DataFrame, listing: DataFr
 @rule("pair string, identity string, stamp string")
 def unread(listing: DataFrame, *, records: DataFrame) -> DataFrame:
     """Return the files whose stamp no record has."""
-    return listing.where("doubt is null").join(records, [*KEY, "stamp"], "left_anti")
+    return listing.where("not is_unknown").join(records, [*KEY, "stamp"], "left_anti")
 
 
 @rule(FOUND)
@@ -128,17 +173,41 @@ def found(listing: DataFrame, *, records: DataFrame, hashes: DataFrame, versions
     earlier = versions.join(matched, "pair").select("pair", F.col("name").alias("identity"), "hash", F.lit(True).alias("is_old"))
     rows = (
         listing.join(recorded, [*KEY, "stamp"], "left")
-        .join(hashes.withColumnRenamed("doubt", "read_doubt"), ["pair", "identity"], "left")
-        .withColumns({"hash": F.coalesce("hash", "recorded_hash"), "doubt": F.coalesce("doubt", "read_doubt")})
+        .join(hashes, ["pair", "identity"], "left")
+        .withColumn("hash", F.coalesce("hash", "recorded_hash"))
         .join(earlier.distinct(), ["pair", "identity", "hash"], "left")
     )
-    return rows.withColumns({"content": F.col("hash"), "is_new": F.col("is_old").isNull(), "uid": F.lit(None).cast("bigint")})
+    return rows.withColumns(
+        {
+            "content": F.col("hash"),
+            "is_new": F.col("is_old").isNull(),
+            "is_unknown": F.col("is_unknown") | F.col("hash").isNull(),
+            "uid": F.lit(None).cast("bigint"),
+            "doubt": F.lit(None).cast("string"),
+        }
+    )
 
 
 @rule(RECORDS)
 def without_version(records: DataFrame, *, versions: DataFrame) -> DataFrame:
     """Return the records of versions that the store neither has nor has a successor of."""
     return records.join(versions, ["pair", "edit_id"], "left_anti")
+
+
+@rule(REVIEWED)
+def to_review(records: DataFrame, *, listing: DataFrame) -> DataFrame:
+    """Return the records of absent files, which may be excluded, and of names beyond ASCII, which may have other spellings."""
+    joined = records.join(listing.select(*_FILE, "is_unknown"), _FILE, "left").withColumn(
+        "is_absent", F.col("is_unknown").isNull()
+    )
+    return joined.where("is_absent or octet_length(identity) > length(identity)")
+
+
+@rule(amends="records", needs=("records", "names"))
+def with_local_names(records: DataFrame, *, names: DataFrame) -> DataFrame:
+    """Apply the `LOCAL_NAMES`."""
+    renamed = records.join(names.where("local_name is not null"), _FILE).withColumn("identity", F.col("local_name"))
+    return records.join(names, _FILE, "left_anti").unionByName(renamed.drop("local_name")).select(*records.columns)
 
 
 @rule(SHOWN)
@@ -177,25 +246,57 @@ def shown(named: DataFrame, records: DataFrame, found: DataFrame, *, versions: D
     ).where("status is not null")  # fmt: skip
 
 
-@rule(f"{DECISIONS}, version struct<folder:string,item:string,base:string,pending_at:timestamp,{_PROPERTIES.replace(' ', ':')}>")
+@rule(f"{DECISIONS}, version struct<folder:string,item:string,base:string,pending_at:timestamp>, {_PROPERTIES}")
 def with_recorded_versions(actions: DataFrame, *, versions: DataFrame) -> DataFrame:
-    """Add the version that each file's author saw."""
-    version = F.max_by(F.struct("folder", "item", "base", "pending_at", "properties"), F.struct("is_pending", "made_at"))
-    seen = versions.groupBy("pair", F.col("edit_id").alias("recorded_edit_id")).agg(version.alias("version"))
+    """Add the version that each file's author saw, and its properties."""
+    latest = F.struct("is_pending", "made_at")
+    seen = versions.groupBy("pair", F.col("edit_id").alias("recorded_edit_id")).agg(
+        F.max_by(F.struct("folder", "item", "base", "pending_at"), latest).alias("version"),
+        F.max_by("properties", latest).alias("properties"),
+    )
     return actions.join(seen, ["pair", "recorded_edit_id"], "left")
 
 
-@rule(f"{DECISIONS}, size bigint, mtime_ns bigint")
+@rule(f"{DECISIONS}, size bigint, mtime_ns bigint, is_executable boolean, replaced_stamp string, replaced_hash string")
 def writes(actions: DataFrame, *, named: DataFrame) -> DataFrame:
-    """Add what is needed to write each file. A version that came from no file gets the time of its edit."""
-    mtime = F.coalesce(F.col("properties")[MTIME].try_cast("bigint"), F.try_multiply(F.unix_micros("made_at"), F.lit(1000)))
-    files = named.groupBy("pair", "identity").agg(
-        F.max("size").alias("size"), F.min_by(mtime, F.struct(*_member_order())).alias("mtime_ns")
+    """Describe each file to write, and the one that it replaces. A version that came from no file gets the time of its edit."""
+    properties, order = F.col("properties"), F.struct(*_member_order())
+    mtime = F.coalesce(properties[MTIME].try_cast("bigint"), F.try_multiply(F.unix_micros("made_at"), F.lit(1000)))
+    files = named.groupBy(*_FILE).agg(
+        F.max("size").alias("size"),
+        F.min_by(mtime, order).alias("mtime_ns"),
+        F.min_by(properties[EXECUTABLE].try_cast("boolean"), order).alias("is_executable"),
     )
-    return actions.withColumn("hash", F.col("content")).join(files, ["pair", "identity"])
+    new = {"hash": F.col("content"), "stamp": F.lit(None).cast("string"), "uid": F.lit(None).cast("bigint")}
+    return actions.withColumnsRenamed({"stamp": "replaced_stamp", "hash": "replaced_hash"}).withColumns(new).join(files, _FILE)
 
 
-@rule(like="named")
-def contested(named: DataFrame) -> DataFrame:
-    """Return the live versions of the items that have a conflict, even one with a deletion."""
-    return named.where("is_contested")
+@rule(like="named", needs=("named", "records"))
+def contested(named: DataFrame, *, records: DataFrame) -> DataFrame:
+    """Return the live versions of the items that have a conflict, even one with a deletion, as far as the directory had them."""
+    had = records.where(F.col("recorded") != Recorded.INTENDED)
+    return named.where("is_contested").join(had, ["pair", "hash"], "left_semi").select(*named.columns)
+
+
+@rule("pair string, identity string, place string", needs=("deletions", "unsaved"))
+def unconfirmed(deletions: DataFrame, *, unsaved: DataFrame) -> DataFrame:
+    """Return the absent files that may be one of the `UNSAVED` ones, with the path of that.
+
+    Such a file is back in its place, has the same content, or has the same size and either the same time or the same name.
+    """
+
+    def clues(stamp: str, digest: str) -> Column:
+        same_place = F.concat(F.lit("place "), "pair", F.lit("/"), "identity")
+        same_name = F.concat(F.substring_index(stamp, ":", 1), F.lit("/"), "identity")
+        return F.explode(F.array(same_place, F.col(digest), F.substring_index(stamp, ":", 2), same_name)).alias("clue")
+
+    place = F.concat_ws("/", "directory", "identity").alias("place")
+    places = unsaved.select(clues("stamp", "hash"), place).groupBy("clue").agg(F.min("place").alias("place"))
+    absent = deletions.select(*_FILE, clues("recorded_stamp", "content"))
+    return absent.join(places, "clue").groupBy(*_FILE).agg(F.min("place").alias("place"))
+
+
+@rule(amends="rows", needs=("rows", "others"))
+def except_files(rows: DataFrame, *, others: DataFrame) -> DataFrame:
+    """Remove the rows that have the pair and name of one of the `others`."""
+    return rows.join(others, _FILE, "left_anti")

@@ -7,21 +7,20 @@ from itertools import islice
 
 from pfspark.mail import mime
 from pfspark.mail.identity import identify
-from pfspark.model.constants import MappingKind
+from pfspark.model.output_schemas import JsonRecord
 from pfspark.spark.evaluator import PAGE_ROWS
 from pfspark.spark.relation import Relation
 from pfspark.sync.bodies import UNREADABLE, with_bodies
 from pfspark.sync.imap import items
-from pfspark.sync.mapping import current
+from pfspark.sync.records import BodyRecord
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Row
 
 
 def read_copies(sync: SyncPass) -> Relation:
     """Return the `items.copies` of the active pairs' folders, and report the items that a push leaves out."""
     evaluator, pairs = sync.evaluator, sync.active
     folders = Relation.of(({"folder": each, "pair": pair.id} for pair in pairs.values() for each in pair.folders), items.FOLDERS)
-    versions = items.item_versions(sync.lookup, sync.org, sync.store, folders)
+    versions = items.item_versions(sync.lookup, sync.store.org, sync.store.name, folders)
     mapping = sync.lookup.where(sync.mapping.stored, "hash", "identity", "is_mail")
     identities = evaluator.run(items.identities(mapping.node, versions=versions.node))
     unread = evaluator.run(items.unidentified(versions.node, identities=identities.node))
@@ -37,14 +36,14 @@ def read_copies(sync: SyncPass) -> Relation:
     return results["copies"]
 
 
-def item_label(row: Row) -> str:
+def item_label(row: JsonRecord) -> str:
     """Name an item in a message."""
     return f"item {row['item']}" + ("" if row["name"] == row["item"] else f" {row['name']!r}")
 
 
-def _identify(sync: SyncPass, unread: Relation) -> Iterator[Row]:
+def _identify(sync: SyncPass, unread: Relation) -> Iterator[JsonRecord]:
     """Yield the identities of bodies, and record them so that no later sync reads these bodies for that."""
-    rows = (
+    rows: Iterator[JsonRecord] = (
         {
             "hash": row["hash"],
             "identity": identify(body, envelope_of(row)),
@@ -55,10 +54,10 @@ def _identify(sync: SyncPass, unread: Relation) -> Iterator[Row]:
     )
     while page := list(islice(rows, PAGE_ROWS)):
         sync.renew()
-        sync.mapping.write(current(MappingKind.BODY, str(row["hash"]), **row) for row in page)
+        sync.mapping.write(BodyRecord(id=row["hash"], **row) for row in page)
         yield from page
 
 
-def envelope_of(row: Row) -> bytes | None:
+def envelope_of(row: JsonRecord) -> bytes | None:
     """Return the mbox envelope in a row's `envelope` property."""
     return None if row["envelope"] is None else str(row["envelope"]).encode("latin-1", "replace")

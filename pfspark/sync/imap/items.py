@@ -6,9 +6,10 @@ before they hear of each other create several items for one copy, and possibly s
 
 from __future__ import annotations
 
-from pyspark.sql import DataFrame, Window
+from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
+from pfspark import cnset
 from pfspark.mail import delivery, mail_ids
 from pfspark.mail.posts import ENVELOPE
 from pfspark.model.constants import Action
@@ -17,6 +18,7 @@ from pfspark.query import pending, store_state
 from pfspark.query.lookup import Lookup
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items as item_rules
+from pfspark.rules.edit_refs import as_base
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 from pfspark.sync.decisions import KEY, SHOWN, Status
@@ -29,7 +31,7 @@ OUTGOING = ", ".join(f"{name} {kind}" for name, kind in _OUTGOING.items())
 
 _VERSIONS = (
     f"pair string, folder string, edit_id string, {OUTGOING}, is_current boolean, is_pending boolean, changed_at timestamp, "
-    "deletion struct<is_pending:boolean,by_sync_at:timestamp>"
+    "deletion struct<is_pending:boolean,by_sync_at:timestamp>, base string"
 )
 
 
@@ -47,10 +49,18 @@ def item_versions(lookup: Lookup, org: str, store: str, folders: Relation) -> Re
 def _versions(held: DataFrame, edits: DataFrame, *, winners: DataFrame, folders: DataFrame) -> DataFrame:
     is_post, is_deletion = (F.col("action") == action for action in (Action.POST, Action.DELETE))
     winning = winners.select("folder", "origin", "cn", F.lit(True).alias("is_winner"))
-    ingested = held.join(winning, ["folder", "origin", "cn"], "left").withColumns(
+    head = F.when(~F.col("dominated"), F.struct(cnset.number_of("origin", "cn").alias("number"), "action", "hash"))
+    with_heads = held.withColumn("heads", F.collect_list(head).over(Window.partitionBy("folder", "object")))
+
+    def is_seen(each: Column) -> Column:
+        """The deletion of a mail leaves a conflicting version with other content, which the server never had."""
+        return (each["hash"] == F.col("hash")) | (each["action"] == Action.DELETE)
+
+    ingested = with_heads.join(winning, ["folder", "origin", "cn"], "left").withColumns(
         {
             "item": F.col("object"),
             "is_pending": F.lit(False),
+            "base": as_base(F.filter("heads", is_seen)["number"]),
             "properties": F.map_from_arrays("properties.name", "properties.value"),
         }
     )
@@ -58,19 +68,20 @@ def _versions(held: DataFrame, edits: DataFrame, *, winners: DataFrame, folders:
         {
             "item": F.when(is_post, F.concat(F.lit("@"), "edit_id")).otherwise(F.col("item")),
             "made_at": F.col("at"),
+            "base": F.concat(F.lit("@"), "edit_id"),
             "is_pending": F.lit(True),
             "is_winner": F.lit(True),
         }
     )
     columns = ("folder", "item", "edit_id", "action", "name", "hash", "size", "properties", "made_at", "is_pending", "is_winner")
-    rows = ingested.select(*columns).union(waiting.select(*columns)).withColumn("edit_id", original_id("edit_id"))
+    rows = ingested.select(*columns, "base").union(waiting.select(*columns, "base")).withColumn("edit_id", original_id("edit_id"))
     item, is_winner = Window.partitionBy("folder", "item"), F.coalesce("is_winner", F.lit(False))
     by_sync_at = F.when(F.col("edit_id").startswith(SYNC_DELETION_PREFIX), F.col("made_at"))
     # `when` makes the field nullable. Arrow rejects a null struct that has a required field.
     deletion = F.struct(F.when(is_deletion, F.col("is_pending")).alias("is_pending"), by_sync_at.alias("by_sync_at"))
     return (
         rows.select(
-            "folder", "item", "name", "hash", "size", "action", "is_pending", is_winner.alias("is_current"),
+            "folder", "item", "name", "hash", "size", "action", "base", "is_pending", is_winner.alias("is_current"),
             *(F.try_element_at("properties", F.lit(name)).alias(name) for name in PROPERTIES),
             F.coalesce(F.min(F.when(is_post, F.col("edit_id"))).over(item), "edit_id").alias("edit_id"),
             F.unix_micros(F.min("made_at").over(item)).alias("posted_us"),
@@ -100,7 +111,11 @@ def unidentified(versions: DataFrame, *, identities: DataFrame) -> DataFrame:
 
 @rule(f"{_VERSIONS}, identity string, is_mail boolean", inline=True)
 def identified(versions: DataFrame, *, identities: DataFrame) -> DataFrame:
-    """Add the `identity`, and whether the body `is_mail`. That of a former body, which may be purged, is in its edit ID."""
+    """Add the `identity` of each body, and whether it `is_mail`.
+
+    The body of a deleted or superseded version may have been purged, so it is not read. If an import or a sync posted the item,
+    the identity is taken from the ID of that edit instead.
+    """
     imported, _ = mail_ids.identity_and_occurrence("edit_id")
     is_former = F.expr("not is_current or deletion is not null")
     return versions.join(identities, "hash", "left").withColumns(
@@ -141,7 +156,7 @@ def copies(identified: DataFrame) -> DataFrame:
     item = F.struct(
         "folder",
         "item",
-        F.lit(None).cast("string").alias("base"),
+        "base",
         F.when(F.col("is_pending"), F.col("changed_at")).alias("pending_at"),
     )
     return (

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from array import array
 from collections.abc import Callable, Collection
 
 from pfspark.errors import ImapRefusedError
 from pfspark.sync.imap.connection import Connection, Status
+from pfspark.sync.survey import Container
 
 logger = logging.getLogger(__name__)
 
@@ -63,3 +65,9 @@ class Mailboxes:
             logger.info("Cannot read the status of %r: %s", name, error.response)
             return None
         return status if status._replace(last=expected.last) == expected else None
+
+
+def container_of(status: Status) -> Container:
+    """Describe a mailbox that has this status."""
+    signature = hashlib.sha256(repr((*status[:3], sorted(status.flagged), status.last)).encode()).hexdigest()
+    return Container(status.uid_validity, signature, status.messages, status.uid_next)

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from pfspark.model.paths import escape_name, unescape_name
-from pfspark.sync.target import FolderPath, matches
+from pfspark.sync.patterns import matches
+from pfspark.sync.survey import FolderPath
 
 _RESERVED = './\\~*%"'
 """Characters that some servers refuse. The escapes are those of a Maildir export."""

@@ -11,9 +11,10 @@ from pyspark.sql import functions as F
 
 from pfspark.mail import mail_ids
 from pfspark.model.constants import MappingKind
+from pfspark.query.imap_mapping import Recorded
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
-from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Recorded, Status
+from pfspark.sync.decisions import ARRIVALS, DECISIONS, FOUND, KEY, RECORDS, SHOWN, Status
 from pfspark.sync.imap.items import OUTGOING
 from pfspark.sync.imap.messages import BY_MESSAGE_ID
 
@@ -128,7 +129,7 @@ def assign(fetched: DataFrame, *, links: DataFrame, copies: DataFrame) -> DataFr
     )
     return groups.select(*same, F.inline(pairs)).select(
         *KEY, "message.uid", "message.is_new", "message.hash", "message.stamp", F.col("identity").alias("content"),
-        F.lit(None).cast("string").alias("doubt"), F.col("slot").isNotNull().alias("has_item"),
+        F.lit(None).cast("string").alias("doubt"), F.lit(False).alias("is_unknown"), F.col("slot").isNotNull().alias("has_item"),
         mail_ids.build_column("message.folder_name", "identity", "occurrence").alias("original_id"),
     )  # fmt: skip
 
@@ -188,7 +189,20 @@ def found(links: DataFrame, *, doubts: DataFrame) -> DataFrame:
         "and (arrival is null or stamp is null or arrival = substring_index(stamp, '@', -1))"
     )
     missing = _with_missing(links).where("is_missing").join(F.broadcast(doubts.withColumnRenamed("pair", "doubt_pair")), applies)
-    return present.unionByName(missing.groupBy(*KEY).agg(F.min("doubt").alias("doubt")), allowMissingColumns=True)
+    unknown = missing.groupBy(*KEY).agg(F.min("doubt").alias("doubt")).withColumn("is_unknown", F.lit(True))
+    return present.unionByName(unknown, allowMissingColumns=True)
+
+
+@rule(LINKS)
+def absent(links: DataFrame) -> DataFrame:
+    """Return the records of the messages that the server does not list."""
+    return links.where(~F.col("is_present") & (F.col("kind") == MappingKind.MESSAGE))
+
+
+@rule(ARRIVALS, inline=True)
+def arrivals(links: DataFrame) -> DataFrame:
+    """Return the messages that this pass has recorded."""
+    return links.where("not is_earlier").select("content")
 
 
 @rule(RECORDS, inline=True)

@@ -11,36 +11,43 @@ from collections.abc import Collection, Iterator
 from datetime import UTC, datetime
 from itertools import groupby
 from operator import itemgetter
+from typing import cast
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
 from pfspark import mail
 from pfspark.errors import ImapError, ImapRefusedError
-from pfspark.lake.submission import duplicates
 from pfspark.mail import delivery
 from pfspark.mail.identity import identify
 from pfspark.mail.mime import parse_headers
 from pfspark.mail.rows import MAIL_SCHEMA
-from pfspark.model.constants import MappingKind
+from pfspark.model.constants import MAX_SYNC_DELETIONS, MappingKind
+from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
+from pfspark.query.imap_mapping import Recorded
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
-from pfspark.sync.decisions import Recorded, SyncAction
+from pfspark.sync.decisions import Decision, SyncAction
 from pfspark.sync.imap import plan
 from pfspark.sync.imap.copies import read_copies
-from pfspark.sync.imap.emptied import check_emptied
 from pfspark.sync.imap.mailboxes import Mailboxes
 from pfspark.sync.imap.messages import Fetched, arrival_of
+from pfspark.sync.mass_loss import Absences, track_emptying
+from pfspark.sync.records import Tombstone
+from pfspark.sync.survey import Pair
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Pair, Row
 
 logger = logging.getLogger(__name__)
 
 BATCH_MESSAGES = 10_000
 BATCH_BYTES = limits.MAX_BYTES
 
+_EMPTIED = (
+    f"the server has lost all mapped mail at once. To apply them, raise --max-delete above {MAX_SYNC_DELETIONS}. To refill the "
+    "server, push without --delete"
+)
 _POST_SCHEMA = MAIL_SCHEMA.append(pa.field("edit_id", pa.string())).append(pa.field("is_first", pa.bool_()))
 
 
@@ -49,7 +56,6 @@ class Pull:
 
     Attributes:
         copies: The `items.copies` of their folders.
-        given_up: The pairs whose mailbox could not be read.
         unreadable: The `size_stamp` of the messages that could not be fetched, by pair.
         handled_until: For each pair, the UID below which no new message is left to pull.
     """
@@ -57,14 +63,13 @@ class Pull:
     def __init__(self, sync: SyncPass, mailboxes: Mailboxes, unread: Collection[str]) -> None:
         """Mail may have been moved to the `unread` mailboxes."""
         self._sync, self._mailboxes, self._unread = sync, mailboxes, {*unread}
-        self._doubts: list[Row] = []
+        self._doubts: list[JsonRecord] = []
         self._kept = Counter[str]()
-        self.given_up: set[str] = set()
         self.unreadable = defaultdict[str, set[str | None]](set)
         self.handled_until: dict[str, int] = {}
 
-    def run(self) -> DataFrame:
-        """Fetch and commit in batches, and return the decisions about everything else."""
+    def run(self, readmitted: Collection[str]) -> None:
+        """Fetch and commit in batches. The `readmitted` pairs were excluded until now, so what they lack was not deleted."""
         sync, evaluator = self._sync, self._sync.evaluator
         listing, records = plan.listing_of(self._listings()), sync.records(sync.active)
         self.copies = copies = read_copies(sync)
@@ -79,12 +84,39 @@ class Pull:
         if self._unread:
             cause = f"the mail may have been moved to the mailbox {min(self._unread)!r}, which is not synchronized"
             self._doubts.append({"doubt": f"{cause}. Fix that, or exclude it"})
-        if self.given_up:  # what such a mailbox lacks is unknown
-            readable = sync.active.keys() - self.given_up
-            self._links, copies = (sync.lookup.where(each, pair=readable) for each in (self._links, copies))
-        links, doubts = check_emptied(sync, self._links, copies)
-        found = plan.found(links.node, doubts=Relation.of(self._doubts + doubts, plan.DOUBTS).node)
-        return decisions.decide(plan.unposted(links.node), found, copies.node)
+        listed = [pair.id for pair in sync.active.values() if not pair.is_unlisted]
+        if len(listed) < len(sync.active):  # what the other mailboxes lack is unknown
+            self._links, copies = (sync.lookup.where(each, pair=listed) for each in (self._links, copies))
+        self._listed_copies = copies
+        if readmitted:
+            absent = evaluator.run(plan.absent(sync.lookup.where(self._links, pair=readmitted).node))
+            self._links = sync.discard(absent, among=self._links)
+        self._check_emptied()
+
+    def decisions(self) -> DataFrame:
+        """Return the decisions about the messages that `run` has not posted."""
+        found = plan.found(self._links.node, doubts=Relation.of(self._doubts, plan.DOUBTS).node)
+        return decisions.decide(plan.unposted(self._links.node), found, self._listed_copies.node)
+
+    def arrivals(self) -> DataFrame:
+        """Return the content of the messages that `run` has fetched."""
+        return plan.arrivals(self._links.node)
+
+    def _check_emptied(self) -> None:
+        """Doubt the deletions of a server that has lost all its mail. A push without deletions appends that mail again."""
+        sync, options, links = self._sync, self._sync.options, self._links
+        rows = sync.evaluator.records(plan.losses(links.node, copies=self._listed_copies.node), ["pair"])
+        bounds = track_emptying(sync, [Absences(**row) for row in rows])
+        doubts = [{"pair": pair, "highest_uid": bound, "doubt": _EMPTIED} for pair, bound in bounds.items()]
+        deletes = options.delete and options.pulls
+        if doubts and options.pushes and not deletes:
+            gone = sync.evaluator.run(plan.gone(links.node, doubts=Relation.of(doubts, plan.DOUBTS).node))
+            amount = counted(gone.estimated_rows, "mapped email")
+            logger.warning("The server has lost all %s at once, so it is refilled.", amount)
+            self._links = sync.discard(gone, among=links)
+            sync.mapping.write(Tombstone(MappingKind.VANISHED, pair) for pair in bounds)
+        elif not (deletes and (options.max_delete or 0) > MAX_SYNC_DELETIONS):
+            self._doubts += doubts
 
     def _listings(self) -> dict[str, array[int]]:
         listings = {}
@@ -101,7 +133,7 @@ class Pull:
     def _give_up(self, pair: Pair, reason: str) -> None:
         self._sync.leave_out(pair, f"the mailbox {pair.name!r} cannot be read: {reason}")
         self._unread.add(pair.name or "")
-        self.given_up.add(pair.id)
+        pair.is_unlisted = True
         self.handled_until.pop(pair.id, None)
 
     def _pull(self, unrecorded: Relation) -> None:
@@ -118,8 +150,8 @@ class Pull:
                 sync.active[pair].name, counted(amount, "email"), sync.label(sync.active[pair].path),
             )  # fmt: skip
 
-    def _batches(self, unrecorded: Relation) -> Iterator[list[Row]]:
-        batch: list[Row] = []
+    def _batches(self, unrecorded: Relation) -> Iterator[list[JsonRecord]]:
+        batch: list[JsonRecord] = []
         size = 0
         try:
             for message in self._messages(unrecorded):
@@ -133,7 +165,7 @@ class Pull:
             raise
         yield from [batch] if batch else ()
 
-    def _messages(self, unrecorded: Relation) -> Iterator[Row]:
+    def _messages(self, unrecorded: Relation) -> Iterator[JsonRecord]:
         sync = self._sync
         for page in sync.evaluator.pages(unrecorded, ["pair", "uid"]):
             for id, rows in groupby(page.to_pylist(), itemgetter("pair")):
@@ -141,7 +173,7 @@ class Pull:
                 assert pair.name is not None
                 flagged = self._mailboxes.statuses[pair.name].flagged
                 self._postpone(pair, flagged & is_lost.keys())
-                uids = [] if id in self.given_up else [uid for uid in is_lost if uid not in flagged]
+                uids = [] if pair.is_unlisted else [uid for uid in is_lost if uid not in flagged]
                 try:
                     for message in self._mailboxes.server.fetch(pair.name, pair.token, uids):
                         sync.renew()
@@ -169,7 +201,7 @@ class Pull:
             doubt = f"the mail may have been moved to {place}, which cannot be read"
             self._doubts.append({"arrival": message.stamp and arrival_of(message.stamp), "doubt": doubt})
 
-    def _commit(self, batch: list[Row]) -> None:
+    def _commit(self, batch: list[JsonRecord]) -> None:
         """Commit the records, then the bodies and edits. After an interruption, the next pass finds that the edits are lost.
 
         It could not find that if an earlier edit had the same original ID, so such a message is recorded last.
@@ -180,7 +212,7 @@ class Pull:
             aliases = sync.lookup.where(sync.mapping.stored, "stamp", "identity")
         fetched = plan.as_appended(Relation.of(batch, plan.FETCHED).node, aliases=aliases.node, copies=copies)
         assigned = evaluator.run(plan.assign(fetched, links=links, copies=copies)).node
-        attempts = duplicates.attempts(sync.context, sync.org, evaluator.run(plan.new_ids(assigned)).node)
+        attempts = sync.store.attempts(evaluator.run(plan.new_ids(assigned)).node)
         shown = plan.with_former(plan.of_keys(copies, keys=assigned), assigned=assigned, attempts=attempts)
         decided = decisions.decide(plan.of_keys(links, keys=assigned), assigned, shown)
         rows = evaluator.records(plan.with_edit_ids(decided, assigned=assigned, attempts=attempts), ["pair", "uid"])
@@ -197,15 +229,15 @@ class Pull:
                 state = Recorded.KEPT if row["action"] == SyncAction.KEEP else Recorded.SYNCHRONIZED
                 flags = {"is_present": True, "is_earlier": False, "is_posted": is_posted}
                 recorded.append(row | flags | {"kind": MappingKind.MESSAGE, "recorded": state})
-        sync.record(row for row in recorded if not row["is_posted"] or row["next_id"] == row["original_id"])
+        sync.record(cast(Decision, row) for row in recorded if not row["is_posted"] or row["next_id"] == row["original_id"])
         if posts and sync.options.pulls:
             self._post(posts)
-        sync.record(row for row in recorded if row["is_posted"] and row["next_id"] != row["original_id"])
+        sync.record(cast(Decision, row) for row in recorded if row["is_posted"] and row["next_id"] != row["original_id"])
         self._links = self._links.union(Relation.of(recorded, plan.LINKS))
         if self._links.rows is None:  # the driver keeps no more than the cache limits allow
             self._links = evaluator.spilled(self._links)
 
-    def _post(self, posts: list[tuple[Row, str]]) -> None:
+    def _post(self, posts: list[tuple[JsonRecord, str]]) -> None:
         sync, now, rows = self._sync, datetime.now(UTC), []
         amounts = Counter(message["pair"] for message, _ in posts)
         for pair, amount in amounts.items():
@@ -226,5 +258,5 @@ class Pull:
             )  # fmt: skip
         mails, folders = pa.Table.from_pylist(rows, _POST_SCHEMA), (sync.active[pair].folders[0] for pair in numbers)
         targets = tuple((folder, sync.post_time(folder)) for folder in folders)
-        posting = mail.Import(sync.org, sync.store, targets, (time.time_ns(),) * len(numbers), now)
+        posting = mail.Import(sync.store.org, sync.store.name, targets, (time.time_ns(),) * len(numbers), now)
         sync.submit(pa.Table.from_batches(mail.edits(mails.to_batches(), posting)), mail.bodies(mails, now))

@@ -8,21 +8,24 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime
 from itertools import groupby
+from typing import cast
 
 from pfspark.errors import ImapRefusedError
 from pfspark.mail.delivery import Delivery
 from pfspark.mail.writing import Message
+from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 from pfspark.sync.bodies import UNREADABLE, with_bodies
+from pfspark.sync.decisions import Decision
 from pfspark.sync.imap.connection import COMMAND_BYTES, COMMAND_UIDS, UnconfirmedError
 from pfspark.sync.imap.copies import envelope_of, item_label
 from pfspark.sync.imap.login import DisconnectedError
 from pfspark.sync.imap.mailboxes import Mailboxes
 from pfspark.sync.imap.messages import Outgoing, outgoing, size_stamp, stamp_of
+from pfspark.sync.survey import Pair
 from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Pair, Row
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +34,7 @@ BATCH_MESSAGES = 5_000
 _CLOSED_MAILBOX = re.compile(r"\[(NOPERM|READ-ONLY|TRYCREATE|NONEXISTENT)\]|UIDVALIDITY", re.I)
 _OVER_QUOTA = re.compile(r"\[OVERQUOTA\]", re.I)
 
-Entry = tuple[Row, Outgoing]
+Entry = tuple[JsonRecord, Outgoing]
 
 
 class Push:
@@ -52,13 +55,13 @@ class Push:
         self._over_quota: dict[str, tuple[int, str]] = {}
         """The smallest size that a mailbox has refused for its quota, and the response."""
         self._skipped = Counter[tuple[str, str]]()
-        self._appended: list[Row] = []
+        self._appended: list[Decision] = []
 
     def run(self, pushes: Relation) -> None:
         """Append the `plan.pushes`."""
         sync, done = self._sync, 0
         for batch in self._batches(pushes):
-            sync.intend([row for row, _ in batch])
+            sync.intend([cast(Decision, row) for row, _ in batch])
             try:
                 for pair, entries in groupby(batch, lambda entry: entry[0]["pair"]):
                     for command in self._commands([*entries]):
@@ -136,7 +139,7 @@ class Push:
                 self._leave_out(pair, row, "the server keeps only one copy of it", is_lasting=True)
             else:
                 new[uid] = row
-                self._appended.append(row)
+                self._appended.append(cast(Decision, row))
                 row["uid"] = uid
         self._mailboxes.expect(name, appended=len(new))
         self._sync.count(pair.path, "pushed", len(new))
@@ -188,6 +191,6 @@ class Push:
         else:
             self._leave_out(pair, row, f"the server refused it: {cause}")
 
-    def _leave_out(self, pair: Pair, row: Row, reason: str, *, is_lasting: bool = False) -> None:
+    def _leave_out(self, pair: Pair, row: JsonRecord, reason: str, *, is_lasting: bool = False) -> None:
         self.unpushed.add(row["identity"])
         self._sync.leave_out(pair, f"{item_label(row)}: {reason}", is_lasting=is_lasting)

@@ -2,26 +2,23 @@
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-
-from pyspark.sql import DataFrame
+from dataclasses import replace
 
 from pfspark.errors import ImapRefusedError, ImapUnavailableError, UsageError
-from pfspark.model.units import counted
-from pfspark.spark.relation import Relation
-from pfspark.sync.decisions import Status as EntryStatus
 from pfspark.sync.imap import plan
-from pfspark.sync.imap.connection import COMMAND_UIDS, NO_UID_NEXT, Connection, Status
-from pfspark.sync.imap.mailboxes import Mailboxes
+from pfspark.sync.imap.connection import Connection
+from pfspark.sync.imap.entries import Messages
+from pfspark.sync.imap.mailboxes import Mailboxes, container_of
 from pfspark.sync.imap.pull import Pull
-from pfspark.sync.imap.push import Push
+from pfspark.sync.records import PairRecord
 from pfspark.sync.renames import renamed
-from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Container, FolderPath, Pair, Row, Survey, Target, TargetRefusedError
+from pfspark.sync.survey import Container, FolderPath, Survey
+from pfspark.sync.sync_pass import SyncPass, Traits
+from pfspark.sync.target import Entries, Target, TargetRefusedError, Tree
 
 logger = logging.getLogger(__name__)
 
@@ -32,11 +29,10 @@ REMOVING = " (being removed)"
 """Ends the name under which a mailbox is checked before it is deleted. No mail can arrive under that name."""
 
 
-class ImapTarget(Target[SyncPass]):
+class ImapTarget(Target):
     """See `Target`."""
 
-    container_noun, entry_noun, content_column = "mailbox", "email", "identity"
-    counts_moves, deletes_containers, removes_first = True, False, False
+    traits = Traits("mailbox", "email", "identity", counts_moves=True, deletes_containers=False, removes_first=False)
     temporary_errors = (ImapUnavailableError,)
 
     def __init__(self, account: str, server: Connection) -> None:
@@ -44,30 +40,46 @@ class ImapTarget(Target[SyncPass]):
         self._server = server
         self._next_poll = 0.0
 
-    def open(self, sync: SyncPass) -> str:
-        """Learn the server's delimiter."""
-        self._sync, self._names = sync, self._server.names(sync.options.exclude)
-        self._mailboxes = Mailboxes(self._server)
-        self.delimiter = self._names.delimiter
-        return self._names.root
+    def open(self, sync: SyncPass) -> Tree:
+        """List the mailboxes."""
+        began = time.monotonic()
+        tree = _MailboxTree(sync, self._server)
+        self._next_poll = time.monotonic() + max(POLL_INTERVAL_S, POLL_SHARE * (time.monotonic() - began))
+        return tree
 
-    def survey(self, recorded: Collection[str]) -> Survey:
-        """Read the status of each mailbox. If a recorded one is not listed, list again and ask for it by name."""
-        sync, server, began = self._sync, self._server, time.monotonic()
-        listed = server.mailboxes(self._names)
-        if interrupted := [name for name in listed if name.endswith(REMOVING) and name.removesuffix(REMOVING) in recorded]:
-            for name in interrupted if sync.options.pushes and not sync.options.dry_run else ():
-                self._rename_back(name)
-        if interrupted or {*recorded} - listed.keys():
+    def wait(self, seconds: float) -> bool:
+        """Poll, because IDLE reports only one mailbox and few servers have NOTIFY."""
+        time.sleep(max(0, min(seconds, self._next_poll - time.monotonic())) if self._next_poll > time.monotonic() else seconds)
+        return time.monotonic() >= self._next_poll
+
+    def close(self) -> None:
+        """Log out."""
+        self._server.close()
+
+
+class _MailboxTree(Tree):
+    def __init__(self, sync: SyncPass, server: Connection) -> None:
+        self._sync, self._server, self._mailboxes = sync, server, Mailboxes(server)
+        self._names = server.names(sync.options.exclude)
+        sync.select_root(self._names.root)
+        recorded, listed = {each.name for each in sync.recorded_pairs}, server.mailboxes(self._names)
+        interrupted = [name for name in listed if name.endswith(REMOVING) and name.removesuffix(REMOVING) in recorded]
+        for name in interrupted if sync.options.pushes and not sync.options.dry_run else ():
+            self._rename_back(name)
+        if interrupted or recorded - listed.keys():  # a listing can be incomplete
             listed = {name: each for name, each in listed.items() if name not in interrupted} | server.mailboxes(self._names)
-        self._survey = survey = Survey(self.path)
+        self.survey = self._survey_of(listed, recorded)
+
+    def _survey_of(self, listed: Mapping[str, bool], recorded: Collection[str]) -> Survey:
+        """Read the status of each mailbox, and also of each recorded one that is not listed."""
+        sync, server, survey = self._sync, self._server, Survey(self._names.path, self._names.delimiter)
         for name in sorted({*listed, *recorded}):
-            if self.is_excluded(self.path(name)):
+            if self.is_excluded(survey.path(name)):
                 continue
             try:
                 if listed.get(name, True):
                     self._mailboxes.statuses[name] = status = server.status(name)
-                    survey.containers[name] = _container(status)
+                    survey.containers[name] = container_of(status)
                 survey.add(name)
             except ImapRefusedError as error:
                 if name in listed:
@@ -78,21 +90,16 @@ class ImapTarget(Target[SyncPass]):
             raise UsageError(
                 f"The server has no mailbox {self._names.root!r}. Check its spelling and case, and the user's rights."
             )
-        self._next_poll = time.monotonic() + max(POLL_INTERVAL_S, POLL_SHARE * (time.monotonic() - began))
         return survey
 
-    def path(self, name: str) -> FolderPath:
-        """See `Names.path`."""
-        return self._names.path(name)
-
-    def is_excluded(self, path: FolderPath) -> bool:
+    def is_excluded(self, path: FolderPath, patterns: Sequence[str] | None = None) -> bool:
         """See `Names.is_excluded`."""
-        return self._names.is_excluded(path)
+        return (self._names if patterns is None else replace(self._names, exclude=patterns)).is_excluded(path)
 
-    def invalid(self, changed: Mapping[str, Row]) -> Iterator[str]:
+    def invalid(self, changed: Mapping[str, PairRecord]) -> Iterator[str]:
         """Yield each mailbox whose UIDs denote other messages, although its UIDVALIDITY agrees, as after a restore."""
         sync, statuses = self._sync, self._mailboxes.statuses
-        names = {row["id"]: name for name, row in changed.items()}
+        names = {record.id: name for name, record in changed.items()}
         listings = {pair: uids for pair, name in names.items() if (uids := self._mailboxes.uids(name)) is not None}
         if not listings:
             return
@@ -100,7 +107,7 @@ class ImapTarget(Target[SyncPass]):
         by_pair = {probe["pair"]: probe for probe in sync.evaluator.records(probes, ["pair"])}
         for pair in listings:
             name, probe = names[pair], by_pair.get(pair, {"highest_uid": 0, "uid": None})
-            is_valid = max(probe["highest_uid"] + 1, changed[name]["first_new_uid"]) <= statuses[name].uid_next
+            is_valid = max(probe["highest_uid"] + 1, changed[name].first_new) <= statuses[name].uid_next
             if is_valid and (uid := probe["uid"]):
                 is_valid = probe["stamp"] in self._server.stamps(name, statuses[name].uid_validity, [uid]).get(
                     uid, [probe["stamp"]]
@@ -112,12 +119,12 @@ class ImapTarget(Target[SyncPass]):
     def rename(self, name: str, path: FolderPath) -> str:
         """Rename a mailbox."""
         new = self._under_accepted_name(path, lambda each: self._server.rename(name, each))
-        self._mailboxes.rename(lambda each: renamed(each, name, new, self.delimiter))
+        self._mailboxes.rename(lambda each: renamed(each, name, new, self._names.delimiter))
         return new
 
     def _under_accepted_name(self, path: FolderPath, command: Callable[[str], None]) -> str:
         """Run a command with the mailbox name for a path, escaping more of the name if the server refuses it."""
-        names, survey = self._names, self._survey
+        names, survey = self._names, self.survey
         depth = next((depth for depth in range(len(path) - 1, 0, -1) if survey.name_of(path[:depth])), 0)
         parent = survey.name_of(path[:depth]) or names.root
         plain, cautious = (
@@ -128,22 +135,18 @@ class ImapTarget(Target[SyncPass]):
             try:
                 command(plain)
             except ImapRefusedError as error:
-                if cautious == plain or plain in self._survey.names or "[ALREADYEXISTS]" in error.response:
+                if cautious == plain or plain in self.survey.names or "[ALREADYEXISTS]" in error.response:
                     raise
                 logger.info("Using the mailbox name %r, because the server refused %r: %s", cautious, plain, error.response)
                 command(cautious)
                 return cautious
         return plain
 
-    def compare(self, unread: Collection[str]) -> DataFrame:
+    def fetch(self, unread: Collection[str]) -> Entries:
         """Fetch the unrecorded messages, and post or record them."""
-        self._pull = Pull(self._sync, self._mailboxes, unread)
-        self._push = Push(self._sync, self._mailboxes, self._pull.unreadable)
-        decided = self._pull.run()
-        self._push.unpushed |= self._sync.lookup.values(
-            self._pull.copies, "identity", pair=self._pull.given_up, status=EntryStatus.LIVE
-        )
-        return decided
+        sync, pull = self._sync, Pull(self._sync, self._mailboxes, unread)
+        pull.run(readmitted=[pair.id for pair in sync.active.values() if self.is_excluded(pair.path, sync.patterns.dropped)])
+        return Messages(sync, self._mailboxes, pull)
 
     def create(self, path: FolderPath) -> tuple[str, Container]:
         """Create a mailbox. If mail has already arrived in it, the next pass matches that by content."""
@@ -151,32 +154,9 @@ class ImapTarget(Target[SyncPass]):
         with _as_refusal():
             status = self._server.status(name)
         self._mailboxes.statuses[name] = status._replace(messages=0)
-        return name, _container(status)
+        return name, container_of(status)
 
-    def write(self, actions: Relation) -> None:
-        """Append the messages in the order in which they were posted."""
-        self._push.run(self._sync.evaluator.run(plan.pushes(actions.node, copies=self._pull.copies.node)))
-
-    def remove(self, pair: Pair, rows: Sequence[Row]) -> Iterator[Row]:
-        """Expunge messages, except those whose mail was moved and could not be appended in its new place."""
-        sync, name = self._sync, pair.name or ""
-        by_uid = {row["uid"]: row for row in rows if row["identity"] not in self._push.unpushed}
-        if kept := len(rows) - len(by_uid):
-            sync.leave_out(pair, f"{counted(kept, 'moved email')} not expunged, because the push to its new place failed", kept)
-        uids, remaining, cause = sorted(by_uid), len(by_uid), "the user lacks the right"
-        try:
-            for start in range(0, len(uids), COMMAND_UIDS):
-                chunk = uids[start : start + COMMAND_UIDS]
-                expunged = {*chunk} - self._server.expunge(name, pair.token, chunk)
-                self._mailboxes.expect(name, expunged=expunged)
-                remaining -= len(expunged)
-                yield from (by_uid[uid] for uid in expunged)
-        except ImapRefusedError as error:
-            cause = error.response
-        if remaining:
-            sync.leave_out(pair, f"the server did not expunge {counted(remaining, 'email')}: {cause}", remaining)
-
-    def remove_container(self, name: str) -> None:
+    def remove(self, name: str) -> None:
         """Delete an empty mailbox. IMAP would also delete one that has just received mail, so it is renamed and checked first."""
         server, hidden = self._server, name + REMOVING
         with _as_refusal():
@@ -196,28 +176,6 @@ class ImapTarget(Target[SyncPass]):
             self._server.rename(hidden, hidden.removesuffix(REMOVING))
         except ImapRefusedError as error:
             logger.warning("The mailbox %r cannot get its name back: %s. Rename it.", hidden, error.response)
-
-    def conclude(self, pair: Pair) -> Container | None:
-        """Advance `first_new`, so that a message that a restore brings back under its old UID does not count as new."""
-        assert pair.name is not None
-        if self._sync.options.pulls and (end := self._pull.handled_until.get(pair.id, 0)) < NO_UID_NEXT:
-            pair.first_new = max(pair.first_new, end)
-        status = self._mailboxes.final_status(pair.name)
-        return status and _container(status)
-
-    def wait(self, seconds: float) -> bool:
-        """Poll, because IDLE reports only one mailbox and few servers have NOTIFY."""
-        time.sleep(max(0, min(seconds, self._next_poll - time.monotonic())) if self._next_poll > time.monotonic() else seconds)
-        return time.monotonic() >= self._next_poll
-
-    def close(self) -> None:
-        """Log out."""
-        self._server.close()
-
-
-def _container(status: Status) -> Container:
-    signature = hashlib.sha256(repr((*status[:3], sorted(status.flagged), status.last)).encode()).hexdigest()
-    return Container(status.uid_validity, signature, status.messages, status.uid_next)
 
 
 @contextmanager

@@ -1,0 +1,151 @@
+"""Who may use a file or directory. What a sync replaces, moves or copies keeps the access that it had at this site."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import pwd
+import stat
+import sys
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+logger = logging.getLogger(__name__)
+
+REFUSALS = (errno.EPERM, errno.EACCES, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+"""The errors of a process that lacks a privilege, and of a file system that lacks a feature."""
+_ACLS = ("system.posix_acl_access", "system.posix_acl_default", "system.nfs4_acl", "security.NTACL", "user.NTACL")
+_LABELS = ("security.selinux", "security.SMACK64")
+"""The extended attributes that control access. Of the others, only `user.*` is copied: the rest vouch for the old content."""
+
+
+class AccessError(OSError):
+    """A new file or directory cannot get the access of its original."""
+
+    def __init__(self, part: str, capability: str) -> None:
+        remedy = f"Give the sync the capability {capability} (see `pfspark docs permissions`)"
+        super().__init__(errno.EPERM, f"its {part} cannot be kept, which would change who may use it. {remedy}")
+
+
+class Access(NamedTuple):
+    """The owner, group, mode and extended attributes of a file or directory.
+
+    If it `is_for_copy`, the original stays. The copy may then have another owner, as long as the original's owner can read it.
+    """
+
+    owner: int
+    group: int
+    mode: int
+    attributes: Mapping[str, bytes]
+    is_for_copy: bool = False
+
+    @classmethod
+    def of(cls, descriptor: int) -> Access:
+        """Read the access of an open file or directory. A file loses setuid and setgid, as it does when a user writes to it."""
+        status = os.fstat(descriptor)
+        mode = status.st_mode & (0o7777 if stat.S_ISDIR(status.st_mode) else 0o777)
+        return cls(status.st_uid, status.st_gid, mode, _attributes(descriptor))
+
+    def to_json(self) -> dict[str, Any]:
+        """Return a value to store. It has only the attributes that control access, because others may hold users' data."""
+        kept = {name: value.hex() for name, value in self.attributes.items() if name in _ACLS + _LABELS}
+        return {"owner": self.owner, "group": self.group, "mode": self.mode, "attributes": kept}
+
+    @classmethod
+    def from_json(cls, stored: Mapping[str, Any]) -> Access:
+        """Reverse `to_json`."""
+        attributes = {name: bytes.fromhex(value) for name, value in stored["attributes"].items()}
+        return cls(stored["owner"], stored["group"], stored["mode"], attributes)
+
+    @property
+    def has_acl(self) -> bool:
+        """Whether the mode alone does not say who has access."""
+        return not self.attributes.keys().isdisjoint(_ACLS)
+
+    @property
+    def initial_mode(self) -> int:
+        """The mode for a new file that is to get this access. Whoever opens it before that could later read its content."""
+        return 0o644 if self.mode & 0o044 == 0o044 and not self.has_acl else 0o600
+
+    def apply(self, descriptor: int, *, is_executable: bool | None = None) -> None:
+        """Give this access to a new file or directory. A file that `is_executable` can be executed by those who can read it.
+
+        Each step is judged by its result, because some mounts refuse all changes but give every file the same access anyway.
+
+        Raises:
+            AccessError: If somebody would gain or lose access.
+        """
+        if os.fstat(descriptor).st_gid != self.group:
+            attempt(os.fchown, descriptor, -1, self.group)
+            if os.fstat(descriptor).st_gid != self.group and self._depends_on_group():
+                raise AccessError("group", "CAP_CHOWN")
+        self._apply_attributes(descriptor)
+        mode = self._mode_for(is_executable)
+        if stat.S_IMODE(os.fstat(descriptor).st_mode) != mode:
+            attempt(os.fchmod, descriptor, mode)
+            if stat.S_IMODE(os.fstat(descriptor).st_mode) not in (mode, self.mode):
+                raise AccessError("mode", "CAP_FSETID" if mode & stat.S_ISGID else "CAP_FOWNER")
+        if os.fstat(descriptor).st_uid != self.owner:  # last, because the other steps need no privilege while we are the owner
+            attempt(os.fchown, descriptor, self.owner, -1)
+            if (status := os.fstat(descriptor)).st_uid != self.owner and self._depends_on_owner(stat.S_ISDIR(status.st_mode)):
+                raise AccessError("owner", "CAP_CHOWN")
+
+    def _mode_for(self, is_executable: bool | None) -> int:
+        if is_executable in (None, bool(self.mode & stat.S_IXUSR)):
+            return self.mode
+        return self.mode | (self.mode & 0o444) >> 2 if is_executable else self.mode & ~0o111
+
+    def _apply_attributes(self, descriptor: int) -> None:
+        if sys.platform != "linux":
+            return
+        inherited = _attributes(descriptor)
+        # User attributes come first, because an ACL can withdraw the right to set them.
+        for name in sorted({*self.attributes, *inherited.keys() & _ACLS}, key=lambda name: not name.startswith("user.")):
+            if (value := self.attributes.get(name)) == inherited.get(name):
+                continue
+            is_done = (
+                attempt(os.removexattr, descriptor, name) if value is None else attempt(os.setxattr, descriptor, name, value)
+            )
+            if not is_done and name in _ACLS + _LABELS:
+                raise AccessError(f"attribute {name}", "CAP_SYS_ADMIN" if name.startswith("security.") else "CAP_FOWNER")
+
+    def _depends_on_group(self) -> bool:
+        return self.has_acl or bool(self.mode & stat.S_ISGID) or self.mode >> 3 & 0o7 != self.mode & 0o7
+
+    def _depends_on_owner(self, is_directory: bool) -> bool:
+        """Return whether the owner would lose a right as a mere member of the group, or as anybody else."""
+        if self.owner == 0:
+            return False
+        needed = os.R_OK | (0 if self.is_for_copy else os.W_OK) | (os.X_OK if is_directory else 0)
+        as_owner, as_member, as_other = self.mode >> 6 & needed, self.mode >> 3, self.mode
+        try:
+            account = pwd.getpwuid(self.owner)
+            remaining = as_member if self.group in os.getgrouplist(account.pw_name, account.pw_gid) else as_other
+        except KeyError:  # the owner's groups are unknown
+            remaining = as_member & as_other
+        return self.has_acl or bool(as_owner & ~remaining)
+
+
+def attempt(change: Callable[..., None], *args: object, **options: object) -> bool:
+    """Change metadata, and return whether the system allowed that."""
+    try:
+        change(*args, **options)
+    except OSError as error:
+        if error.errno not in REFUSALS:
+            raise
+        logger.info("The system refused %r: %r", change, error)
+        return False
+    return True
+
+
+def _attributes(descriptor: int) -> dict[str, bytes]:
+    if sys.platform != "linux":
+        return {}
+    try:
+        names = os.listxattr(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.ENOTSUP, errno.ENOSYS):
+            raise
+        return {}
+    return {name: os.getxattr(descriptor, name) for name in names if name in _ACLS + _LABELS or name.startswith("user.")}

@@ -1,0 +1,171 @@
+"""Carry out the decisions about files."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from typing import cast
+
+from pfspark.model.units import counted
+from pfspark.spark import limits
+from pfspark.spark.relation import Relation
+from pfspark.sync import decisions
+from pfspark.sync.bodies import UNREADABLE, with_bodies_in_any_order
+from pfspark.sync.decisions import Decision, ItemRef, SyncAction
+from pfspark.sync.files import plan
+from pfspark.sync.files.changes import Change, D, change_files
+from pfspark.sync.files.comparison import MATCHED, Comparison, Unsaved
+from pfspark.sync.files.disk import Content, Disk, Expected, StaleStampError
+from pfspark.sync.files.edits import BATCH_FILES, Edits
+from pfspark.sync.files.listing import Listing
+from pfspark.sync.files.marker import Marker
+from pfspark.sync.files.originals import Originals
+from pfspark.sync.files.paths import file_name, upward
+from pfspark.sync.survey import Container, Pair
+from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.target import Entries, Totals
+
+logger = logging.getLogger(__name__)
+
+
+class Files(Entries):
+    """See `Entries`."""
+
+    def __init__(
+        self, sync: SyncPass, disk: Disk, listing: Listing, marker: Marker, originals: Originals, comparison: Comparison
+    ) -> None:
+        self._sync, self._disk, self._listing, self._marker, self._originals = sync, disk, listing, marker, originals
+        self._comparison, self._edits = comparison, Edits(sync, comparison)
+        self.decided, self.arrivals = comparison.decided, Relation.of((), decisions.ARRIVALS).node
+        self._outdated: set[str] = set()
+        """The pairs with files that only a push could update."""
+
+    def prepare(self, actions: Relation, totals: Totals) -> None:
+        """Advance the marker, and find the originals of new files while they still exist."""
+        sync, options = self._sync, self._sync.options
+        if options.reset or any(totals[each] for each in SyncAction if each not in (SyncAction.NONE, SyncAction.WAIT)):
+            self._marker.begin_changes()
+        if options.pulls:
+            sync.prepare_posts(totals[SyncAction.POST])
+        if not options.pushes:
+            writes = sync.lookup.records(actions, "pair", "is_present", action=SyncAction.WRITE)
+            self._outdated = {row["pair"] for row in writes if row["is_present"]}
+        elif not options.dry_run:
+            self._originals.find(actions)
+        for pair, amount in totals[SyncAction.KEEP].items():
+            logger.warning(
+                "The directory %r has %s that was deleted from %s. Such a file is neither pulled nor removed until it is edited.",
+                sync.active[pair].name, counted(amount, "file"), sync.label(sync.active[pair].path),
+            )  # fmt: skip
+
+    def submit(self, actions: Relation) -> None:
+        """Read the new and changed files again, and submit them."""
+        self._edits.submit(actions)
+
+    def confirm(self, deletions: Relation) -> Relation:
+        """Walk the tree again, and postpone the deletion of each file that may still exist.
+
+        The first walk misses a file that is saved by renaming, or whose directory moves meanwhile. And the deletion of a moved
+        file must not travel unless its post does.
+        """
+        sync, first = self._sync, self._listing
+        second = Listing(Disk(self._disk.root), sync.options.exclude, sync.store.tables.is_stored_at)
+        self._marker.check()
+        pairs = {pair.name or pair.record.name: pair for pair in sync.active.values() if pair.record}
+        unmounted = first.mount_points - second.mount_points
+        doubtful = {pair.id for name, pair in pairs.items() if second.why_hidden(name) or not unmounted.isdisjoint(upward(name))}
+        for id in sorted(doubtful):
+            sync.leave_out(
+                sync.active[id], "its deletions are postponed, because the directory became unreadable or was unmounted"
+            )
+        appeared = (
+            Unsaved(directory, name, stamp)
+            for directory, stamps in second.stamps.items()
+            for name, stamp in stamps.items()
+            if name not in first.stamps[directory]
+        )
+        ids = {name: pair.id for name, pair in pairs.items()}
+        rows = (each._asdict() | {"pair": ids.get(each.directory)} for each in (*self._comparison.unsaved, *appeared))
+        deletions = sync.lookup.where(deletions, pair=sync.active.keys() - doubtful)
+        postponed = sync.evaluator.run(plan.unconfirmed(deletions.node, unsaved=sync.evaluator.spooled(rows, plan.UNSAVED).node))
+        for row in sync.evaluator.records(postponed, ["pair", "identity"]):
+            reason = f"its deletion is postponed, because it may now be {row['place']!r}, which is not synchronized"
+            sync.leave_out(sync.active[row["pair"]], f"{row['identity']!r}: {reason}")
+        return sync.evaluator.run(plan.except_files(deletions.node, others=postponed.node))
+
+    def separate(self, decision: Decision) -> Sequence[ItemRef]:
+        """Split a conflict first, so that its other files stay."""
+        return self._edits.separate(decision)
+
+    def write(self, actions: Relation) -> None:
+        """Write files, in batches that share their commits."""
+        sync = self._sync
+        writable = sync.lookup.where(actions, pair=[pair.id for pair in sync.active.values() if pair.name])
+        writes = sync.evaluator.run(plan.writes(writable.node, named=self._comparison.named.node))
+        batch: list[plan.Write] = []
+        size = 0
+        for done, (row, body) in enumerate(with_bodies_in_any_order(sync, writes, ["pair", "identity"]), 1):
+            if body is None:
+                sync.leave_out(sync.active[row["pair"]], f"{row['identity']!r}: {UNREADABLE}")
+            else:
+                batch.append(cast(plan.Write, row | {"body": body}))
+                size += len(body)
+            if size >= limits.MAX_BYTES or len(batch) >= BATCH_FILES or done == writes.count:
+                self._write_batch(batch)
+                sync.reports.progress(done, writes.estimated_rows)
+                batch, size = [], 0
+
+    def _write_batch(self, batch: list[plan.Write]) -> None:
+        def write(directory: int, row: plan.Write) -> None:
+            content = Content(row["body"], row["mtime_ns"], row["is_executable"])
+            replaced = Expected(row["replaced_stamp"], row["replaced_hash"]) if row["is_present"] else None
+            row["stamp"] = self._disk.write(
+                directory, file_name(row["identity"]), content, replaced, self._originals.of_file(row)
+            )
+
+        sync = self._sync
+        sync.intend(batch)
+        written = self._change(batch, write, found_hash=lambda row: row["replaced_hash"])
+        for row in written:
+            pair = sync.active[row["pair"]]
+            self._listing.stamps[pair.name or ""][row["identity"]] = row["stamp"]
+            sync.count(pair.path, "pushed")
+        sync.record(written)
+
+    def remove(self, decisions: Sequence[Decision]) -> Iterable[Decision]:
+        """Remove the files that are still as they were found, and not in use."""
+
+        def remove(directory: int, row: Decision) -> None:
+            self._disk.remove(directory, file_name(row["identity"]), Expected(row["stamp"], row["hash"]))
+
+        removed = self._change(self._originals.release(decisions), remove, found_hash=lambda row: row["hash"])
+        for row in removed:
+            del self._listing.stamps[self._sync.active[row["pair"]].name or ""][row["identity"]]
+        return removed
+
+    def _change(self, rows: Sequence[D], change: Change[D], *, found_hash: Callable[[D], str | None]) -> list[D]:
+        """Change files. If one has changed behind its stamp, record it without a stamp, so that the next pass reads it."""
+        stale: list[Decision] = []
+
+        def checked(directory: int, row: D) -> None:
+            try:
+                change(directory, row)
+            except StaleStampError:
+                if row["recorded_edit_id"]:
+                    stale.append(
+                        cast(Decision, {**row, "hash": found_hash(row), "stamp": None, "edit_id": row["recorded_edit_id"]})
+                    )
+                raise
+
+        changed = change_files(self._sync, self._disk, rows, checked)
+        self._sync.record(stale)
+        return changed
+
+    def outcome(self, pair: Pair) -> tuple[int, Container | None]:
+        """The match by content ends once it has dealt with every file."""
+        is_matched = self._sync.options.pulls and not pair.needs_retry and pair.id not in self._outdated
+        return MATCHED if is_matched else pair.first_new, self._listing.container(pair.name or "", MATCHED)
+
+    def finish(self) -> None:
+        """See `Marker.end_changes`."""
+        self._marker.end_changes()

@@ -1,0 +1,214 @@
+"""Find the local original of each file and directory that a pass creates, so that it gets the same access.
+
+Access is not replicated, and a move arrives as a new item and a deletion. The original of a new file is therefore inferred:
+
+1. A conflict copy, or another file with a suffix, takes after the file without it.
+2. Any other file takes after one with the same content, preferably one that this pass removes.
+3. A directory takes after the one from which most of its files come.
+
+The deletion can arrive first, or the pass can be killed after it. So the access of a file is recorded before it is removed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
+from itertools import takewhile
+
+from pfspark.documents.names import SUFFIX_PATTERN, item_name
+from pfspark.spark.relation import Relation
+from pfspark.sync.decisions import Decision, SyncAction
+from pfspark.sync.files.access import Access
+from pfspark.sync.files.disk import Disk, temporary_directory
+from pfspark.sync.files.listing import Listing
+from pfspark.sync.files.paths import ROOT, directory_name, folder_path, upward
+from pfspark.sync.files.places import Place, Places, with_ancestors
+from pfspark.sync.survey import FolderPath, Pair, Survey
+from pfspark.sync.sync_pass import SyncPass
+
+logger = logging.getLogger(__name__)
+
+MAX_CANDIDATES = 50
+"""How many of the files with one content are compared for each new file."""
+_EMPTY_HASH = hashlib.sha256().hexdigest()
+_SUFFIX = re.compile(rf" \([^()]+{SUFFIX_PATTERN}(?=[^()]*\Z)")
+
+
+class Originals:
+    """The originals of one pass."""
+
+    def __init__(self, sync: SyncPass, disk: Disk, listing: Listing, survey: Survey) -> None:
+        self._sync, self._disk, self._listing, self._survey = sync, disk, listing, survey
+        self._files: dict[tuple[str, str], Place] = {}
+        """The original of each new file, by pair and name."""
+        self._directories: dict[FolderPath, Place] = {}
+        self._places = Places(sync, disk, listing, survey)
+        self._obstacles: dict[str, OSError] = {}
+        """Why the existing directory of a pair cannot get the access of its original."""
+
+    def of_file(self, row: Decision) -> Access | None:
+        """Return the access for a new file that has an original. Raise OSError if the file must wait."""
+        if error := self._obstacles.get(row["pair"]):
+            raise error
+        return self._inherited(self._files.get((row["pair"], row["identity"])))
+
+    def of_directory(self, path: FolderPath) -> Access | None:
+        """Return the access for a new directory that has an original. Raise OSError if that could not be read."""
+        return self._inherited(self._directories.get(path))
+
+    def _inherited(self, original: Place | None) -> Access | None:
+        return original and self._places.access(original)._replace(is_for_copy=not self._places.is_gone(original))
+
+    def find(self, actions: Relation) -> None:
+        """Find and read the originals of what the actions create."""
+        sync, new = self._sync, []
+        self._places.leaving = {Place(pair.name) for pair in sync.active.values() if pair.name and pair.is_removed}
+        columns, kinds = ("pair", "identity", "content", "action", "is_present"), (SyncAction.WRITE, SyncAction.REMOVE)
+        for row in sync.lookup.records(actions, *columns, action=kinds):
+            if row["action"] == SyncAction.REMOVE:
+                self._places.leaving.add(Place(sync.active[row["pair"]].name or "", row["identity"]))
+            elif not row["is_present"]:
+                new.append((sync.active[row["pair"]], row["identity"], row["content"]))
+        candidates = self._candidates({content for _, _, content in new})
+        for pair, name, content in new:
+            if place := self._without_suffix(pair, name) or self._best(candidates, pair, name, content):
+                self._files[pair.id, name] = place
+        self._match_directories(Counter(pair.path[:depth] for pair, _, _ in new for depth in range(len(pair.path) + 1)))
+        self._places.recall(mailbox={place.directory for place in self._directories.values()})
+        for pair, name, _ in new:  # a file may have been edited as well as moved with its directory
+            if (old := self._directories.get(pair.path)) and self._places.is_known(namesake := Place(old.directory, name)):
+                self._files[pair.id, name] = namesake
+        for place in (*self._files.values(), *self._directories.values()):
+            self._places.read(place)
+        self._adjust_existing_directories()
+
+    def _without_suffix(self, pair: Pair, name: str) -> Place | None:
+        plain = _SUFFIX.sub("", name)
+        return Place(pair.name, plain) if pair.name and plain in self._listing.stamps[pair.name] else None
+
+    def _candidates(self, hashes: Collection[str]) -> dict[tuple[str, ...], list[Place]]:
+        """Index the present and removed files with these contents by `(hash,)`, `(hash, name)` and `(hash, name, parent)`."""
+        sync, lookup, index = self._sync, self._sync.lookup, defaultdict[tuple[str, ...], list[Place]](list)
+        pairs, places = sync.active | sync.skipped, self._places.recall(id=hashes)
+        if ids := lookup.values(sync.mapping.stored, "id", hash=hashes) & pairs.keys():
+            for row in lookup.records(sync.records(ids), "pair", "identity", "hash", hash=hashes):
+                if self._places.exists(place := Place(pairs[row["pair"]].name or "", row["identity"])):
+                    places.append((row["hash"], place))
+        for content, place in sorted(places, key=lambda each: (each[1] not in self._places.leaving, each)):
+            key = content, place.name or "", os.path.basename(place.directory)
+            for length in (1, 2, 3):
+                index[key[:length]].append(place)
+        return index
+
+    def _best(self, candidates: dict[tuple[str, ...], list[Place]], pair: Pair, name: str, content: str) -> Place | None:
+        """Prefer a file that is leaving, then the most similar path, then a present file, then the most private one."""
+        if (content,) not in candidates:
+            return None
+        key = content, name, item_name(directory_name(pair.path[-1])) if pair.path else ROOT
+        places = {each for length in (1, 2, 3) for each in candidates.get(key[:length], [])[:MAX_CANDIDATES]}
+        if content == _EMPTY_HASH:  # that two files are empty does not make one a copy of the other
+            places = {
+                each for each in places if each in self._places.leaving or (each.name == name and not self._places.exists(each))
+            }
+
+        def rank(place: Place) -> tuple[object, ...]:
+            levels = zip((place.name, *reversed(folder_path(place.directory))), (name, *reversed(pair.path)), strict=False)
+            same_end = [*takewhile(lambda names: names[0] == names[1], levels)]
+            return (
+                place not in self._places.leaving,
+                -len(same_end),
+                not self._places.exists(place),
+                self._places.openness(place),
+                place,
+            )
+
+        return min(places, key=rank, default=None)
+
+    def _match_directories(self, new_files: Counter[FolderPath]) -> None:
+        """Line up the ancestors of each new file with those of its original, from the bottom.
+
+        A directory that stays counts as copied only if at least half of the `new_files` below a path come from it.
+        """
+        sync, votes = self._sync, defaultdict[FolderPath, Counter[Place]](Counter)
+        for (id, directory), amount in Counter((id, place.directory) for (id, _), place in self._files.items()).items():
+            path = sync.active[id].path
+            for depth, old in zip(range(len(path), 0, -1), upward(directory), strict=False):
+                is_ancestor = (old_path := folder_path(old)) == path[: min(len(old_path), depth - 1)]
+                if is_ancestor or (self._survey.shows(path[:depth]) and not self._awaits_files_of(path[:depth], Place(old))):
+                    break
+                votes[path[:depth]][Place(old)] += amount
+        for path, amounts in votes.items():
+            ranked = (
+                (not self._places.is_gone(each), -amount, self._places.openness(each), each) for each, amount in amounts.items()
+            )
+            *_, best = min(ranked)
+            if self._places.is_gone(best) or 2 * amounts[best] >= new_files[path]:
+                self._directories[path] = best
+        unclaimed = {each for each in self._places.leaving if each.name is None} - {*self._directories.values()}
+        private = {each: folder_path(each.directory) for each in unclaimed if self._places.openness(each)[0] == 0}
+        for path in sorted(pair.path for pair in sync.active.values() if not (pair.name or pair.is_removed or pair.is_vanished)):
+            if path not in self._directories and (place := self._without_files(path, private)):
+                self._directories[path] = place
+
+    def _without_files(self, path: FolderPath, private: dict[Place, FolderPath]) -> Place | None:
+        """Return the original of a directory whose files give no hint, because it is empty or they have not arrived.
+
+        That is its namesake in the original of its parent, or else the only `private` directory that is leaving the same parent
+        or has the same name. A wrong guess thus opens it to nobody outside the group of that directory.
+        """
+        if parent := self._directories.get(path[:-1]):
+            name = self._survey.name_of((*folder_path(parent.directory), path[-1]))
+            return Place(name) if name else None
+        similar = [place for place, old in private.items() if old[:-1] == path[:-1] or old[-1:] == path[-1:]]
+        return similar[0] if len(similar) == 1 else None
+
+    def _awaits_files_of(self, path: FolderPath, old: Place) -> bool:
+        """Return whether an earlier pass may have created a directory for the move of `old`, before any of its files arrived."""
+        name, stamps = self._survey.name_of(path), self._listing.stamps
+        if name is None or name == old.directory or stamps[name] or not self._places.is_gone(old):
+            return False
+        if self._survey.has_children(path) and any(files and each.startswith(f"{name}/") for each, files in stamps.items()):
+            return False
+        try:
+            with self._disk.entered(os.path.dirname(name)) as parent, temporary_directory(parent, 0o777) as new:
+                return self._places.read(Place(name)) in (
+                    Access.of(new),
+                    self._places.read(old),
+                )  # no administrator has adjusted it
+        except OSError as error:
+            logger.info("Cannot learn the default access beside %r: %r", name, error)
+            return False
+
+    def _adjust_existing_directories(self) -> None:
+        for path, place in self._directories.items():
+            if (name := self._survey.name_of(path)) and self._places.read(Place(name)) != self._places.read(place):
+                try:
+                    self._places.try_out(place)  # a change that fails midway would look like that of an administrator
+                    with self._disk.changing(name) as directory:
+                        self._places.access(place).apply(directory)
+                except OSError as error:
+                    self._obstacles |= {id: error for id, pair in self._sync.active.items() if pair.path[: len(path)] == path}
+
+    def release(self, rows: Sequence[Decision]) -> list[Decision]:
+        """Record the access of files that are to be removed, and return those that may go.
+
+        A moved file stays while its new place cannot get its access, because the site would otherwise have it nowhere.
+        """
+        sync, released, records = self._sync, [], []
+        needed = {*self._files.values(), *self._directories.values()}
+        for row in rows:
+            pair = sync.active[row["pair"]]
+            place = Place(pair.name or "", row["identity"])
+            try:
+                for each in needed.intersection(with_ancestors(place)) if place in needed else ():
+                    self._places.try_out(each)
+                records.append(self._places.record_of(place, row["content"]))
+                released.append(row)
+            except OSError as error:
+                sync.leave_out(pair, f"{place.name!r} is not removed: {error.strerror}")
+        sync.mapping.write(records)
+        return released

@@ -1,0 +1,69 @@
+"""The interface between a sync and the lake. `lake.sync_store` implements it with the operations of the `Lake` API."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
+from datetime import datetime
+from typing import Any, Protocol, TypeAlias
+
+import pyarrow as pa
+from pyspark.sql import DataFrame
+
+from pfspark.query.lookup import Lookup
+from pfspark.replication.round_result import RoundResult
+from pfspark.replication.runner import Runner
+from pfspark.storage.tables import Tables
+
+Bodies: TypeAlias = Sequence[Mapping[str, Any]] | pa.Table
+
+
+class Store(Protocol):
+    """A store that accepts edits, and the folder that is synchronized. Each edit of a folder can raise RefusedError.
+
+    Attributes:
+        root: The ID of that folder, or `@EDIT_ID` if it was pending when the sync started.
+        root_path: The folder as the user specified it.
+        root_name: Its name in edit IDs and in the mapping.
+    """
+
+    tables: Tables
+    runner: Runner
+    org: str
+    name: str
+    root: str
+    root_path: str
+    root_name: str
+
+    def new_pass(self) -> AbstractContextManager[None]:
+        """Return a context in which reads see every change that was made before it."""
+
+    def current(self) -> Lookup:
+        """Return the present state of the lake."""
+
+    def version(self) -> object:
+        """Return a value that changes with every round and edit."""
+
+    def folder_names(self, folders: Collection[str]) -> dict[str, str]:
+        """Return the name of each folder in edit IDs. It is the same before and after the folder gets an ID."""
+
+    def attempts(self, ids: DataFrame) -> DataFrame:
+        """Return the `resubmission.attempts` of the edits with these `original_id` values."""
+
+    def post_times(self, folders: Collection[str]) -> dict[str, datetime]:
+        """Return the time for posts to each folder, which follows its pending creation."""
+
+    def submit(self, edits: pa.Table, bodies: Bodies | None) -> None:
+        """Append item edits and their bodies."""
+
+    def create_folders(self, parent: str, paths: Sequence[tuple[str, ...]]) -> None:
+        """Create folders and their ancestors. The paths are relative, and their names are not escaped."""
+
+    def mark_folders(self, root: str, folders: Collection[str], *, is_removed: bool) -> None:
+        """Mark folders below `root` as removed, or clear that mark."""
+
+    def move_folders(self, folders: Collection[str], name: str, parent: str | None, *, label: str) -> None:
+        """Give folders a name and, unless it is None, a parent. `label` is their path in errors."""
+
+    def warn_about_lost_posts(self, result: RoundResult) -> None:
+        """Log the posts that a round discarded with a deleted folder."""
