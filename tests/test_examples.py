@@ -58,7 +58,7 @@ def test_examples_run_as_written(file: Path, request: pytest.FixtureRequest) -> 
     assert result.attempted and not result.failed
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("package", "expected"),
     [

@@ -132,7 +132,7 @@ def test_former_lake_methods_check_argument_types(lake: Lake) -> None:
         Lake.accepted(lake, "post:1", 1)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_former_record_methods_agree_with_the_dataframes(gap_lake: Lake) -> None:
     [record], [row] = gap_lake.why_lines(), gap_lake.why().toArrow().to_pylist()
     assert (row["item"], row["cause"]) == (record["item"], record["cause"]) == ("PFS2:1", "waiting_to_ask")

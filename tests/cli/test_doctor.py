@@ -28,13 +28,13 @@ def test_healthy_machine_passes_all_checks(spark: SparkSession, tmp_path: Path, 
     assert checks[1].saw.startswith("pyspark 4.2.0, delta-spark 4.4.0")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_session_tuning_is_described(spark: SparkSession) -> None:
     assert tuning.describe_tuning(spark) == "tuned for small rounds (bulk settings apply from 30,000 rows)"
     assert tuning.describe_tuning(tuning.session_for_rows(spark, tuning.BULK_ROWS)) == "using its existing settings"
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_lake_check_reports_last_round_or_missing_ledger(new_lake_path: Path, spark: SparkSession, tmp_path: Path) -> None:
     assert by_name(str(new_lake_path))["lake"] == Check("lake", True, f"{new_lake_path}, last round 1")
     not_a_lake = by_name(str(new_lake_path / "rounds"))["lake"]
@@ -44,7 +44,7 @@ def test_lake_check_reports_last_round_or_missing_ledger(new_lake_path: Path, sp
     assert by_name("spark_catalog.no_schema")["lake"].saw == "spark_catalog.no_schema is not a lake: it has no ledger"
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_pom_without_jar_is_reported(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pom = tmp_path / ".m2/repository/io/delta/delta-storage/4.4.0/delta-storage-4.4.0.pom"
     pom.parent.mkdir(parents=True)
@@ -55,7 +55,7 @@ def test_pom_without_jar_is_reported(spark: SparkSession, tmp_path: Path, monkey
     assert by_name()["local Maven folder"].ok is True
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_missing_jars_are_not_a_failure(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PFSPARK_JARS", str(tmp_path))
     checks = by_name()["Delta's jars"]
@@ -63,7 +63,7 @@ def test_missing_jars_are_not_a_failure(spark: SparkSession, tmp_path: Path, mon
     assert "delta-storage-4.4.0.jar" in checks.saw
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_java_failure_does_not_stop_other_checks(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("JAVA_HOME", str(tmp_path))
     checks = by_name()
@@ -73,7 +73,7 @@ def test_java_failure_does_not_stop_other_checks(spark: SparkSession, tmp_path: 
     assert checks["Delta"].ok is True
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_session_failure_skips_dependent_checks(spark: SparkSession) -> None:
     spark.conf.set("spark.sql.session.timeZone", "Asia/Tokyo")
     try:
@@ -85,7 +85,7 @@ def test_session_failure_skips_dependent_checks(spark: SparkSession) -> None:
     assert "lake" not in checks
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_external_spark_skips_installation_checks(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DATABRICKS_RUNTIME_VERSION", "18.0")
     checks = by_name()

@@ -183,6 +183,7 @@ def test_demo_json_output(run: Callable[..., str], tmp_path: Path) -> None:
     assert (past["store"], past["applied"], past["at"]) == ("PFS3", "PFS1:1-14", "2026-01-05T23:45:00Z")
 
 
+@pytest.mark.exhaustive
 def test_play_into_a_lake(run: Callable[..., str], tmp_path: Path) -> None:
     """The lake holds the scenario's final state, and replication continues from it."""
     where = str(tmp_path / "lake")

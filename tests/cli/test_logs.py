@@ -112,7 +112,7 @@ def run_json(lake: str, capsys: pytest.CaptureFixture[str]) -> JsonRunner:
     return run
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_edit_log_and_filters(run_json: JsonRunner) -> None:
     records = run_json("log", "edits")
     assert [(record["store"], record["action"], record["name"], record["outcome"], record["number"]) for record in records] == [
@@ -247,7 +247,7 @@ def test_server_log_filters_and_usage_errors(capsys: pytest.CaptureFixture[str],
         assert message in capsys.readouterr().err
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_invalid_option_combinations_are_rejected(lake: str, capsys: pytest.CaptureFixture[str]) -> None:
     for args, message in {
         ("log", "rounds", "--follow", "--as-of", "3"): "Cannot combine --follow with --as-of",
@@ -268,7 +268,7 @@ def test_invalid_option_combinations_are_rejected(lake: str, capsys: pytest.Capt
         assert message in capsys.readouterr().err
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("kind", ["store", "folder", "organization"])
 def test_empty_name_is_rejected(lake: str, capsys: pytest.CaptureFixture[str], kind: str) -> None:
     """A script with an empty variable must get an error, not a report that nothing is missing."""

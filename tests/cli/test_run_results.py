@@ -39,6 +39,7 @@ def test_results_list_rounds_of_successful_run(workspace: Path, spark: SparkSess
     assert [path.name for path in workspace.iterdir() if path.name != "lake"] == ["run_results.json"]
 
 
+@pytest.mark.exhaustive
 def test_results_record_failed_run(
     workspace: Path, spark: SparkSession, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -109,7 +109,7 @@ print(Tables.open(spark, schema).snapshot().row.format)
 """
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_catalog_ledger_of_format_1_opens_and_a_missing_one_logs_nothing(service: str, tmp_path: Path) -> None:
     schema = f"spark_catalog.connect_{uuid4().hex}"
     done = python(OLD_AND_MISSING_LEDGER, schema, str(golden_lake(1, tmp_path)), SPARK_REMOTE=service)

@@ -107,6 +107,7 @@ def test_rows_and_mail_beyond_the_cache_are_submitted_once(uncached_submission):
     assert_submitted_once(uncached_submission)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_killed_stream_adds_nothing_on_restart(stream):
     orders = ["order 1", "order 2", "order 3"]
@@ -125,6 +126,7 @@ def test_documents_are_imported_updated_and_exported(documents):
     assert documents.reimported == {"known": 3}
 
 
+@pytest.mark.exhaustive
 def test_queries_return_bodies_changes_and_mail(item_reads):
     assert (item_reads.module, item_reads.results) == ("pyspark.sql.connect.dataframe", reads.EXPECTED)
 
@@ -169,6 +171,7 @@ def test_posts_in_a_deleted_folder_are_reported_and_recovered(deleted_folder):
     assert deleted_folder.copied == ["first", "ingested", "pending"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_imap_sync_pulls_pushes_and_expunges(imap_sync):
     assert (imap_sync.pull, imap_sync.push) == ({"pulled": 2}, {"pushed": 2})
@@ -184,8 +187,8 @@ def test_directory_sync_pulls_and_pushes(directory_sync):
 
 
 @pytest.mark.data_loss
-def test_lease_keeps_a_second_imap_sync_out(imap_sync):
-    assert imap_sync.second_sync_codes == [4]
+def test_lease_keeps_a_second_sync_out(directory_sync):
+    assert directory_sync.second_sync_codes == [4]
 
 
 def test_absent_mapping_reads_as_empty_and_is_not_created(mapping):

@@ -22,7 +22,7 @@ from tests.support.lakes import DAY, LakeCopier, failed_checks, history_rows, le
 from tests.support.processes import python
 from tests.support.selection import only
 
-pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.usefixtures("as_shipped")]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.data_loss, pytest.mark.usefixtures("as_shipped")]
 
 AT = f"{DAY}00:20:00Z"
 CACHE_ROWS = 100
@@ -136,7 +136,6 @@ with Lake.open(sys.argv[1], spark) as lake:
 """
 
 
-@pytest.mark.exhaustive
 def test_round_with_killed_jvm_is_not_committed(copy_one_round_lake: LakeCopier, spark: SparkSession) -> None:
     """The failure is reported in one line, and the next process runs the round."""
     path = copy_one_round_lake("ended")

@@ -146,6 +146,7 @@ def test_repeated_imports_follow_a_file(sales, tmp_path, with_rounds, caplog):
     }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize("cache_rows", ["100000", pytest.param("0", marks=pytest.mark.exhaustive)])
 def test_export_with_suffixes_is_known_when_imported(sales, tmp_path, monkeypatch, cache_rows):
@@ -185,6 +186,7 @@ def test_export_with_suffixes_is_known_when_imported(sales, tmp_path, monkeypatc
     assert (row["name"], [each["name"] for each in row["properties"]]) == ("a.txt", ["mtime_ns", "owner"])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_concurrent_imports_at_two_hosts_lose_nothing(sites, tmp_path, spark):
     redmond, paris = sites["redmond"], sites["paris"]

@@ -111,18 +111,21 @@ def test_why_says_that_the_other_host_has_not_pulled(sent):
     assert (unlisted["folder"], unlisted["cause"]) == ("/Home", "not_listed")
 
 
+@pytest.mark.exhaustive
 def test_unknown_item_mentions_unread_rounds(sent):
     for query in (sent["paris"].why_lines, sent["paris"].trace_lines):
         with pytest.raises(UsageError, match=r"Unknown item.* at another host \(redmond\).*Host redmond has 1 unread round"):
             query("offer", folder="/Sales")
 
 
+@pytest.mark.exhaustive
 def test_nothing_missing_comes_with_a_warning_about_an_unreachable_host(sent, caplog):
     with sent.unreachable("redmond"):
         assert list(sent["paris"].why_lines(folder="/Sales", store="PFS2")) == []
     assert "Host redmond is unreachable" in caplog.text
 
 
+@pytest.mark.exhaustive
 def test_pulled_change_is_not_taken_for_a_report(pulled):
     [record] = declared(pulled["redmond"].why_lines(folder="/Sales", store="PFS2"))
     assert causes([record]) == [("PFS2", "/Sales", "PFS1:2-6", "pulled", False)]
@@ -130,6 +133,7 @@ def test_pulled_change_is_not_taken_for_a_report(pulled):
     assert [(each["cause"], each["numbers"]) for each in counted([record])] == [("pulled", 5)]
 
 
+@pytest.mark.exhaustive
 def test_why_explains_a_refused_body_and_an_unreachable_source(pulled):
     with pulled.unreachable("redmond"):
         origin, local = found = declared(pulled["paris"].why_lines("broken", folder="/Sales"))
@@ -143,6 +147,7 @@ def test_why_explains_a_refused_body_and_an_unreachable_source(pulled):
     assert all("Host redmond is unreachable" in each["says"] for each in found)
 
 
+@pytest.mark.exhaustive
 def test_report_separates_applied_from_refused_changes(reported):
     found = declared(reported["redmond"].why_lines("PFS1:2-9", folder="/Sales", store="PFS2"))
     assert [(each["item"], each["cause"]) for each in found] == [
@@ -151,6 +156,7 @@ def test_report_separates_applied_from_refused_changes(reported):
     assert f"Its last report, received at {format_time(reported.now)}, does not list the change." in found[2]["says"]
 
 
+@pytest.mark.exhaustive
 def test_trace_of_a_pulled_change_has_only_local_hops(pulled):
     found = declared(pulled["paris"].trace_lines("offer", folder="/Sales"))
     assert [(each["store"], each["what"], each["peer"]) for each in found] == [
@@ -159,6 +165,7 @@ def test_trace_of_a_pulled_change_has_only_local_hops(pulled):
     assert found[0]["says"].endswith(f"(pulled from host redmond; reported as sent at {format_time(pulled.now - ROUND)})")
 
 
+@pytest.mark.exhaustive
 def test_trace_of_a_sent_change_ends_with_the_report(reported):
     _, sending, _ = found = declared(reported["redmond"].trace_lines("offer", folder="/Sales"))
     assert [(each["store"], each["what"], each["peer"]) for each in found] == [
@@ -168,6 +175,7 @@ def test_trace_of_a_sent_change_ends_with_the_report(reported):
     assert sending["until"] is None
 
 
+@pytest.mark.exhaustive
 def test_logs_show_pulled_messages_as_incoming(pulled):
     lake = pulled["paris"]
     refusals = [each for each in declared(pulled.said) if each["kind"] == "refused"]
@@ -187,6 +195,7 @@ def test_logs_show_pulled_messages_as_incoming(pulled):
     assert list(streamed) == list(lake.lines("messages"))
 
 
+@pytest.mark.exhaustive
 def test_local_items_are_read_without_any_peer(pulled, monkeypatch, tmp_path):
     lake = pulled["paris"]
     monkeypatch.setenv(TIMEOUT_VARIABLE, "invalid")  # any attempt to read a peer fails

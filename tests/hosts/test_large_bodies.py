@@ -53,7 +53,7 @@ def row_group_sizes(tables):
     return [file.row_group(index).num_rows for file in files for index in range(file.num_row_groups)]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_large_bodies_never_share_a_row_group(spark, tmp_path, monkeypatch):
     *intact, damaged = random_bodies(5, 5 * MB)

@@ -170,6 +170,7 @@ def test_unnoticed_rollback_spreads_a_reused_number(reuse):
     assert [*reuse.ambiguous] == [("PFS1:1", "PFS1", 2)]
 
 
+@pytest.mark.exhaustive
 def test_uninterrupted_withdrawal_resubmits_the_edits_in_a_new_incarnation(reuse):
     sites = reuse.copy
     for _ in range(2):

@@ -66,6 +66,7 @@ def names(sites, store, folder="/Sales"):
     return [name for name, _ in sites.bodies(store, folder)]
 
 
+@pytest.mark.exhaustive
 def test_audit_needs_no_peer_and_states_its_scope(sites):
     with sites.unreachable("redmond"):
         *checks, _ = sites["paris"].audit()
@@ -148,6 +149,7 @@ def test_losses_count_the_copies_at_peers_and_in_the_outbox(sites, capsys):
             redmond.restore("PFS1", point, again=True, now=sites.now)
 
 
+@pytest.mark.exhaustive
 def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, caplog):
     redmond = sites["redmond"]
     redmond.folder_create("PFS1", "/Own", ["PFS1"], at=sites.now)
@@ -177,6 +179,7 @@ def test_import_knows_the_mail_that_a_peer_imported(sites, tmp_path):
     assert import_mail(sites, "PFS2", "/Sales", write_mailbox(tmp_path / "mail.mbox", "two")) == (1, 1)
 
 
+@pytest.mark.exhaustive
 def test_last_copy_is_safe_at_a_peer_and_its_edits_cannot_be_resubmitted_there(sites):
     redmond, paris = sites["redmond"], sites["paris"]
     point = last_round(paris)

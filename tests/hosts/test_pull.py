@@ -192,6 +192,7 @@ def test_edit_and_message_of_a_store_at_the_wrong_host_are_refused(irregular):
     assert [store for store, reason in refusals(irregular["paris"]) if reason == "wrong_host"] == ["PFS1", "PFS2"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize("table", ["messages", "content"])
 def test_unreadable_table_of_a_peer_does_not_fail_the_round(unpulled, table, caplog):
@@ -210,6 +211,7 @@ def test_unreadable_table_of_a_peer_does_not_fail_the_round(unpulled, table, cap
     assert sites.bodies("PFS2", "/Sales") == named("c", "local", "old")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_pull_runs_on_executors_without_the_cache_and_leaves_the_peer_unchanged(spark, tmp_path, monkeypatch):
     with Sites.create(spark, declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"], "/Own": ["PFS1"]})) as sites:
@@ -250,6 +252,7 @@ def test_bulk_copy_takes_exactly_the_wanted_intact_bodies(spark, tmp_path, monke
         assert sorted(target.arrow("content")["body"].to_pylist()) == [each["body"] for each in good]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_single_lake_becomes_a_host_and_fills_a_second_site(spark, tmp_path):
     declared = declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]})
@@ -296,6 +299,7 @@ def test_peer_that_stalls_during_a_copy_keeps_its_cursor(unpulled, caplog, monke
     assert (sites.bodies("PFS2", "/Sales"), refusals(sites["paris"])) == (named("old", "c", "local"), [])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_full_disk_during_a_pull_fails_the_round(two_hosts_template, tmp_path, caplog, as_shipped):
     with small_disk(tmp_path / "disk", 32 << 20) as disk, two_hosts_template.copy(disk) as sites:

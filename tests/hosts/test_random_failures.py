@@ -241,7 +241,7 @@ def assert_hosts_keep_every_item(story):
     assert [(peer.error, check["rows"]) for peer, check in zip(peers, checks, strict=True)] == [(None, 0)] * len(others)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_hosts_keep_every_item_through_each_event_in_random_order(sites, tmp_path, pytestconfig):
     rng = random.Random(1000 * pytestconfig.getoption("--seed"))

@@ -15,6 +15,7 @@ from pfspark.storage import delta_rs
 from tests.support.hosts import TWO
 from tests.support.job_history import completed_stages
 from tests.support.lakes import SimulatedCrash, crash_at
+from tests.support.shortcuts import without_shortcuts
 from tests.support.step_results import computing_every_step
 
 pytestmark = pytest.mark.integration
@@ -42,7 +43,7 @@ def story(two_hosts_template, tmp_path_factory):
         post(sites, "damaged")
         damage(sites, "damaged")
         sites.step("redmond", wait=CYCLE)
-        with computing_every_step():
+        with without_shortcuts():
             sites["paris"]._context.tables.hook = crash_at(("after content", 1))
             with pytest.raises(SimulatedCrash):
                 sites["paris"].round(sites.now)

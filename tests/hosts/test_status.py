@@ -241,6 +241,7 @@ def test_damaged_peer_counts_as_unread(settled, tmp_path):
         assert sales_at(sites["redmond"])["lacks"] is None
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_replica_moves_to_another_host(settled, tmp_path):
     awaited = []

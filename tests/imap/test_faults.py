@@ -217,6 +217,7 @@ def test_deleted_renamed_and_restored_mailboxes(lake, server, other, caplog):
     assert subjects(server) == subjects(other) | {"Stays": ["Stays", "old"]} and subjects(server)["Again"] == []
 
 
+@pytest.mark.exhaustive
 def test_idle_pass_needs_no_spark_and_a_new_mail_only_its_mailbox(lake, server, proxy, monkeypatch):
     def no_spark():
         raise AssertionError("Spark was started")
@@ -265,6 +266,7 @@ def test_mapping_of_the_first_release_causes_no_duplicate_and_no_deletion(lake, 
     assert subjects(server) == {"A": ["kept", "vanished"]}
 
 
+@pytest.mark.exhaustive
 def test_watch_waits_for_the_server_and_adds_no_version_while_idle(lake, server, proxy, monkeypatch, caplog):
     monkeypatch.setattr("pfspark.sync.watch.FIRST_PAUSE_S", 0.1)
     monkeypatch.setattr("pfspark.sync.imap.target.POLL_INTERVAL_S", 0.1)

@@ -10,7 +10,6 @@ import pytest
 
 from pfspark import Lake
 from pfspark.errors import ImapUnavailableError
-from tests.support.selection import only
 from tests.support.shortcuts import without_shortcuts
 from tests.support.syncs import (
     Killed,
@@ -25,7 +24,7 @@ from tests.support.syncs import (
     without_oldest_uid,
 )
 
-pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.data_loss]
 
 STEPS, CHANGES = 4, 12
 MIN_KEPT = 21
@@ -92,7 +91,7 @@ def faults(rng, unlisted):
     return fault
 
 
-@pytest.mark.parametrize("seed", only(1, among=range(1, 6)))
+@pytest.mark.parametrize("seed", range(1, 6))
 def test_servers_converge_and_have_each_mail_once(seed, spark, server, other, tmp_path):
     users = Users(rng := random.Random(seed))
     servers, options = {"A": server, "B": other}, {"delete_folders": True, "left_out": lambda *each: None}

@@ -167,6 +167,7 @@ def test_moves_renames_and_deletions(lake, server, other, caplog):
     assert subjects(server)["A"] == ["d1", "moved", "moved", "stays"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_mail_survives_a_move_to_a_recreated_or_skipped_mailbox(lake, server):
     server.append("A", mail("back"), mail("hidden"), mail("stays"))
@@ -200,6 +201,7 @@ def test_renamed_parent_without_messages_leaves_no_folder_behind(lake):
         assert subjects(server) == items(lake) == {"Work/x": ["x"], "Work/y": ["y"]}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_moved_mail_stays_on_a_server_that_refuses_its_new_place(lake, server):
     server.append("A", mail("moved"))
@@ -231,6 +233,7 @@ def test_expired_mail_that_a_user_puts_back_is_kept(lake, server, other):
     assert sync(lake, other, delete=True) == {}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_items_that_a_store_lacks_are_not_expunged(lake, server):
     lake.store("B", "S")

@@ -182,8 +182,8 @@ def recovered(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> 
         yield lake
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 @pytest.mark.parametrize("org, copies", [("keep both", {b"near", b"there"}), ("last writer wins", {b"there"})])
 def test_recovery_includes_items_from_every_store(recovered: Lake, org: str, copies: set[bytes]) -> None:
     """No store has all items: `late` was ingested with the deletion, and `far` at a store that had not received it.

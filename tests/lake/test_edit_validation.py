@@ -245,8 +245,8 @@ def test_duplicate_message_writes_its_body_again(copy_new_lake: LakeCopier, spar
             lake._context.tables.delete("content", f"hash = '{sha256}'")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 def test_driver_and_executor_imports_write_same_rows(
     copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -269,8 +269,8 @@ def test_driver_and_executor_imports_write_same_rows(
     assert len({edit["edit_id"] for edit in results[0][0]}) == 127
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path) -> None:
     (tmp_path / "b.mbox").write_bytes(MBOX)
     with Lake.open(copy_new_lake("lake"), spark) as lake:
@@ -363,8 +363,8 @@ def test_pending_edits_follow_a_folder_after_it_gets_an_id(copy_new_lake: LakeCo
         assert not lake.table("receipts").where("outcome = 'refused'").count()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 def test_replica_move_validates_source_and_completes(copy_new_lake: LakeCopier, spark: SparkSession, run: Any) -> None:
     with Lake.open(copy_new_lake("lake"), spark) as lake:
         lake.store("PFS3", "Redmond")

@@ -53,6 +53,7 @@ def test_flush_delivers_what_no_setting_holds_back(spark, tmp_path, run):
             lake.run(flush=True, **options)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_hosts_exchange_edits_with_a_base_upserts_and_undeletions(two_hosts, spark):
     """Paris undeletes "brief", which was deleted before it was sent. Its clock is ahead of the system time."""

@@ -273,8 +273,8 @@ NAMES = [
 ]  # fmt: skip
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 def test_special_characters_in_names_are_preserved(lake: Lake, tmp_path: Path) -> None:
     """Folder and item names replicate unchanged, and are never interpreted as SQL or file paths."""
     at = f"{DAY}20:00:00Z"

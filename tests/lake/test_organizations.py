@@ -653,8 +653,8 @@ def test_prune_keeps_store_with_incoming_folder(incoming_lake: Lake) -> None:
     assert "is due to receive 1 more folder" in str(unseen.says)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 def test_drain_reports_what_blocks_a_shutdown(
     running_lake: Lake, incoming_lake: Lake, capsys: pytest.CaptureFixture[str]
 ) -> None:

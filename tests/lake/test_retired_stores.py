@@ -12,7 +12,7 @@ from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.query.reporting.metrics import gauge_values
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 DAY = "2026-01-05T"
 

@@ -108,6 +108,7 @@ def test_view_parses_only_the_selected_bodies_and_each_once(
     assert log.read_text().split() == [str(len(OFFER))]
 
 
+@pytest.mark.exhaustive
 def test_criteria_are_literal_and_ignore_case(mail_lake: Lake) -> None:
     offer, reply, midnight = ["Offer"], ["Re: Offer"], datetime(2026, 1, 6, tzinfo=UTC)
     cases = [
@@ -127,6 +128,7 @@ def test_criteria_are_literal_and_ignore_case(mail_lake: Lake) -> None:
     assert found == cases
 
 
+@pytest.mark.exhaustive
 def test_search_returns_a_dataframe_of_the_newest_matches(mail_lake: Lake) -> None:
     found = mail_lake.search("PFS1", "offer")
     assert found.columns == mail_lake.mail("PFS1", "/Sales").columns
@@ -165,6 +167,7 @@ def test_search_prints_a_table(mail_lake: Lake, run: Callable[..., str], args: l
     assert all(text in row for text, row in zip(expected, rows, strict=True))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [

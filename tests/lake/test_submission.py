@@ -12,6 +12,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.lake.submission import SubmitResult, columns
 from tests.support.lakes import DAY, GOLDEN_LAKES
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -42,7 +43,7 @@ def visible(lake, store="PFS2"):
 
 
 @pytest.mark.data_loss
-@pytest.mark.parametrize("cache_rows", ["", "2"])
+@pytest.mark.parametrize("cache_rows", only("", among=["", "2"]))
 def test_posts_modifications_and_deletions_replicate(lake, rows, spark, monkeypatch, cache_rows):
     lake.folder_create("PFS1", "/New", ["PFS1", "PFS2"], at=NOON)
     posts = spark.range(0, 6, 1, 3).select(
@@ -224,6 +225,7 @@ def test_default_time_follows_the_creation_of_the_folder(idle_lake_path, spark, 
     assert [row["at"] > created for row in stored(lake, "edits", "edit_id", "at") if row["edit_id"] == "x"] == [True]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize("cache_rows", ["", "2"])
 def test_lake_of_an_older_release_gains_the_batch_columns(tmp_path, spark, rows, monkeypatch, cache_rows):
@@ -237,6 +239,7 @@ def test_lake_of_an_older_release_gains_the_batch_columns(tmp_path, spark, rows,
         assert lake.items("PFS1").where("name like 'n_'").count() == 3
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_rebuilt_host_knows_its_batches_and_edit_ids(two_hosts, rows, caplog):
     sites = two_hosts

@@ -62,6 +62,7 @@ READERS = {"changes": ["log", "edits"], "receipts": ["log", "edits"], "edits": [
 """A command that reads each history table."""
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damaged_file_is_reported(damage: str, copy_one_round_lake: LakeCopier, run: Callable[..., str]) -> None:

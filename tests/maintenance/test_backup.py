@@ -156,6 +156,7 @@ def test_backup_drops_the_files_that_maintenance_removed(source, spark, tmp_path
     assert rows_at(spark, target) == rows_at(spark, source.where)
 
 
+@pytest.mark.exhaustive
 def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spark, tmp_path, as_shipped):
     """The backup goes into a catalog. test_connect_features.py has the opposite direction.
 

@@ -69,6 +69,7 @@ def test_pending_edits_outlive_table_history(copy_new_lake: LakeCopier, spark: S
     assert set(head().state.tables["edits"]["edit_id"].to_pylist()) == waiting | {"late"}  # a runner that stayed open
 
 
+@pytest.mark.exhaustive
 def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Path, spark: SparkSession) -> None:
     """The files of an idle lake's last round may be gone, with their rows in other files."""
     with Lake.open(idle_lake_path, spark) as lake:
@@ -88,6 +89,7 @@ def test_lake_is_readable_after_external_optimize_and_vacuum(idle_lake_path: Pat
         assert lake.items().where("name = 'more'").count() == 2 and lake.status()["converged"]
 
 
+@pytest.mark.exhaustive
 def test_rolled_back_ledger_is_rejected(idle_lake_path: Path, spark: SparkSession) -> None:
     """Otherwise committed round numbers would be reused, with their rows still in place. Restoring the ledger fixes it."""
     with Lake.open(idle_lake_path, spark) as lake:

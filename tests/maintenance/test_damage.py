@@ -128,6 +128,7 @@ def test_command_recovers_ingested_edits_and_asks_before_it_drops_pending_ones(c
         assert lake._context.tables.read_raw("edits").count() == 3
 
 
+@pytest.mark.exhaustive
 def test_command_repairs_the_ledger_in_a_session_that_has_read_the_lost_round(copy_one_round_lake, spark, run):
     root = copy_one_round_lake("lake")
     assert Tables(spark, root).read_raw("changes").count() == 2
@@ -148,6 +149,7 @@ def test_lake_without_an_intact_round_gets_the_manual_step(copy_one_round_lake, 
     assert remedy.says.startswith(f"changes/{commit_name(0)} is missing") and "aside and keep it" in remedy.says
 
 
+@pytest.mark.exhaustive
 def test_host_with_empty_last_commits_reuses_no_number(two_hosts_template, spark, tmp_path):
     with two_hosts_template.copy(tmp_path) as sites:
         sites.post("PFS1", "/Sales", "first")

@@ -65,6 +65,7 @@ def test_external_modifications_are_detected_and_undone(lake: Lake, tmp_path: Pa
     lake.close()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_false_report_after_later_rounds_starts_new_incarnations(lake: Lake) -> None:
     """Later rounds prevent a rollback, so the affected stores start new incarnations."""

@@ -47,8 +47,7 @@ CHECKS = {
 @pytest.fixture(scope="module")
 def shared_lake(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> SharedLake:
     shared = SharedLake(tmp_path_factory.mktemp("restores") / "lake", spark)
-    with without_shortcuts():
-        shared.play(request, TIMETABLE)
+    shared.play(request, TIMETABLE)
     return shared
 
 
@@ -127,6 +126,7 @@ def test_restore(org: Organization) -> Story:
     assert org.losses("PFS2", 1) == []  # PFS1 has everything that PFS2 would lose
 
 
+@pytest.mark.exhaustive
 @side_by_side
 def test_lost_changes_stay_lost_without_resubmission(org: Organization) -> Story:
     yield from partitioned(org)
@@ -139,6 +139,7 @@ def test_lost_changes_stay_lost_without_resubmission(org: Organization) -> Story
     assert applied(org)["PFS2"] == "PFS1:1,PFS1~2:1,PFS2:1"  # no number is reused
 
 
+@pytest.mark.exhaustive
 @side_by_side
 def test_resubmission_distinguishes_folder_and_item_with_same_id(org: Organization) -> Story:
     """Numbers are per folder, so a store's first folder has the same ID as its first item in any folder."""
@@ -159,6 +160,7 @@ def test_resubmission_distinguishes_folder_and_item_with_same_id(org: Organizati
     assert org.table("receipts").where("edit_id is not null and outcome = 'refused'").collect() == []
 
 
+@pytest.mark.exhaustive
 @side_by_side
 def test_import_recognizes_mail_in_resubmitted_folder(org: Organization) -> Story:
     """The folder has a new ID and a new creating edit, and still contains the imported mail."""
@@ -197,6 +199,7 @@ def test_restore_refuses_losses_beyond_preview(org: Organization) -> Story:
     assert applied(org)["PFS1"] == "PFS1:1" and last_round(org) > number
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("target", ["an item", "an item by its edit", "a folder", "a parent", "a parent by its edit"])
 @side_by_side
 def test_restore_is_refused_until_dependent_edit_is_ingested(org: Organization, target: str) -> Story:
@@ -231,6 +234,7 @@ def test_restore_is_refused_until_dependent_edit_is_ingested(org: Organization, 
     assert org.table("receipts").where("outcome = 'refused'").collect() == []
 
 
+@pytest.mark.exhaustive
 @side_by_side
 def test_change_in_flight_to_future_replica_is_not_resubmitted(org: Organization) -> Story:
     """The new replica list and the content are in flight together, so resubmitting would duplicate the item."""
@@ -257,7 +261,11 @@ def test_change_in_flight_to_future_replica_is_not_resubmitted(org: Organization
 
 
 @pytest.mark.parametrize(
-    ("point", "round_between"), [(("before rounds", 2), False), (("before rounds", 2), True), (("after rounds", 2), False)]
+    ("point", "round_between"),
+    [
+        (("before rounds", 2), True),
+        *(pytest.param((point, 2), False, marks=pytest.mark.exhaustive) for point in ("before rounds", "after rounds")),
+    ],
 )
 @side_by_side
 def test_interrupted_restore_loses_nothing(org: Organization, point: CommitPoint, round_between: bool) -> Story:
@@ -269,7 +277,7 @@ def test_interrupted_restore_loses_nothing(org: Organization, point: CommitPoint
     yield from partitioned(org)
     org.reopen(hook=crash_at(point))
     try:
-        with pytest.raises(SimulatedCrash):
+        with without_shortcuts(), pytest.raises(SimulatedCrash):
             org.restore("PFS1", BACKUP, now=at("01:10" if round_between else "02:00"), again=True)
     finally:
         org.reopen()
@@ -281,13 +289,15 @@ def test_interrupted_restore_loses_nothing(org: Organization, point: CommitPoint
             yield "01:10"
             assert org.status()["at"] == {org.name: at("01:10")}
             assert applied(org)["PFS1"] == "PFS1:1-3"
-        org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
+        with without_shortcuts():
+            org.restore("PFS1", BACKUP, now=at("02:00"), again=True)
     yield "04:00"
     assert applied(org) == at_both("PFS1:1,PFS1~2:1-2,PFS2:1")
     receipts = org.table("receipts").where("edit_id LIKE 'again:%'").collect()
     assert sorted(row["outcome"] for row in receipts) == ["applied"] * 2 + ["refused"] * (0 if is_committed else 2)
 
 
+@pytest.mark.exhaustive
 @side_by_side
 def test_repeated_restore_ignores_receipts_undone_by_first(org: Organization) -> Story:
     """Restore to after the first restore, whose status requests are still open, and then to before it."""
@@ -311,6 +321,7 @@ def test_repeated_restore_ignores_receipts_undone_by_first(org: Organization) ->
     assert applied(org) == at_both("PFS1:1-3,PFS2:1")
 
 
+@pytest.mark.exhaustive
 @side_by_side
 def test_store_restored_to_before_its_creation_is_backfilled(org: Organization) -> Story:
     """It starts a new incarnation with an empty hierarchy, receives everything again and reuses no change number."""
@@ -346,6 +357,7 @@ def replication_results(lake: Lake, as_of: int | str | None = None) -> Results:
     return {kind: [record | {"round": None} for record in records] for kind, records in results.items()}
 
 
+@pytest.mark.exhaustive
 def test_maintenance_changes_no_query_result(copy_busy_lake: LakeCopier, reference_lake: Lake, spark: SparkSession) -> None:
     """Current and past results stay the same, and the cached state, the state tables and the history agree throughout."""
     with Lake.open(copy_busy_lake("lake"), spark) as lake:

@@ -68,6 +68,7 @@ def test_pending_directory_changes_and_edits_are_not_reported(spark: SparkSessio
             assert disagreements(lake._context.tables.snapshot(), lake._context.runner.materializer) == []
 
 
+@pytest.mark.exhaustive
 def test_wrong_state_table_with_valid_digest_is_rebuilt(spark: SparkSession, tmp_path: Path) -> None:
     with Lake.open(golden_lake(FORMAT, tmp_path), spark) as lake:
         emptied = {"peer_contacts": Relation.empty(schema_of("peer_contacts"))}

@@ -113,7 +113,7 @@ def test_recursive_add_and_remove(lake: Lake, capsys: pytest.CaptureFixture[str]
     assert replica_lists(lake) == {"/Sales": "B", "/Sales/Büro": "B", "/Sales2": "A"}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_recursive_move_keeps_content(lake: Lake, spark: SparkSession) -> None:
     lake.folder_create("A", "/Sales/Remote", ["B"])
     ensure_folders(lake._context, "main", "A", "/Sales/Büro", [("x", "y")], None)

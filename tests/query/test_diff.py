@@ -15,7 +15,7 @@ from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 
 def test_merge_bookkeeping_is_not_a_difference(spark: SparkSession) -> None:

@@ -11,7 +11,7 @@ from pfspark.query.drain import planned_replicas
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.conversion import rows_of
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 ORG, NOW = {"org": "o"}, datetime(2026, 1, 5, tzinfo=UTC)
 

@@ -18,7 +18,7 @@ from pfspark.spark.conversion import schema_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 
-pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("spark")]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.usefixtures("spark")]
 
 START = datetime(2026, 1, 5, 8, tzinfo=UTC)
 SALES = "PFS1:1"

@@ -187,7 +187,7 @@ def path_conflict(after: StoreView, edit: Row) -> str | None:
     return "already exists" if places[folder.parent, folder.name] > 1 else None
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_view_refuses_the_same_edits_as_the_rules(cases: dict[str, Case]) -> None:
     """In addition, it refuses new cycles and duplicate paths, which the rules must accept because merging also produces them."""
     seen: Counter[str | None] = Counter()
@@ -213,7 +213,7 @@ def live_folders(view: StoreView, refs: dict[str, str]) -> dict[str, object]:
     }
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_view_predicts_the_hierarchy_after_the_round(cases: dict[str, Case]) -> None:
     predicted = {org: live_folders(case.view(EDITS_PER_CASE), {}) for org, case in cases.items()}
     assert predicted == {org: live_folders(case.view_after_round(), case.created) for org, case in cases.items()}

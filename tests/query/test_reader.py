@@ -148,7 +148,7 @@ def test_why_explains_missing_changes(lake: Lake) -> None:
         lake.why("PFS2:1")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_gap_due_time_matches_why(lake: Lake) -> None:
     """Each gap has its own time, not the earliest of its replica."""
     gaps = [*lake.lines("gaps")]
@@ -339,7 +339,7 @@ def test_request_goes_to_best_candidate(backfilling_lake: Lake) -> None:
     assert contested >= {(silent, 1, "BEST", "not_preferred"), (silent, 2, "NEXT", "unavailable")}, contested
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_trace_command_output(run: Callable[..., str], gap_lake_path: Path) -> None:
     args = ("--folder", "/Sales", "--lake", str(gap_lake_path))
     output = run("trace", "PFS2:2", *args)
@@ -351,7 +351,7 @@ def test_trace_command_output(run: Callable[..., str], gap_lake_path: Path) -> N
     run("trace", "PFS2:1", "--store", "PFS3", *args, code=2, stderr="Unknown store 'PFS3'")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_ranges_work_with_cnset_functions(lake: Lake) -> None:
     """The reported ranges minus the applied ones equal the backfill array."""
     found = lake.ranges()
@@ -414,7 +414,7 @@ def test_filtered_queries_match_unfiltered_ones(reference_lake: Lake) -> None:
             assert [*reference_lake.refer(store, folder)] == expected_referrals, (folder, store)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", ["state", "messages"])
 def test_unknown_filter_value_is_rejected(lake: Lake, name: str) -> None:
     for wrong in ({"store": "PFS9"}, {"folder": "/Sale"}, {"org": "man"}):
@@ -427,7 +427,7 @@ def test_candidates_are_listed_for_first_and_last_requests() -> None:
     assert lake_queries.first_and_last({4, 2, 6}) == {2, 4, 6} and lake_queries.first_and_last(()) == set()
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_unknown_folder_id_is_rejected(lake: Lake) -> None:
     """An empty result would wrongly suggest that nothing is missing."""
     queries = (
@@ -458,7 +458,7 @@ def test_logs_are_read_in_pages(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> 
     assert [text for log in lake.event_logs() for _, text in log.lines()] == texts
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_post_accepts_bytes_or_text(spark: SparkSession, gap_lake_path: Path) -> None:
     with Lake.open(gap_lake_path, spark) as lake:
         lake.post("PFS1", "/Sales", "Grüße", name="text")

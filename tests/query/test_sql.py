@@ -56,7 +56,7 @@ def test_engine_serves_sql() -> None:
     assert needs_spark(["sql", "SELECT 1"])
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -72,7 +72,7 @@ def test_invalid_query_is_a_usage_error(gap_lake: Lake, text: str, message: str)
     assert "_pyspark" not in str(raised.value)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_ctes_braces_and_session_views(gap_lake: Lake, spark: SparkSession) -> None:
     spark.range(7).createTempView("stores")
     try:
@@ -87,7 +87,7 @@ def test_ctes_braces_and_session_views(gap_lake: Lake, spark: SparkSession) -> N
         spark.catalog.dropTempView("stores")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_state_of_an_old_format(gap_lake: Lake) -> None:
     query = """
         SELECT store, path, standing, gap.cn_max, held.cn_min, (SELECT count(*) FROM pending_edits)
@@ -124,7 +124,7 @@ def test_plain_sql_agrees(new_lake_path: Path, spark: SparkSession, tmp_path: Pa
             monkeypatch.setenv(limits.CACHE_VARIABLE, "0")  # the past round is read by Spark
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_stream_keeps_the_order_across_pages(gap_lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
     monkeypatch.setattr(evaluator, "PAGE_ROWS", 10)
@@ -143,7 +143,7 @@ def test_text_output(gap_lake: Lake, run: Callable[..., str]) -> None:
     run(*command, "SELECT 1 / id FROM range(1)", code=2, stderr="DIVIDE_BY_ZERO")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_parquet_output(gap_lake: Lake, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     query = "SELECT 1.5, array(1) a, DATE'2026-01-05' d, NULL n, INTERVAL 1 DAY i"
     assert cli.run(["sql", query, "--format", "parquet", "--lake", gap_lake.where]) == 0

@@ -15,7 +15,7 @@ from pfspark.query.paths import folder_paths
 from pfspark.replication.state import ReplicationState
 from tests.query.test_item_lookup import change, replica, span
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 ORG = "main"
 

@@ -153,6 +153,7 @@ def kill_writer(spark: SparkSession, path: Path, point: CommitPoint, delay: floa
     assert child.returncode == -signal.SIGKILL
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_run_recovers_from_kills_at_random_times(
     busy: Path, reference: Lake, spark: SparkSession, tmp_path: Path, pytestconfig: pytest.Config

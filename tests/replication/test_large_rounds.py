@@ -49,6 +49,7 @@ def row_multisets(outputs: Outputs) -> dict[str, Counter[str]]:
     return {name: Counter(map(repr, table.to_pylist())) for name, table in outputs.items()}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_bulk_and_small_sessions_give_the_same_rows(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """Covers posts, modifications in the same round, deletions, rejections and the message size limit."""

@@ -17,6 +17,7 @@ from tests.support.lakes import DAY, LakeCopier, assert_same_state, failed_check
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize(
     "caps",
@@ -42,6 +43,7 @@ def test_reloading_before_each_round_gives_the_same_tables(
     assert_same_state(reference_lake._context.state(now).tables, stored_state(lake))
 
 
+@pytest.mark.exhaustive
 def test_uncached_tables_are_delta_scans_with_the_same_rows(
     busy_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -9,7 +9,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 DAY = "2026-01-05T"
 

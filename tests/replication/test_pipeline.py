@@ -289,6 +289,7 @@ def differences(actual: Mapping[str, pa.Table], expected: Mapping[str, pa.Table]
     return diffs
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("partitions", only(2, among=[2, 8]))
 @pytest.mark.data_loss
 def test_order_and_partitions_do_not_matter(spark: SparkSession, run: Run, partitions: int) -> None:

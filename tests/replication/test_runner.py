@@ -91,6 +91,7 @@ def test_idle_round_writes_nothing(idle_lake_path: Path, spark: SparkSession) ->
     assert sorted(str(file) for file in idle_lake_path.rglob("*")) == before
 
 
+@pytest.mark.exhaustive
 def test_idle_polling_takes_no_lock_and_loads_state_once(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,6 +121,7 @@ def test_idle_polling_takes_no_lock_and_loads_state_once(
     assert len(loads) == len(idle_calls) == 1
 
 
+@pytest.mark.exhaustive
 def test_cached_state_picks_up_rounds_of_other_writers(idle_lake_path: Path, spark: SparkSession) -> None:
     with Lake.open(idle_lake_path, spark) as one, Lake.open(idle_lake_path, spark) as other:
         assert one.run(until_quiet=True) == 0
@@ -175,6 +177,7 @@ def test_missing_ledger_file_is_detected_despite_the_cache(idle_lake_path: Path,
                 operation()
 
 
+@pytest.mark.exhaustive
 def test_dry_run_reports_results_and_writes_nothing(copy_new_lake: Callable[[str], Path], spark: SparkSession) -> None:
     path = copy_new_lake("lake")
     before = sorted(str(file) for file in path.rglob("*"))

@@ -17,7 +17,7 @@ from pfspark.query.json_records import RecordFilter
 from pfspark.replication.loading import Loader
 from pfspark.spark.relation import Relation
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from tests.support.frames import values
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 TREES = """
 profile = "exchange_2007"

@@ -1048,6 +1048,7 @@ def test_random_scenarios_converge_without_loss(first: int) -> None:
         check_end(plain, run(plain)[-1], all_kept=True)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("first", only(80, among=range(80, 160, SEEDS_PER_CASE)))
 @pytest.mark.data_loss
 def test_random_scenarios_converge_without_loss_on_unreliable_transport(first: int) -> None:
@@ -1056,6 +1057,7 @@ def test_random_scenarios_converge_without_loss_on_unreliable_transport(first: i
         check_end(unreliable, run(unreliable)[-1], all_kept=True)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("first", only(160, among=range(160, 240, SEEDS_PER_CASE)))
 @pytest.mark.data_loss
 def test_random_scenarios_with_restores_converge(first: int) -> None:
@@ -1065,6 +1067,7 @@ def test_random_scenarios_with_restores_converge(first: int) -> None:
         check_end(unreliable, run(unreliable)[-1], all_kept=False)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(240, 250))
 def test_results_are_independent_of_store_and_message_order(seed: int) -> None:
     scenario = parse(random_scenario(seed, restores=True), f"world {seed}", conf_folder())

@@ -27,11 +27,18 @@ GOLDEN = Path(__file__).parents[1] / "golden"
 
 
 def shared_run_scenarios(config: pytest.Config) -> list[Scenario]:
-    return read(FILES, conf_folder())
+    return [without_explanations(each, config) for each in read(FILES, conf_folder())]
+
+
+def without_explanations(whole: Scenario, config: pytest.Config) -> Scenario:
+    """Drop the `why` steps, which are expensive and change nothing, unless the tests that check them may run."""
+    if config.getoption("--exhaustive"):
+        return whole
+    return replace(whole, steps=tuple(step for step in whole.steps if step.verb != "why"))
 
 
 def scoped_run_scenarios(config: pytest.Config) -> list[Scenario]:
-    return [scoped_part(each, config) for each in read(FILES, conf_folder())]
+    return [scoped_part(each, config) for each in shared_run_scenarios(config)]
 
 
 def scoped_part(whole: Scenario, config: pytest.Config) -> Scenario:

@@ -19,7 +19,7 @@ from pfspark.spark.conversion import arrow, local_frame, rows_of, schema_of, str
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 Row = Mapping[str, Any]
 RowsByTable = Mapping[str, Mapping[str, list[Row]]]

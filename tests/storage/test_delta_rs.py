@@ -97,7 +97,7 @@ def test_spark_and_delta_rs_read_each_others_writes(tables: Tables, name: str, m
         assert DeltaTable(Path(tables.where) / name).to_pyarrow_table(engine="datafusion").num_rows == 9
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_dataset_uses_native_arrow_file_system(tables: Tables) -> None:
     """Arrow's threads outlive a read, and one that releases a Python file during shutdown aborts the process."""
     opened = delta_rs.dataset(Path(tables.where) / LEDGER)
@@ -118,7 +118,7 @@ def test_change_feed_includes_edits_of_both_writers(tables: Tables, monkeypatch:
     assert {row["edit_id"]: row["properties"] for row in fresh} == {"one": [("a", "b")], "two": [("a", "b")]}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_append_records_round_in_commit_metadata(tables: Tables) -> None:
     tables.append("state", rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"]), 7)
     [last] = tables.spark.sql(f"DESCRIBE HISTORY {tables.name('state')} LIMIT 1").collect()
@@ -126,7 +126,7 @@ def test_append_records_round_in_commit_metadata(tables: Tables) -> None:
     assert tables.read_raw("state").where("round = 7").count() == 1
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_externally_added_column_is_null_in_new_rows(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     for name in ("stores", "state"):
@@ -138,7 +138,7 @@ def test_externally_added_column_is_null_in_new_rows(spark: SparkSession, tmp_pa
         assert tables.read_raw(name).toArrow()["note"].to_pylist() == [None] * 3
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_round_is_claimed_in_ledger_with_column_mapping(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     spark.sql(f"ALTER TABLE {tables.name(LEDGER)} SET TBLPROPERTIES ('delta.columnMapping.mode' = 'name')")
@@ -147,7 +147,7 @@ def test_round_is_claimed_in_ledger_with_column_mapping(spark: SparkSession, tmp
     assert tables.snapshot().row.round == 2
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "alteration",
     ["CLUSTER BY (org)", "SET TBLPROPERTIES ('delta.enableRowTracking' = 'true', 'delta.enableInCommitTimestamps' = 'true')"],
@@ -165,7 +165,7 @@ def test_unsupported_writer_features_fall_back_to_spark(spark: SparkSession, tmp
         assert [writer.open().row.round, tables.snapshot().row.round] == [2, 2]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_delta_rs_write_failure_raises_lake_error(tables: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*args: Any, **kwargs: Any) -> None:
         raise OSError("Generic LocalFileSystem error: No space left on device (os error 28)")
@@ -360,7 +360,7 @@ def test_table_with_deletion_vectors_falls_back_to_spark(
     assert sorted(row["store"] for row in tables.read_raw("state").collect()) == ["A", "C"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_count_falls_back_to_spark_without_file_statistics(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     row = rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"])
@@ -436,7 +436,7 @@ def test_lake_works_at_path_that_delta_rs_misreads(spark: SparkSession, tmp_path
         assert [line for line in lake.audit() if line["kind"] == "check" and line["rows"]] == []
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_timestamps_beyond_nanosecond_range_are_read(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     late = datetime(8000, 1, 1, tzinfo=UTC)
@@ -446,7 +446,7 @@ def test_timestamps_beyond_nanosecond_range_are_read(spark: SparkSession, tmp_pa
     assert result is not None and result["at"].to_pylist() == [late]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_table_with_column_mapping_is_read_by_spark(spark: SparkSession, tmp_path: Path) -> None:
     tables = Tables.create(spark, tmp_path / "lake")
     row = rows_of("state", [{"org": "o", "store": "A", "folder": "A:1"}], ["round"])
@@ -479,7 +479,7 @@ def test_checkpoint_removes_stale_hadoop_checksum(tmp_path: Path) -> None:
     assert checksum.with_name("_last_checkpoint").exists() and not checksum.exists()
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_spark_writes_if_hard_links_are_unsupported(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_paths: str) -> None:
         raise OSError(errno.EPERM, "Operation not permitted")
@@ -522,7 +522,7 @@ def test_small_files_are_read_in_calling_thread(tmp_path: Path) -> None:
     assert process.stdout == "[0, 1, 2] [2] 0\n"
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("by_spark", [False, True])
 def test_filter_can_use_columns_that_are_not_selected(tables: Tables, by_spark: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """A filter column that older files lack is null in those files."""

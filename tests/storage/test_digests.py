@@ -108,7 +108,7 @@ def test_format_5_matches_an_independent_computation(current: Digest, spark: Spa
     assert current(*rows) == row["digest"] == sha256(f"300:{total}")
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_format_5_tells_apart_rows_that_a_plain_sum_of_hashes_would_not(current: Digest) -> None:
     one, other = CHANGE | {"name": "a"}, CHANGE | {"cn": 2, "name": "b"}
     variants = [
@@ -120,7 +120,7 @@ def test_format_5_tells_apart_rows_that_a_plain_sum_of_hashes_would_not(current:
     assert len({current(*rows) for rows in variants}) == len(variants)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_format_5_ignores_the_order_of_map_entries_only(current: Digest) -> None:
     maps = [[("b", "c"), ("a", None)], [("a", None), ("b", "c")], [("a", ""), ("b", "c")], [("a", "c"), ("b", None)], [], None]
     first, *others = (current({"properties": each}, name="deferred_edits") for each in maps)
@@ -141,14 +141,14 @@ def test_format_4_matches_an_independent_computation(spark: SparkSession) -> Non
     assert format_4(spark, [CHANGE | {"cn": cn} for cn in range(300)]) == sha256(*buckets)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_format_4_sorts_maps_and_escapes_text(spark: SparkSession) -> None:
     row = {"properties": [("b", '"\n\x1f😀'), ("a", None)], "deleted": False}
     text = r'{"properties":[{"key":"a"},{"key":"b","value":"\"\n\u001F😀"}],"deleted":false}'
     assert format_4(spark, [row], "deferred_edits") == sha256(sha256(sha256(text)))
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_digest_ignores_row_order(digest_of: Digest) -> None:
     other = {**CHANGE, "cn": 2, "properties": None}
     assert digest_of(CHANGE, other) == digest_of(other, CHANGE)
@@ -161,7 +161,7 @@ def test_legacy_digest_ignores_page_boundaries() -> None:
     assert len({legacy_digests.digest("changes", each) for each in ([rows], pages, [pa.concat_tables(pages)])}) == 1
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "other",
     [
@@ -176,7 +176,7 @@ def test_different_rows_have_different_digests(other: dict[str, Any], digest_of:
     assert digest_of(CHANGE, CHANGE) != digest_of(CHANGE)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_digest_covers_columns_added_by_later_formats(digest_of: Digest) -> None:
     row = {"org": "main", "store": "PFS1", "message_id": "m", "at": MONDAY, "round": 3}
     counts = [None, {"carried": 1, "new": 0}, {"carried": 1, "new": 1}, {"carried": None, "new": None}]
@@ -189,7 +189,7 @@ def test_legacy_digests_are_computed_per_round() -> None:
     assert by_round == {3: legacy(CHANGE), 4: legacy({**CHANGE, "round": 4}, {**CHANGE, "round": 4, "cn": 2})}
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", HISTORY_TABLES)
 def test_legacy_digest_survives_round_trip_through_spark(name: str, spark: SparkSession) -> None:
     """Rows are digested before they are written, and again as Spark returns them."""

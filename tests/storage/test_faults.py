@@ -87,6 +87,7 @@ print("refused", refused, flush=True)
 """
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_only_one_of_many_writers_runs_at_a_time(
     copy_busy_lake: LakeCopier, spark: SparkSession, request: pytest.FixtureRequest, run: Callable[..., str]
@@ -218,6 +219,7 @@ def certified_tables(converged_lake_path: Path, spark: SparkSession) -> dict[str
     return list(Lake.open(converged_lake_path, spark).audit())[-1]["tables"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize(
     ("table", "alter", "where", "expected_checks"),
@@ -254,6 +256,7 @@ def test_audit_detects_tampering(
 # Read-only locations and other format versions
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.parametrize(("part", "rounds"), [("", 0), ("changes", 1)], ids=["the lake", "a table"])
 def test_read_only_lake_rejects_writes_and_allows_reads(

@@ -187,8 +187,8 @@ def test_each_round_is_verified_by_its_format(spark: SparkSession, tmp_path: Pat
         assert mismatches(snapshot, Evaluator(spark)) == forged
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 @pytest.mark.usefixtures("as_shipped")
 def test_upgrade_from_format_4_survives_kills(spark: SparkSession, tmp_path: Path) -> None:
     path, now = golden_lake(4, tmp_path), f"{DAY}00:35:00Z"

@@ -21,7 +21,7 @@ from pfspark.storage import delta_rs
 from tests.support import mail_generator
 from tests.support.lakes import DAY, LakeCopier, SimulatedCrash, crash_at, failed_checks, history_rows
 
-pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.usefixtures("as_shipped")]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.data_loss, pytest.mark.usefixtures("as_shipped")]
 
 Action = Callable[[Lake], object]
 FIRST, SECOND, CONVERGED = (f"{DAY}00:{minute}:00Z" for minute in (20, 25, 35))

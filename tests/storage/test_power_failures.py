@@ -70,7 +70,8 @@ def record_images(root, command, *, at_every_sync):
     ("command", "at_every_sync"),
     [
         (post, True),
-        *((each, False) for each in (import_mail, run_round, restore, maintain)),
+        *((each, False) for each in (run_round, maintain)),
+        *(pytest.param(each, False, marks=pytest.mark.exhaustive) for each in (import_mail, restore)),
         *(pytest.param(each, True, marks=pytest.mark.exhaustive) for each in (import_mail, run_round, restore, maintain)),
     ],
 )

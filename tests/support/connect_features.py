@@ -357,22 +357,16 @@ def damaged_mapping(story, seen):
 @feature({"/Shared": ONE})
 def imap_sync(story, seen):
     """Pull from one server and push to another, then push a deletion and posts whose bodies are streamed."""
-    lake, seen.second_sync_codes = story.lake, []
+    lake = story.lake
 
-    def sync(server, **options):
-        return nonzero(lake.sync_imap(server.url, "PFS1", "/Shared", direction="both", delete=True, **options)["/Shared/Sales"])
-
-    def second_sync(done, total):
-        try:
-            sync(source)
-        except OtherWriterError as error:
-            seen.second_sync_codes.append(error.exit_code)
+    def sync(server):
+        return nonzero(lake.sync_imap(server.url, "PFS1", "/Shared", direction="both", delete=True)["/Shared/Sales"])
 
     os.environ["PFSPARK_IMAP_PASSWORD"] = imap_server.PASSWORD
     os.environ.pop("PFSPARK_IMAP_TOKEN", None)
     with imap_server.running() as source, imap_server.running() as target:
         source.append("Sales", mail("a"), mail("b"))
-        seen.pull = sync(source, progress=second_sync)
+        seen.pull = sync(source)
         yield After.ROUND_1
         seen.push = sync(target)
         lake.delete("PFS1", "/Shared/Sales", "a")
@@ -393,7 +387,15 @@ def directory_sync(story, seen):
     def sync(root):
         return story.lake.sync_files(root, "PFS1", "/Files", direction="both", delete=True)
 
-    story.lake.sync_files(source, "PFS1", "/Files")
+    def second_sync(done, total):
+        try:
+            if done == total:
+                sync(source)
+        except OtherWriterError as error:
+            seen.second_sync_codes.append(error.exit_code)
+
+    seen.second_sync_codes = []
+    story.lake.sync_files(source, "PFS1", "/Files", progress=second_sync)
     yield After.ROUND_1
     sync(target)
     write_files(target, {"b": b"edited"})

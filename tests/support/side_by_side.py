@@ -70,6 +70,8 @@ class SharedLake:
                 parameters = item.callspec.params if hasattr(item, "callspec") else {}
                 resume(item.name, item.function.story(Organization(self, f"org{number}"), **parameters))
         for clock, cut in timetable.items():
+            if not any(waiting.values()):
+                break
             self.lake.run(at(clock), cut=cut)
             for name, story in waiting.pop(clock).items():
                 resume(name, story)

@@ -17,7 +17,7 @@ from pfspark.rules import items
 from pfspark.spark.conversion import arrow, local_frame, struct
 from tests.support.frames import frame_of
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession

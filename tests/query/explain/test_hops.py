@@ -12,7 +12,7 @@ from pfspark.query.explain import hops
 from pfspark.query.folder_names import FolderNames
 from pfspark.replication.state import ReplicationState
 
-pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("spark")]  # Spark parses the column types
+pytestmark = [pytest.mark.exhaustive, pytest.mark.usefixtures("spark")]  # Spark parses the column types
 START = datetime(2026, 1, 5, tzinfo=UTC)
 
 

@@ -72,6 +72,7 @@ def test_report_matches_tables(gap_lake: Lake, tmp_path: Path) -> None:
     assert "PFS1 is missing PFS2:1" in page and str(gap_lake.answers().snapshot.row.digest) in page
 
 
+@pytest.mark.exhaustive
 def test_report_command_writes_file(gap_lake_path: Path, run: Callable[..., str], tmp_path: Path) -> None:
     file = tmp_path / "page.html"
     assert run("report", str(file), "--lake", str(gap_lake_path), stderr="page.html (") == ""
@@ -145,6 +146,7 @@ def test_as_of_an_earlier_round(gap_lake: Lake) -> None:
     assert "as of round 5," in page and tile(page, "missing") == "0" and "No changes are missing." in page
 
 
+@pytest.mark.exhaustive
 def test_report_loads_no_external_resources(report_data: html_report.ReportData) -> None:
     page = html_report.render(report_data).html
     assert not re.search(r"(src|href|url)\s*[=(]", page)

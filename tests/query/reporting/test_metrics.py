@@ -60,7 +60,7 @@ def test_metrics_match_lake_queries(lake: Lake) -> None:
     assert {name.removeprefix("pfspark_") for name, _ in values} == set(GAUGES)
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_update_replaces_old_values(lake: Lake) -> None:
     """After later rounds the same gauges have only the new values."""
     metrics = Metrics()
@@ -75,7 +75,7 @@ def test_update_replaces_old_values(lake: Lake) -> None:
     assert after["pfspark_rounds", ()] > before["pfspark_rounds", ()]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_json_records_match_prometheus_text(lake: Lake) -> None:
     metrics = Metrics()
     metrics.update(lake.answers())
@@ -89,7 +89,7 @@ def test_json_records_match_prometheus_text(lake: Lake) -> None:
     assert named == parse_samples(metrics.text())
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_metrics_are_served_on_localhost(lake: Lake) -> None:
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -111,7 +111,7 @@ def test_alerts_and_dashboard_use_existing_gauges(file: str) -> None:
         assert len(json.loads(text)["panels"]) == 6
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_peer_that_never_answered_counts_as_stale(spark: SparkSession) -> None:
     """The age runs from the first request, regardless of retries. Organizations are counted separately."""
     at = datetime(2026, 1, 10, tzinfo=UTC)

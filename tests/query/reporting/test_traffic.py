@@ -11,7 +11,7 @@ from pfspark.model.schemas import TABLES
 from pfspark.query.reporting import traffic
 from pfspark.spark.conversion import arrow, local_frame, rows_of, struct
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.exhaustive
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
