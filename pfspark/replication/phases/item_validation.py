@@ -32,8 +32,8 @@ def validated_items(
     independent = union_all(posts, item_edits.validate(revisions, posts=posts, lineage=lineage))
 
     # The remaining rules run only if an edit depends on the edits before it.
-    by_name, conditional = item_names.mark_late(by_name, versions=versions), validate_folder(edit_bases.conditional(edits))
-    dependent, all_edits = union_all(by_name, conditional), union_all(posts, revisions, by_name)
+    keyed, conditional = item_names.mark_late(by_name, versions=versions), validate_folder(edit_bases.conditional(edits))
+    dependent, all_edits = union_all(keyed, conditional), union_all(posts, revisions, keyed)
     steps = edit_order.apply_in_order(
         edit_order.assign_queues(dependent, edits=all_edits, versions=versions),
         edits=all_edits,
@@ -42,7 +42,7 @@ def validated_items(
         lineage=lineage,
         replicas=replicas,
     )
-    return edit_order.with_steps(append(independent, by_name), dependent=dependent, steps=steps)
+    return edit_order.with_steps(append(independent, keyed), dependent=dependent, steps=steps)
 
 
 def numbered_items(validated: DataFrame, *, replicas: DataFrame, applied: DataFrame) -> tuple[DataFrame, DataFrame]:
