@@ -136,6 +136,18 @@ def test_change_that_keeps_the_stamp_is_not_stored_under_the_old_hash(lake, tree
     ]
 
 
+def test_save_that_keeps_the_stamp_is_not_overwritten(lake, tree, monkeypatch):
+    """An NFS client keeps reporting the old status after another client's save."""
+    monkeypatch.setattr(disk.Mounts, "stamp", lambda *_: "3:1:1:1")
+    put(tree, {"f": "old"})
+    sync(lake, tree)
+    lake.modify("A", "/Shared", "f", "new")
+    lake.round()
+    put(tree, {"f": "own"})
+    assert (sync(lake, tree), contents(tree)) == ({"unkept": 1}, {"f": "own"})
+    assert sync(lake, tree) == {"pulled": 1}
+
+
 def test_many_bodies_are_written_without_a_shuffle_and_a_damaged_one_is_reported(lake, tree, tmp_path, monkeypatch):
     from deltalake import DeltaTable
 

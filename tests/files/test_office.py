@@ -29,12 +29,12 @@ NFC, NFD = (unicodedata.normalize(form, "Büro") for form in ("NFC", "NFD"))
 FILES = (
     "open/edited", "open/deleted", "owned/f", "owned/conflict.txt", "owned/copied", "hr/old/deep/f", "hr/old/deep/edited",
     "early/old/f", "thumbs/old/f", "skipped/f", "pattern/f.log", "undo/deleted", "undo/moved", "undo/reused", "run/script",
-    f"converted/{NFC}/{NFC}",
+    f"converted/{NFC}/{NFC}", "dated/pay", "dated/draft",
 )  # fmt: skip
 PRIVATE = {
     "owned/f": "owned/f", "owned/copied": "owned/copy", "hr/old": "hr/new", "hr/old/deep/f": "hr/new/deep/f",
     "hr/old/empty": "hr/new/empty", "early/old": "early/new", "undo/deleted": "undo/deleted",
-    "hr/old/deep/edited": "hr/new/deep/edited",
+    "hr/old/deep/edited": "hr/new/deep/edited", "dated/draft": "dated/pay (2026-12)",
 }  # fmt: skip
 """What is private at B, and where it ends up."""
 
@@ -63,6 +63,7 @@ def story(spark, tmp_path_factory):
         shutil.copy(a / "owned/copied", a / "owned/copy")
         for directory in ("hr", "early", "thumbs"):
             (a / directory / "old").rename(a / directory / "new")
+        (a / "dated/draft").rename(a / "dated/pay (2026-12)")  # which looks like a suffix
         (a / "undo/moved").rename(a / "undo/moved here")
         for name in ("open/deleted", "undo/deleted", "undo/reused"):
             (a / name).unlink()

@@ -2,8 +2,8 @@
 
 Access is not replicated, and a move arrives as a new item and a deletion. The original of a new file is therefore inferred:
 
-1. A conflict copy, or another file with a suffix, takes after the file without it.
-2. Any other file takes after one with the same content, preferably one that this pass removes.
+1. A file takes after one with the same content, preferably one that this pass removes.
+2. A conflict copy takes after the file without its suffix. So does another file with a suffix, if its content is new.
 3. A directory takes after the one from which most of its files come.
 
 The deletion can arrive first, or the pass can be killed after it. So the access of a file is recorded before it is removed.
@@ -19,7 +19,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from itertools import takewhile
 
-from pfspark.documents.names import SUFFIX_PATTERN, item_name
+from pfspark.documents.names import CONFLICT_PATTERN, SUFFIX_PATTERN, item_name
 from pfspark.spark.relation import Relation
 from pfspark.sync.decisions import Decision, SyncAction
 from pfspark.sync.files.access import Access
@@ -75,7 +75,10 @@ class Originals:
                 new.append((sync.active[row["pair"]], row["identity"], row["content"]))
         candidates = self._candidates({content for _, _, content in new})
         for pair, name, content in new:
-            if place := self._without_suffix(pair, name) or self._best(candidates, pair, name, content):
+            place = self._best(candidates, pair, name, content)
+            if place is None or (place not in self._places.leaving and re.search(CONFLICT_PATTERN, name)):
+                place = self._without_suffix(pair, name) or place
+            if place:
                 self._files[pair.id, name] = place
         self._match_directories(Counter(pair.path[:depth] for pair, _, _ in new for depth in range(len(pair.path) + 1)))
         self._places.recall(mailbox={place.directory for place in self._directories.values()})
@@ -175,10 +178,8 @@ class Originals:
             return False
         try:
             with self._disk.entered(os.path.dirname(name)) as parent, temporary_directory(parent, 0o777) as new:
-                return self._places.read(Place(name)) in (
-                    Access.of(new),
-                    self._places.read(old),
-                )  # no administrator has adjusted it
+                # Any other access is an administrator's choice.
+                return self._places.read(Place(name)) in (Access.of(new), self._places.read(old))
         except OSError as error:
             logger.info("Cannot learn the default access beside %r: %r", name, error)
             return False
