@@ -22,7 +22,8 @@ def conditional(edits: DataFrame) -> DataFrame:
 
 
 @rule(
-    f"org string, edit_id string, seen {predecessors.TYPE}, unknown_bases array<string>, saw_live boolean, missed_own boolean",
+    f"org string, edit_id string, seen {predecessors.TYPE}, unknown_bases array<string>, "
+    f"live_bases {predecessors.TYPE}, missed_own boolean",
     needs=("edits", "versions"),
 )
 def compare_with_base(edits: DataFrame, *, history: DataFrame, versions: DataFrame, replicas: DataFrame) -> DataFrame:
@@ -36,7 +37,7 @@ def compare_with_base(edits: DataFrame, *, history: DataFrame, versions: DataFra
 
         - `seen` is the predecessor list of a change that derives only from the bases.
         - `unknown_bases` are those that the history lacks. They may be edits of this round.
-        - `saw_live` is whether one of the other bases is not a deletion.
+        - `live_bases` are the numbers of the others, except deletions and those that another base derives from.
         - `missed_own` is whether the store holds a version of the edit's own origin that `seen` does not include.
     """
     based = edits.where("base is not null").withColumn("bases", edit_refs.bases_of(F.col("base")))
@@ -58,6 +59,9 @@ def compare_with_base(edits: DataFrame, *, history: DataFrame, versions: DataFra
     def is_seen(each: Column) -> Column:
         return F.exists("found", lambda base: (each == base) | _repeats(each, base))
 
+    def is_live(base: Column) -> Column:
+        return (base["action"] != Action.DELETE) & ~predecessors.covers(F.flatten("found.predecessors"), base)
+
     def is_missed_own(each: Column) -> Column:
         return each["is_held"] & (each["origin"] == F.col("label")) & ~predecessors.covers(F.col("seen"), each)
 
@@ -72,7 +76,7 @@ def compare_with_base(edits: DataFrame, *, history: DataFrame, versions: DataFra
         *EDIT_KEY,
         "seen",
         F.filter("bases", lambda base: named_by(base).isNull()).alias("unknown_bases"),
-        F.exists("found", lambda base: base["action"] != Action.DELETE).alias("saw_live"),
+        F.transform(F.filter("found", is_live), _number).alias("live_bases"),
         F.exists("versions", is_missed_own).alias("missed_own"),
     )
 
@@ -89,4 +93,8 @@ def _repeats(version: Column, base: Column) -> Column:
 
 
 def _with_own_number(version: Column) -> Column:
-    return F.concat(version["predecessors"], F.array(F.struct(version["origin"].alias("origin"), version["cn"].alias("cn"))))
+    return F.concat(version["predecessors"], F.array(_number(version)))
+
+
+def _number(version: Column) -> Column:
+    return F.struct(version["origin"].alias("origin"), version["cn"].alias("cn"))

@@ -139,7 +139,7 @@ def _queued_edit() -> Column:
         content=content,
         seen=F.coalesce("seen", predecessors.empty()),
         unknown_bases=F.coalesce("unknown_bases", "bases"),
-        saw_live=F.col("saw_live").eqNullSafe(True),
+        live_bases=F.coalesce("live_bases", predecessors.empty()),
         new_item=_item(label, cn, F.struct(*EDIT_ORDER), no_heads, predecessors.empty()),
     )
 
@@ -229,6 +229,7 @@ def _refusal(item: Column, action: Column, edit: Column) -> Column:
     """
     accepted, is_live = item["accepted"], _winner(item)["is_live"]
     follows_accepted = F.array_contains(edit["bases"], F.try_element_at(accepted, F.lit(-1)))
+    saw_other_live = F.exists(edit["live_bases"], lambda base: ~predecessors.covers(item["last_predecessors"], base))
     is_accepted_live = F.exists(item["heads"], lambda each: (each["cn"] == BIGINT_LIMIT) & each["is_live"])
     return (
         F.when(action == Action.POST, F.lit(None).cast("string"))
@@ -237,7 +238,7 @@ def _refusal(item: Column, action: Column, edit: Column) -> Column:
         .when(edit["bases"].isNull(), F.when(~is_live, Reason.ITEM_DELETED))
         .when(F.size(F.array_except(edit["unknown_bases"], accepted)) > 0, Reason.UNKNOWN_BASE)
         .when(F.when(F.size(accepted) > 0, ~follows_accepted).otherwise(edit["missed_own"]), Reason.STALE_BASE)
-        .when(~edit["saw_live"] & ~is_accepted_live, Reason.ITEM_DELETED)
+        .when(~saw_other_live & ~is_accepted_live, Reason.ITEM_DELETED)
     )
 
 

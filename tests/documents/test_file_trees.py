@@ -73,10 +73,10 @@ def test_unsafe_and_equal_names_stay_inside_the_target(tmp_path):
 def test_target_that_ignores_case_gets_suffixes(tmp_path, monkeypatch):
     write_private = writing.write_private
 
-    def ignoring_case(path, content):
+    def ignoring_case(path, content, **options):
         if path.name.lower() in map(str.lower, os.listdir(path.parent)):
             raise FileExistsError(errno.EEXIST, "File exists")
-        write_private(path, content)
+        write_private(path, content, **options)
 
     monkeypatch.setattr(writing, "write_private", ignoring_case)
     write_documents(ROOT, [document("a.txt", 1), document("A.txt", 2)], tmp_path)

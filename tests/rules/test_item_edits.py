@@ -41,7 +41,7 @@ def validated(
 def numbered(spark: SparkSession, edits: DataFrame) -> DataFrame:
     """Number the edits. A, in its second incarnation, has assigned seven numbers, and B none."""
     return item_edits.number(
-        edits,
+        edits.selectExpr("*", "0 AS step_index"),
         blocks=item_edits.numbering_blocks(edits),
         replicas=frame_of(spark, [("o", "A", "F", 2), ("o", "B", "F", 1)], f"{KEY}, life int"),
         last_numbers=frame_of(
