@@ -18,15 +18,16 @@ def is_guard_in_ci(item):
 
 
 def test_each_way_to_lose_data_has_its_guard_in_ci(pytestconfig):
-    """Checks the markers of the collected files, which are all files unless the command line names some."""
+    """Checks the markers of the collected tests, which are all tests unless the command line names some."""
     items = pytestconfig.stash[COLLECTED]
-    collected, in_ci = {item.path for item in items}, {(item.path, item.originalname) for item in items if is_guard_in_ci(item)}
+    collected = {(item.path, item.originalname) for item in items}
+    in_ci = {(item.path, item.originalname) for item in items if is_guard_in_ci(item)}
     assert TABLE
     for row in TABLE:
         [(file, name)] = re.findall(r"`(\S+\.py)::(\w+)`", row)
         path = ROOT / "tests" / file
         assert f"def {name}(" in path.read_text(), row
-        assert path not in collected or (path, name) in in_ci, row
+        assert (path, name) not in collected or (path, name) in in_ci, row
 
 
 def test_ci_requires_the_guards():
