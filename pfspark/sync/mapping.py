@@ -56,7 +56,7 @@ class MappingTable:
         self._last_write: datetime = rows[-1]["at"] if rows else MIN_TIME
 
     def current(self, kind: type[R]) -> list[R]:
-        """Return the records of a kind that does not describe entries, latest first. They include what this pass has written."""
+        """Return the records of a kind that does not describe entries, latest first, as of the start of the pass."""
         rows = (row for row in self._latest.values() if row["kind"] == kind.KIND and not row["deleted"])
         return [*map(kind.of, sorted(rows, key=itemgetter("at"), reverse=True))]
 
@@ -84,7 +84,6 @@ class MappingTable:
         shared = {**self._scope, "at": self._last_write}
         rows = (each.row() | shared for each in records)
         by_key = {(row["kind"], row["id"], row["uid"]): row for row in rows}
-        self._latest |= {(kind, id): row for (kind, id, _), row in by_key.items() if kind in _PER_CONTAINER}
         if by_key and not self._is_dry_run:
             if not self._exists:
                 table_creation.add_tables(self._tables, [IMAP_MAPPING])
