@@ -186,7 +186,6 @@ def test_export_with_suffixes_is_known_when_imported(sales, tmp_path, monkeypatc
     assert (row["name"], [each["name"] for each in row["properties"]]) == ("a.txt", ["mtime_ns", "owner"])
 
 
-@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_concurrent_imports_at_two_hosts_lose_nothing(sites, tmp_path, spark):
     redmond, paris = sites["redmond"], sites["paris"]

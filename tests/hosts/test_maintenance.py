@@ -149,7 +149,6 @@ def test_losses_count_the_copies_at_peers_and_in_the_outbox(sites, capsys):
             redmond.restore("PFS1", point, again=True, now=sites.now)
 
 
-@pytest.mark.exhaustive
 def test_restore_and_import_resubmit_only_what_no_peer_has(sites, tmp_path, caplog):
     redmond = sites["redmond"]
     redmond.folder_create("PFS1", "/Own", ["PFS1"], at=sites.now)

@@ -252,7 +252,6 @@ def test_bulk_copy_takes_exactly_the_wanted_intact_bodies(spark, tmp_path, monke
         assert sorted(target.arrow("content")["body"].to_pylist()) == [each["body"] for each in good]
 
 
-@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_single_lake_becomes_a_host_and_fills_a_second_site(spark, tmp_path):
     declared = declaration(tmp_path, TWO, {"/Sales": ["PFS1", "PFS2"]})

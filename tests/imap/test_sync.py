@@ -201,7 +201,6 @@ def test_renamed_parent_without_messages_leaves_no_folder_behind(lake):
         assert subjects(server) == items(lake) == {"Work/x": ["x"], "Work/y": ["y"]}
 
 
-@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_moved_mail_stays_on_a_server_that_refuses_its_new_place(lake, server):
     server.append("A", mail("moved"))
@@ -233,7 +232,6 @@ def test_expired_mail_that_a_user_puts_back_is_kept(lake, server, other):
     assert sync(lake, other, delete=True) == {}
 
 
-@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_items_that_a_store_lacks_are_not_expunged(lake, server):
     lake.store("B", "S")

@@ -269,8 +269,8 @@ def test_driver_and_executor_imports_write_same_rows(
     assert len({edit["edit_id"] for edit in results[0][0]}) == 127
 
 
-@pytest.mark.exhaustive
 @pytest.mark.data_loss
+@pytest.mark.integration
 def test_import_lost_in_restore_can_be_repeated(copy_new_lake: LakeCopier, spark: SparkSession, tmp_path: Path) -> None:
     (tmp_path / "b.mbox").write_bytes(MBOX)
     with Lake.open(copy_new_lake("lake"), spark) as lake:

@@ -239,7 +239,6 @@ def test_lake_of_an_older_release_gains_the_batch_columns(tmp_path, spark, rows,
         assert lake.items("PFS1").where("name like 'n_'").count() == 3
 
 
-@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_rebuilt_host_knows_its_batches_and_edit_ids(two_hosts, rows, caplog):
     sites = two_hosts

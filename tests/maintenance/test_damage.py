@@ -149,7 +149,6 @@ def test_lake_without_an_intact_round_gets_the_manual_step(copy_one_round_lake, 
     assert remedy.says.startswith(f"changes/{commit_name(0)} is missing") and "aside and keep it" in remedy.says
 
 
-@pytest.mark.exhaustive
 def test_host_with_empty_last_commits_reuses_no_number(two_hosts_template, spark, tmp_path):
     with two_hosts_template.copy(tmp_path) as sites:
         sites.post("PFS1", "/Sales", "first")

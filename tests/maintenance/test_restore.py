@@ -234,7 +234,6 @@ def test_restore_is_refused_until_dependent_edit_is_ingested(org: Organization, 
     assert org.table("receipts").where("outcome = 'refused'").collect() == []
 
 
-@pytest.mark.exhaustive
 @side_by_side
 def test_change_in_flight_to_future_replica_is_not_resubmitted(org: Organization) -> Story:
     """The new replica list and the content are in flight together, so resubmitting would duplicate the item."""
