@@ -1,6 +1,7 @@
 # Databricks asset bundle with the wheel and three jobs: rounds, nightly maintenance and the tutorial notebooks. Copy this
 # file to the repository root before deploying. See `pfspark docs deployment`.
 #
+#   export BUNDLE_VAR_catalog=CATALOG                 # required; `SELECT current_catalog()` shows the workspace's default
 #   databricks bundle deploy                          # target dev: serverless compute, a per-user lake, schedules paused
 #   databricks bundle run rounds --params until=2d    # run once; add lake=CATALOG.SCHEMA to use another lake
 #   databricks bundle run notebooks                   # run the notebooks in separate schemas
@@ -17,8 +18,7 @@ bundle:
 
 variables:
   catalog:
-    description: Catalog for the lake, the notebook lakes and the results volume.
-    default: main
+    description: Catalog for the lake, the notebook lakes and the results volume. It has no default, because workspaces differ.
   schema:
     description: Schema of the lake. Create the lake with `pfspark init --lake CATALOG.SCHEMA` or from a notebook.
     default: pfspark
@@ -117,8 +117,8 @@ resources:
             package_name: pfspark
             entry_point: pfspark
             parameters: [audit, "--lake={{job.parameters.lake}}"]
-    # Each notebook installs pfspark from its checkout. Notebooks that need a lake drop and recreate their own schema,
-    # whose name starts with the `course` parameter.
+    # Each notebook installs pfspark from its checkout. Notebooks that need a lake use their own schema, whose name starts
+    # with the `course` parameter.
     notebooks:
       name: pfspark notebooks
       max_concurrent_runs: 1

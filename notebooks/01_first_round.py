@@ -37,7 +37,7 @@ from pfspark.spark.session import open_session
 spark = open_session()
 morning = datetime(2026, 1, 5, 8, tzinfo=UTC)
 if "dbutils" in globals():  # on Databricks, drop and recreate a catalog schema
-    dbutils.widgets.text("course", "main.pfspark_course")
+    dbutils.widgets.text("course", f"`{spark.catalog.currentCatalog()}`.pfspark_course")
     location = dbutils.widgets.get("course") + "_first_round"
     spark.sql(f"DROP SCHEMA IF EXISTS {location} CASCADE")
 else:
@@ -63,7 +63,7 @@ lake.run(until=morning + timedelta(minutes=30))
 mailbox = conf_folder() / "demo.mbox"
 if "dbutils" in globals():  # on Databricks, import from a volume
     spark.sql(f"CREATE VOLUME {location}.mail")
-    mailbox = shutil.copy(mailbox, f"/Volumes/{location.replace('.', '/')}/mail")
+    mailbox = shutil.copy(mailbox, Path("/Volumes", *location.replace("`", "").split("."), "mail"))
 lake.import_mail([mailbox], "PFS1", "/Launch", at=morning + timedelta(hours=1))
 
 # COMMAND ----------

@@ -36,7 +36,7 @@ from pfspark.spark.session import open_session
 spark = open_session()
 morning = datetime(2026, 1, 5, 8, tzinfo=UTC)
 if "dbutils" in globals():  # on Databricks, drop and recreate a catalog schema
-    dbutils.widgets.text("course", "main.pfspark_course")
+    dbutils.widgets.text("course", f"`{spark.catalog.currentCatalog()}`.pfspark_course")
     location = dbutils.widgets.get("course") + "_why"
     spark.sql(f"DROP SCHEMA IF EXISTS {location} CASCADE")
 else:

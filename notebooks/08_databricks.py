@@ -1,10 +1,13 @@
 # Databricks notebook source
 # MAGIC %md
-# MAGIC # On Databricks
+# MAGIC # Check a Databricks workspace
 # MAGIC
-# MAGIC You will learn to create a lake in a catalog schema, query past rounds in SQL and schedule rounds as a job. On
-# MAGIC Databricks, the `course` widget sets the catalog and schema prefix. Elsewhere, the notebook uses `spark_catalog` on any
-# MAGIC Spark session with Delta. Each run drops and recreates its schema.
+# MAGIC You will learn whether pfspark works on your compute, and how long it takes. The notebook creates a lake in a new
+# MAGIC schema, then replicates, backfills, travels in time, streams, maintains and audits. It ends with a table of each step's
+# MAGIC result and time.
+# MAGIC
+# MAGIC Choose **Run all**. You need permission to create a schema in the current catalog. To use another catalog, change the
+# MAGIC `course` widget. The notebook drops only the schema that it has created. It also runs on any other Spark with Delta.
 
 # COMMAND ----------
 
@@ -22,7 +25,13 @@ requirement = abspath("..") + "[pictures]"  # %pip may run in another directory 
 
 # COMMAND ----------
 
+import tempfile
+import time
+import traceback
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from uuid import uuid4
 
 import pandas as pd
 
@@ -32,151 +41,175 @@ from pfspark.query.reporting.plots import picture, show
 from pfspark.spark.session import open_session
 
 spark = open_session()
-course = "spark_catalog.pfspark_course"
-if "dbutils" in globals():
-    dbutils.widgets.text("course", "main.pfspark_course")
+on_databricks = "dbutils" in globals()
+course = f"`{spark.catalog.currentCatalog()}`.pfspark_course"
+if on_databricks:
+    dbutils.widgets.text("course", course)
     course = dbutils.widgets.get("course")
-schema = course + "_databricks"
-spark.sql(f"DROP SCHEMA IF EXISTS {schema} CASCADE")
-lake = Lake.create(schema, spark)
+new_schema = f"{course}_check_{uuid4().hex[:8]}"
+spark.sql(f"CREATE SCHEMA {new_schema}")  # fails if the name is taken
+schema, results = new_schema, []
+
+
+@contextmanager
+def step(name: str):
+    """Record the result and the time of a block. After a failure, the notebook continues so that it can clean up."""
+    started, result = time.monotonic(), "passed"
+    try:
+        yield
+    except Exception as error:
+        traceback.print_exc()
+        result = f"failed: {error!r}"
+    results.append({"step": name, "result": result, "seconds": round(time.monotonic() - started, 1)})
+
+
+def expect(found, expected) -> None:
+    if found != expected:
+        raise AssertionError(f"Expected {expected}, but found {found}.")
+
+
+def at(minutes: int) -> datetime:
+    """Return a simulated time, so that timeouts expire without waiting."""
+    return datetime(2026, 1, 5, 8, tzinfo=UTC) + timedelta(minutes=minutes)
+
+
+def received(as_of: int | None = None) -> dict[str, str]:
+    """Return the body of each item at PFS2, by name."""
+    return dict(lake.items("PFS2", "/Sales", as_of=as_of, bodies=True).selectExpr("name", "string(body)").collect())
+
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## Create a lake in a schema
+# MAGIC ## Create a lake and replicate an item
 # MAGIC
 # MAGIC The lake consists of managed tables. Queries need read access to the schema, and edits also need permission to append to
 # MAGIC `content` and `edits`. A single writer runs the rounds.
 
 # COMMAND ----------
 
-morning = datetime(2026, 1, 5, 8, tzinfo=UTC)
-lake.organization(profile="modern", start=morning)
-for store in ("PFS1", "PFS2"):
-    lake.store(store, "Redmond")
-lake.folder_create("PFS1", "/Sales", ["PFS1", "PFS2"], at=morning)
-lake.post("PFS1", "/Sales", "the offer", name="offer", at=morning + timedelta(minutes=5))
-lake.run(until=morning + timedelta(minutes=30))
-lake.post("PFS2", "/Sales", "the answer", name="answer", at=morning + timedelta(hours=1))
-lake.run(until=morning + timedelta(hours=2))
-lake
+with step("create"):
+    lake = Lake.create(schema, spark)
+    stores = {"PFS1": {"site": "Redmond"}, "PFS2": {"site": "Redmond"}}
+    lake.apply({"profile": "modern", "start": at(0), "stores": stores, "folders": {"/Sales": {"replicas": [*stores]}}}, at=at(0))
+
+# COMMAND ----------
+
+with step("replicate"):
+    lake.post("PFS1", "/Sales", "ten units", name="offer", at=at(0))
+    lake.round(at(0))  # PFS1 sends
+    first = lake.round(at(5)).round  # PFS2 receives
+    expect(received(), {"offer": "ten units"})
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## Query the tables in SQL
+# MAGIC ## Lose a message and backfill it
 # MAGIC
-# MAGIC Rounds append rows tagged with a `round` number. The ledger (the `rounds` table) records each round's time and table
-# MAGIC versions, so you can read a past round with Delta time travel. See `pfspark docs tables`.
+# MAGIC PFS2 is disconnected when the invoice is due to arrive. The next message shows it that a change is missing. After the
+# MAGIC backfill timeout of five minutes, it requests that change from PFS1.
 
 # COMMAND ----------
 
-rounds = spark.sql(
-    f"SELECT round, turns[0].now AS round_time, versions FROM {schema}.rounds WHERE kind = 'played' ORDER BY round"
-)
-first, *_, last = rounds.collect()
-
-
-def committed(row) -> str:
-    """Select the committed rounds up to a ledger row. An interrupted round can leave rows with other numbers."""
-    return f"SELECT round FROM {schema}.rounds WHERE round <= {row['round']} AND kind <> 'opened'"
-
-
-def change_counts(row) -> dict[str, int]:
-    """Count the content changes that each store had applied by the end of a round."""
-    counts = spark.sql(f"""
-        SELECT store, sum(cn_max - cn_min + 1) AS numbers
-        FROM {schema}.state VERSION AS OF {row["versions"]["state"]}
-        WHERE entry = 'applied' AND folder <> '1-1' AND startswith(about, store) AND round IN ({committed(row)})
-        GROUP BY store""")
-    return {each["store"]: each["numbers"] for each in counts.collect()}
-
-
-then, now = change_counts(first), change_counts(last)
-pd.DataFrame({"after the first round": then, "after the last": now}).fillna(0)
-
-# COMMAND ----------
-# MAGIC %md
-# MAGIC With the `round` column, one query is enough to reconstruct the CNSets after every round.
-
-# COMMAND ----------
-
-written = spark.sql(f"""
-    SELECT round, store, origin, cn_min, cn_max FROM {schema}.state
-    WHERE entry = 'applied' AND folder <> '1-1' AND startswith(about, store) AND round IN ({committed(last)})
-    ORDER BY round""").toPandas()
+posted = {"offer": "ten units", "invoice": "30 days", "receipt": "paid"}
 held = {}
-for number in sorted(written["round"].unique()):
-    so_far = written[written["round"] <= number]
-    for store in ("PFS1", "PFS2"):
-        by_origin = so_far[so_far["store"] == store].groupby("origin")
-        ranges = {origin: cntext.canonical(zip(group["cn_min"], group["cn_max"], strict=True)) for origin, group in by_origin}
-        held[f"round {number}  {store}"] = ranges
-sets = picture(held, title="CNSets after each round that applied changes")
-show(sets)
+with step("backfill"):
+    lake.post("PFS1", "/Sales", posted["invoice"], name="invoice", at=at(10))
+    lake.post("PFS1", "/Sales", posted["receipt"], name="receipt", at=at(15))
+    lake.round(at(10))
+    lake.round(at(15), disconnected=["PFS2"])
+    lake.round(at(20))
+    held = dict(lake.state().where("folder = '/Sales'").select("store", "applied").collect())
+    expect(held, {"PFS1": "PFS1:1-3", "PFS2": "PFS1:1:3"})
+    lake.run(until=at(35))
+    expect(received(), posted)
+if held:
+    show(picture({store: cntext.parse(applied) for store, applied in held.items()}, title="/Sales before the backfill"))
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## Query a state table
+# MAGIC ## Travel in time
 # MAGIC
-# MAGIC Replica lists, backfill arrays and messages in flight are state tables. A round appends new rows for each key that it
-# MAGIC changes, so keep the latest committed round per key and then drop the tombstones.
+# MAGIC The `as_of` argument reads a past round. Plain SQL can do the same, because the ledger (the `rounds` table) records the
+# MAGIC table versions of each round. In a state table such as `replica_lists`, keep the latest committed round of each key and
+# MAGIC then drop the deleted rows. `Lake.sql` does that for you. See `pfspark docs sql`.
 
 # COMMAND ----------
 
-plain_lists = spark.sql(f"""
-    WITH versions AS (
-        SELECT *, max(round) OVER (PARTITION BY org, store, folder) AS latest
-        FROM {schema}.replica_lists VERSION AS OF {first["versions"]["replica_lists"]}
-        WHERE round IN ({committed(first)})
-    )
-    SELECT * EXCEPT (deleted, round, latest) FROM versions
-    WHERE round = latest AND NOT deleted
-    ORDER BY store, folder, peer""").toPandas()
-plain_lists
+with step("time travel"):
+    expect(received(as_of=first), {"offer": "ten units"})
+    [(version,)] = spark.sql(f"SELECT versions['replica_lists'] FROM {schema}.rounds WHERE round = {first}").collect()
+    lists = spark.sql(f"""
+        WITH versions AS (
+            SELECT *, max(round) OVER (PARTITION BY org, store, folder) AS latest
+            FROM {schema}.replica_lists VERSION AS OF {version}
+            WHERE round IN (SELECT round FROM {schema}.rounds WHERE round <= {first} AND kind <> 'opened')
+        )
+        SELECT * EXCEPT (deleted, round, latest) FROM versions
+        WHERE round = latest AND NOT deleted
+        ORDER BY store, folder, peer""").collect()
+    expect({row["peer"] for row in lists}, {"PFS1", "PFS2"})
+    expect(lake.sql("SELECT * FROM replica_lists ORDER BY store, folder, peer", as_of=first).collect(), lists)
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## Query through the Lake API
+# MAGIC ## Stream a table into a store
 # MAGIC
-# MAGIC The `as_of` argument selects the table versions for you and excludes uncommitted rounds. `Lake.sql` also
-# MAGIC selects the current rows of state tables, so the next cell has the same result. See `pfspark docs sql`.
+# MAGIC `lake.sink` submits each micro-batch once. On Databricks, the stream's checkpoint is in a volume of the new schema.
 
 # COMMAND ----------
 
-lists = lake.sql("SELECT * FROM replica_lists ORDER BY store, folder, peer", as_of=first["round"]).toPandas()
-lists
-
-# COMMAND ----------
-
-states = lake.state(as_of=first["round"]).where("folder = '/Sales'")
-states.select("store", "folder", "applied").toPandas()
-
-# COMMAND ----------
-
-diff = lake.diff(first["round"]).where("folder = '/Sales'").select("store", "what", "after").collect()
-pd.DataFrame(diff, columns=["store", "what", "after"])
+with step("stream"), tempfile.TemporaryDirectory() as files:
+    if on_databricks:
+        spark.sql(f"CREATE VOLUME {schema}.files")
+        files = Path("/Volumes", *schema.replace("`", "").split("."), "files")
+    spark.sql(f"CREATE TABLE {schema}.orders USING delta AS SELECT 'order' AS name, 'two desks' AS body")
+    sink = lake.sink("PFS1", "/Sales", app_id="orders", at=at(40))
+    writer = spark.readStream.table(f"{schema}.orders").writeStream.foreachBatch(sink)
+    writer.option("checkpointLocation", f"{files}/checkpoint").trigger(availableNow=True).start().awaitTermination()
+    posted["order"] = "two desks"
+    lake.run(until=at(45))
+    expect(received(), posted)
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## Schedule rounds
+# MAGIC ## Maintain and audit
 # MAGIC
-# MAGIC The asset bundle `conf/databricks.yml` deploys the wheel and three jobs on serverless or classic compute. One runs
-# MAGIC rounds and checks for overdue work every 15 minutes, one runs nightly maintenance and an audit, and one runs these
-# MAGIC notebooks. Concurrent writers are rejected. See `pfspark docs deployment`.
-# MAGIC
-# MAGIC The next cell runs a round, the check and the audit from Python.
+# MAGIC Maintenance compacts the tables and must not change any item. The audit checks the tables against the replication
+# MAGIC invariants. The asset bundle `conf/databricks.yml` schedules both nightly, and rounds every 15 minutes. See
+# MAGIC `pfspark docs deployment`.
 
 # COMMAND ----------
 
-result = lake.round()
-late = lake.overdue(timedelta(hours=6), as_of=result.round)
-audit = {record["id"]: record["rows"] for record in lake.audit() if record["kind"] == "check"}
-lake.close()
-{"round": result.round, "overdue": late, "violations": {id: rows for id, rows in audit.items() if rows}}
+with step("maintain"):
+    lake.maintain(at(50))
+    expect(received(), posted)
+
+# COMMAND ----------
+
+with step("audit"):
+    expect([record for record in lake.audit() if record["kind"] == "check" and record["rows"] != 0], [])
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Clean up and report
+# MAGIC
+# MAGIC If a step has failed, the last cell raises an error with the table, so that a job fails too. Start with the first
+# MAGIC failure, because each step builds on the ones before it. Its cell shows the traceback.
+
+# COMMAND ----------
+
+with step("clean up"):
+    if "lake" in globals():
+        lake.close()
+    spark.sql(f"DROP SCHEMA {schema} CASCADE")
+report = pd.DataFrame(results)
+if (report["result"] != "passed").any():
+    raise RuntimeError(f"The check has failed:\n{report.to_string(index=False)}")
+report
 
 # COMMAND ----------
 # MAGIC %md
 # MAGIC ## Two exercises
 # MAGIC
-# MAGIC 1. Write a SQL view over `messages` and `receipts` that counts sent and lost deliveries per day and pair of stores.
-# MAGIC 2. Grant a user only read access to the schema and permission to append to `content` and `edits`. Which of `post`,
-# MAGIC    `round` and `why` can they run?
+# MAGIC 1. On dedicated compute, set `spark.pfspark.planReuse.enabled` to `true` and run the check again. Which steps get faster?
+# MAGIC 2. Stop before the last cell. Grant a user only read access to the schema and permission to append to `content` and
+# MAGIC    `edits`. Which of `post`, `round` and `why` can they run?

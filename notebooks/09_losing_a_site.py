@@ -38,7 +38,7 @@ spark = open_session()
 STORES = {"redmond": "PFS1", "paris": "PFS2"}
 on_databricks = "dbutils" in globals()
 if on_databricks:  # drop and recreate one catalog schema per host
-    dbutils.widgets.text("course", "main.pfspark_course")
+    dbutils.widgets.text("course", f"`{spark.catalog.currentCatalog()}`.pfspark_course")
     locations = {host: dbutils.widgets.get("course") + f"_{host}" for host in STORES}
     for location in locations.values():
         spark.sql(f"DROP SCHEMA IF EXISTS {location} CASCADE")
@@ -87,8 +87,7 @@ def cycle(*hosts: str) -> None:
 
 def bodies(host: str) -> dict[str, bytes]:
     """Return the body of each item in a host's lake, by name."""
-    items = lakes[host].items(STORES[host], "/Sales").select("name", "hash")
-    return {row["name"]: bytes(row["body"]) for row in items.join(lakes[host].table("content"), "hash").collect()}
+    return {row["name"]: bytes(row["body"]) for row in lakes[host].items(STORES[host], "/Sales", bodies=True).collect()}
 
 
 def replica(host: str) -> dict:

@@ -3,7 +3,8 @@
 # MAGIC # DataFrames, streams and mail
 # MAGIC
 # MAGIC You will learn to stream the rows of a Delta table into one site, keep an ordinary Delta table current at another site,
-# MAGIC and query a mailbox as a table. See `pfspark docs dataframes` and `pfspark docs search`.
+# MAGIC edit rows by key, resolve a conflict, undo a deletion and query a mailbox as a table.
+# MAGIC See `pfspark docs dataframes` and `pfspark docs search`.
 
 # COMMAND ----------
 
@@ -22,7 +23,7 @@ requirement = abspath("..") + "[pictures]"  # %pip may run in another directory 
 # COMMAND ----------
 
 import tempfile
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 
 import plotly.express as px
@@ -36,47 +37,47 @@ spark = open_session()
 on_databricks = "dbutils" in globals()
 course = "spark_catalog.pfspark_course"
 if on_databricks:
-    dbutils.widgets.text("course", "main.pfspark_course")
+    dbutils.widgets.text("course", f"`{spark.catalog.currentCatalog()}`.pfspark_course")
     course = dbutils.widgets.get("course")
 schema = course + "_dataframes"
 spark.sql(f"DROP SCHEMA IF EXISTS {schema} CASCADE")
 spark.sql(f"CREATE SCHEMA {schema}")
 if on_databricks:  # the executors must be able to read the checkpoint and the mailbox
     spark.sql(f"CREATE VOLUME {schema}.files")
-files = Path("/Volumes", *schema.split("."), "files") if on_databricks else Path(tempfile.mkdtemp())
+files = Path("/Volumes", *schema.replace("`", "").split("."), "files") if on_databricks else Path(tempfile.mkdtemp())
 
-morning = datetime(2026, 1, 5, 8, tzinfo=UTC)
 lake = Lake.create(schema if on_databricks else files / "lake", spark)
-lake.organization(profile="modern", start=morning)
+lake.organization(profile="modern")
 lake.store("PFS1", "Redmond")
 lake.store("PFS2", "Paris")
 lake.link("Redmond", "Paris")
 for path in ("/Orders", "/Support"):
-    lake.folder_create("PFS1", path, ["PFS1", "PFS2"], at=morning)
+    lake.folder_create("PFS1", path, ["PFS1", "PFS2"])
 
 # COMMAND ----------
 # MAGIC %md
 # MAGIC ## Stream a table into Redmond
 # MAGIC
 # MAGIC Each order becomes an item with a JSON body. `lake.sink` submits every micro-batch once, even if the stream is restarted
-# MAGIC between its write and its checkpoint. This notebook simulates a morning, so it passes the time as `at`.
+# MAGIC between its write and its checkpoint. `lake.run(flush=True)` then sends and delivers the items at once, instead of in
+# MAGIC the next cycle.
 
 # COMMAND ----------
 
 spark.sql(f"CREATE TABLE {schema}.orders (id INT, product STRING, units INT) USING delta")
 
 
-def stream_orders(at: datetime) -> None:
+def stream_orders() -> None:
     """Submit the orders that were added since the last call."""
     orders = spark.readStream.table(f"{schema}.orders")
     items = orders.select(F.format_string("order %d", "id").alias("name"), F.to_json(F.struct("*")).alias("body"))
-    writer = items.writeStream.foreachBatch(lake.sink("PFS1", "/Orders", app_id="orders", at=at))
+    writer = items.writeStream.foreachBatch(lake.sink("PFS1", "/Orders", app_id="orders"))
     writer.option("checkpointLocation", str(files / "checkpoint")).trigger(availableNow=True).start().awaitTermination()
 
 
 spark.sql(f"INSERT INTO {schema}.orders VALUES (1, 'desk', 2), (2, 'chair', 8), (3, 'lamp', 4)")
-stream_orders(morning)
-lake.run(until_quiet=True)
+stream_orders()
+lake.run(flush=True)
 lake
 
 # COMMAND ----------
@@ -85,15 +86,18 @@ lake
 # MAGIC
 # MAGIC `lake.items(since=...)` returns only what changed at the store after a round, including deletions and late backfill.
 # MAGIC Choose the last round first and pass it as `as_of`, so that a concurrent round is neither missed nor read twice.
+# MAGIC
+# MAGIC Remember the round by its *token*. A lake that was restored from a backup uses round numbers again, but it refuses a
+# MAGIC token that it does not know.
 
 # COMMAND ----------
 
 spark.sql(f"CREATE TABLE {schema}.paris_orders (item STRING, id INT, product STRING, units INT) USING delta")
 
 
-def refresh(previous: int) -> int:
-    """Merge the changes after round `previous`, and return the round that the table now shows."""
-    last = lake.rounds().agg(F.max("round")).first()[0]
+def refresh(previous: str | int) -> str:
+    """Merge the changes after round `previous`, and return the token of the round that the table now shows."""
+    last = lake.rounds().agg(F.max_by("token", "round")).first()[0]
     order = F.from_json(F.col("body").cast("string"), "id INT, product STRING, units INT").alias("order")
     changes = lake.items("PFS2", "/Orders", as_of=last, since=previous, bodies=True).select("item", "deleted", order)
     changes.select("item", "deleted", "order.*").createOrReplaceTempView("changed_orders")
@@ -111,27 +115,68 @@ before
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## Add, modify and delete
+# MAGIC ## Edit rows by key
 # MAGIC
 # MAGIC A fourth order arrives. `lake.submit` changes the first and cancels the second in one batch, which is submitted whole or
-# MAGIC not at all. The next refresh reads three rows.
+# MAGIC not at all. An `upsert` and a `delete` find their item by its `name`. The next refresh reads three rows.
 
 # COMMAND ----------
 
-noon = morning + timedelta(hours=4)
 spark.sql(f"INSERT INTO {schema}.orders VALUES (4, 'shelf', 1)")
-stream_orders(noon)
+stream_orders()
 corrections = spark.createDataFrame(
-    [("order 1", "modify", '{"id": 1, "product": "desk", "units": 3}'), ("order 2", "delete", None)],
+    [("order 1", "upsert", '{"id": 1, "product": "desk", "units": 3}'), ("order 2", "delete", None)],
     "name STRING, action STRING, body STRING",
 )
-ids = lake.items("PFS1", "/Orders").select("name", "item")
-result = lake.submit(corrections.join(ids, "name"), "PFS1", "/Orders", batch_id="corrections", at=noon)
-lake.run(until_quiet=True)
+result = lake.submit(corrections, "PFS1", "/Orders", batch_id="corrections")
+lake.run(flush=True)
 shown = refresh(shown)
 changed = spark.table("changed_orders").count()
 after = spark.table(f"{schema}.paris_orders").orderBy("id").toPandas()
 after
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Resolve a conflict
+# MAGIC
+# MAGIC Both sites read order 3 and then change it. Each passes the version that it read as `base`, so that neither edit can
+# MAGIC replace one that its author has not seen. Both stores show the same winner, and keep the other version in `losers`.
+
+# COMMAND ----------
+
+
+def third_order(store: str):
+    return lake.items(store, "/Orders").where("name = 'order 3'").select("version", "conflict", "losers").first()
+
+
+for store, units in (("PFS1", 5), ("PFS2", 6)):
+    lake.modify(store, "/Orders", "order 3", f'{{"id": 3, "product": "lamp", "units": {units}}}', base=third_order(store).version)
+lake.run(flush=True)
+conflict = third_order("PFS2")
+conflict
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC `lake.resolve` keeps the version that you choose. Here that is the loser, Redmond's order of five lamps.
+
+# COMMAND ----------
+
+lake.resolve("PFS2", "/Orders", "order 3", keep=conflict.losers[0])
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Undo a deletion
+# MAGIC
+# MAGIC Order 2 was cancelled by mistake. `lake.undelete` brings back the items that a batch has deleted, and leaves its other
+# MAGIC edits alone. This works for the retention of deleted items, which is 14 days in this profile.
+
+# COMMAND ----------
+
+lake.undelete("PFS1", "/Orders", batch="corrections")
+lake.run(flush=True)
+shown = refresh(shown)
+final = spark.table(f"{schema}.paris_orders").orderBy("id").toPandas()
+final
 
 # COMMAND ----------
 # MAGIC %md
@@ -152,8 +197,8 @@ mails_by_month = {"billing": (2, 3, 6), "orders": (5, 4, 4), "returns": (1, 2, 5
         for sent in (datetime(2025, month, day + 1, 9, tzinfo=UTC) for day in range(count))
     )
 )
-lake.import_mail(files / "support.mbox", "PFS1", "/Support", at=noon + timedelta(hours=4))
-lake.run(until_quiet=True)
+lake.import_mail(files / "support.mbox", "PFS1", "/Support")
+lake.run(flush=True)
 mail = lake.mail("PFS2", "/Support")
 chart = mail.groupBy(F.date_format("sent_at", "yyyy-MM").alias("month"), "sender").count().orderBy("month", "sender").toPandas()
 lake.close()

@@ -112,6 +112,8 @@ def test_dataframes_notebook_keeps_a_table_current_and_charts_mail(spark: SparkS
     namespace = run("10_dataframes_and_mail.py")
     units = [dict(zip(namespace[name]["product"], namespace[name]["units"], strict=True)) for name in ("before", "after")]
     assert units == [{"desk": 2, "chair": 8, "lamp": 4}, {"desk": 3, "lamp": 4, "shelf": 1}]
+    assert namespace["conflict"].conflict and not namespace["third_order"]("PFS1").conflict
+    assert namespace["final"]["units"].tolist() == [3, 8, 5, 1]
     assert (namespace["result"].submitted, namespace["changed"]) == (2, 3)
     chart = namespace["chart"].pivot(index="sender", columns="month", values="count")
     assert list(chart.columns) == ["2025-10", "2025-11", "2025-12"]

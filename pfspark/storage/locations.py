@@ -11,7 +11,7 @@ from pathlib import Path
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
-from pfspark.errors import LakeError
+from pfspark.errors import LakeError, NoPlaceError
 from pfspark.spark.runtime.external_session import EXTERNAL_SESSION_VARIABLES
 from pfspark.spark.runtime.file_systems import files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
@@ -69,6 +69,9 @@ def resolve(location: str, session: Callable[[], SparkSession]) -> tuple[Path | 
     """Return `(directory, None)` if local, `(None, parts)` for a schema, or `(None, None)` for a remote path.
 
     The session is used only if the location is ambiguous.
+
+    Raises:
+        NoPlaceError: If it is a relative path, and Spark's default file system is not the local one.
     """
     path = normalize_path(location)
     if location.startswith("file:"):
@@ -76,7 +79,22 @@ def resolve(location: str, session: Callable[[], SparkSession]) -> tuple[Path | 
     if SCHEMA.fullmatch(path) and not Path(path).exists() and is_catalog(session(), path):
         return None, split_schema(path)
     is_local = not REMOTE.match(path) and files_are_local(session())
+    if not (is_local or REMOTE.match(path) or os.path.isabs(path)):
+        raise _relative_path_error(session(), path)
     return (Path(path).absolute() if is_local else None), None
+
+
+def _relative_path_error(spark: SparkSession, path: str) -> NoPlaceError:
+    cause = (
+        f"the catalog {split_schema(path)[0]!r} does not exist, or you may not use it"
+        if SCHEMA.fullmatch(path)
+        else "a relative path needs a Spark session that uses the local file system"
+    )
+    catalogs = ", ".join(sorted(catalog.name for catalog in spark.catalog.listCatalogs()))
+    return NoPlaceError(
+        f"Cannot use {path!r} as a lake: {cause}. Specify an absolute path, or CATALOG.SCHEMA with one of these catalogs: "
+        f"{catalogs}. The current catalog is {spark.catalog.currentCatalog()}."
+    )
 
 
 def is_catalog(spark: SparkSession, schema: str) -> bool:

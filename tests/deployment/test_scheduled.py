@@ -140,6 +140,9 @@ def substitute(text: str, bundle: dict[str, Any], job: Job | None = None) -> str
 
     def value(reference: re.Match[str]) -> str:
         match reference[1].split("."):
+            case ["var", "catalog"]:
+                assert "default" not in bundle["variables"]["catalog"], "no catalog exists in every workspace"
+                return "workspace"
             case ["var", name]:
                 return substitute(bundle["variables"][name]["default"], bundle)
             case ["resources", *path]:
@@ -172,7 +175,7 @@ def test_bundle_matches_published_models_and_has_valid_commands(target: str) -> 
     tasks = dict(wheel_task_args(bundle))
     assert list(tasks) == ["run", "check", "maintain", "audit"]
     schema = "pfspark_somebody" if target == "dev" else "pfspark"
-    assert {parse_args(args)["lake"] for args in tasks.values()} == {f"main.{schema}"}
+    assert {parse_args(args)["lake"] for args in tasks.values()} == {f"workspace.{schema}"}
     assert parse_args(tasks["run"])["until"] == "now"
     assert parse_args(tasks["check"])["check"]
     for name, job in jobs(bundle).items():

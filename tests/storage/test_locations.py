@@ -18,6 +18,7 @@ from pfspark.errors import DamageError, LakeError, NoLakeError, OtherWriterError
 from pfspark.lake import Lake
 from pfspark.spark import session
 from pfspark.spark.conversion import rows_of
+from pfspark.spark.small import child_session
 from pfspark.storage import locations, table_creation
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.sidecar_files import APPEND_LOCK, WRITER_LOCK
@@ -182,3 +183,11 @@ def test_failed_append_leaves_no_files(copy_new_lake: Callable[[str], Path], spa
         assert sorted((disk / "lake").rglob("*")) in (before, [*before[:1], disk / "lake" / APPEND_LOCK, *before[1:]])
         assert os.statvfs(disk).f_bavail >= free_blocks - 2
         lake.post("PFS1", "/Sales", b"small", name="small")
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("where", "cause"), [("main.lake", "catalog 'main' does not exist"), ("lake", "a relative path needs")])
+def test_workspace_refuses_an_unknown_catalog_or_a_relative_path(spark: SparkSession, where: str, cause: str) -> None:
+    workspace = child_session(spark, {"spark.hadoop.fs.defaultFS": "dbfs:/"})
+    with pytest.raises(LakeError, match=f"{cause}.* one of these catalogs: spark_catalog"):
+        Tables.create(workspace, where)
