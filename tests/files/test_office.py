@@ -28,8 +28,8 @@ pytestmark = [
 NFC, NFD = (unicodedata.normalize(form, "Büro") for form in ("NFC", "NFD"))
 FILES = (
     "open/edited", "open/deleted", "owned/f", "owned/conflict.txt", "owned/copied", "hr/old/deep/f", "hr/old/deep/edited",
-    "early/old/f", "thumbs/old/f", "skipped/f", "pattern/f.log", "undo/deleted", "undo/moved", "undo/reused", "run/script",
-    f"converted/{NFC}/{NFC}", "dated/pay", "dated/draft",
+    "early/old/f", "thumbs/old/f", "skipped/f", "skipped/reused", "pattern/f.log", "undo/deleted", "undo/moved", "undo/reused",
+    "run/script", f"converted/{NFC}/{NFC}", "dated/pay", "dated/draft",
 )  # fmt: skip
 PRIVATE = {
     "owned/f": "owned/f", "owned/copied": "owned/copy", "hr/old": "hr/new", "hr/old/deep/f": "hr/new/deep/f",
@@ -57,6 +57,7 @@ def story(spark, tmp_path_factory):
         excluding = {"exclude": ["skipped", "*.log"], "left_out": lambda *each: seen.notices.append(each), "delete": True}
         sync(lake, b, "B", **excluding)
         shutil.rmtree(b / "skipped")
+        put(b, {"skipped/reused": "a new file"})
 
         edited = ("open/edited", "owned/f", "owned/conflict.txt", "pattern/f.log", "hr/old/deep/edited")
         put(a, {name: f"second {name}" for name in (*edited, f"spelled/{NFC}/{NFC}", f"converted/{NFC}/{NFC}")})
@@ -120,7 +121,9 @@ def test_other_directories_keep_the_default_access(story):
 
 
 def test_dropped_patterns_fill_and_update_what_they_excluded(story):
-    assert at_both(story, "skipped") == {"f": "first skipped/f"}
+    filled = at_both(story, "skipped")
+    [copy] = (name for name in filled if name.startswith("reused (conflict"))
+    assert filled == {"f": "first skipped/f", "reused": "first skipped/reused", copy: "a new file"}
     assert at_both(story, "pattern") == {"f.log": "second pattern/f.log"}
 
 

@@ -52,8 +52,10 @@ class Comparison:
         listed = evaluator.spooled((row for pair in sync.active.values() for row in self._listed(pair, unread)), plan.LISTING)
         self.versions = self._read_versions()
         self.records = self._read_records(listed)
+        hashes = evaluator.spooled(self._hashes(evaluator.run(plan.unread(listed.node, records=self.records.node))), plan.HASHES)
+        if sync.patterns.dropped:
+            self.records = sync.discard(self._changed_while_excluded(hashes), among=self.records)
         versions, records = self.versions.node, self.records.node
-        hashes = evaluator.spooled(self._hashes(evaluator.run(plan.unread(listed.node, records=records))), plan.HASHES)
         names = evaluator.spooled(self._file_names(evaluator.run(plan.contents(versions))), plan.NAMES)
         named = plan.named(versions, names=names.node)
         self.named = evaluator.run(plan.with_recorded_names(named, records=records, listing=listed.node))
@@ -108,6 +110,17 @@ class Comparison:
                 readmitted.append(row)
         records = sync.discard(Relation.of(readmitted, plan.REVIEWED), among=records)
         return evaluator.run(plan.with_local_names(records.node, names=Relation.of(renamed.values(), plan.LOCAL_NAMES).node))
+
+    def _changed_while_excluded(self, hashes: Relation) -> Relation:
+        """Return the records that do not show which version the author of a file saw.
+
+        Users may remove an excluded file, so another content under its name may be a new file rather than an edit.
+        """
+        sync = self._sync
+        changed = sync.evaluator.records(plan.of_changed_files(self.records.node, hashes=hashes.node), ["pair", "uid", "kind"])
+        dropped = sync.patterns.dropped
+        rows = (row for row in changed if is_file_excluded(sync.active[row["pair"]], file_name(row["identity"]), dropped))
+        return Relation.of(rows, plan.REVIEWED)
 
     def _spellings_of(self, records: Iterable[JsonRecord]) -> dict[str, Spellings]:
         recorded = defaultdict(set)

@@ -203,6 +203,13 @@ def to_review(records: DataFrame, *, listing: DataFrame) -> DataFrame:
     return joined.where("is_absent or octet_length(identity) > length(identity)")
 
 
+@rule(like="records", needs=("records", "hashes"))
+def of_changed_files(records: DataFrame, *, hashes: DataFrame) -> DataFrame:
+    """Return the records of the files whose content none of their records has."""
+    changed = hashes.where("hash is not null").join(records, [*_FILE, "hash"], "left_anti")
+    return records.join(changed, _FILE, "left_semi")
+
+
 @rule(amends="records", needs=("records", "names"))
 def with_local_names(records: DataFrame, *, names: DataFrame) -> DataFrame:
     """Apply the `LOCAL_NAMES`."""
