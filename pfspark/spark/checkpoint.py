@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
 FEW_ROWS, FEW_BYTES = 250, 1 << 20
-"""What a Spark Connect client fetches of a table before it knows the size."""
+"""What is fetched of a table before its size is known."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -89,10 +89,13 @@ def _unpersist_released(spark: SparkSession) -> None:
             _RELEASED.append(frame)
 
 
-def fetch_if_small(frame: DataFrame, max_bytes: int = limits.MAX_BYTES) -> pa.Table | None:
-    """Return the rows if they fit into the cache. They are measured on the executors, so a large table stays there."""
+def fetch_if_small(frame: DataFrame, max_bytes: int = limits.MAX_BYTES, *, expect_few: bool = False) -> pa.Table | None:
+    """Return the rows if they fit into the cache. They are measured on the executors, so a large table stays there.
+
+    With `expect_few`, a first query asks for a few rows, which saves the measurement if there are no more.
+    """
     max_rows, row_bytes = limits.cache_rows(), F.octet_length(F.to_json(F.struct("*")))
-    if not is_classic(frame.sparkSession):  # a request costs more than a few rows, and most tables have no more
+    if expect_few or not is_classic(frame.sparkSession):  # a request costs more than a few rows
         few = min(FEW_ROWS, max_rows)
         sample = frame.select(F.when(row_bytes <= min(FEW_BYTES, max_bytes) // FEW_ROWS, packed_row())).limit(few + 1)
         [rows] = to_arrow(sample).columns

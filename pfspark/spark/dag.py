@@ -74,7 +74,9 @@ class Rule:
         amends: The input that is returned unchanged, instead of an empty output, when the rule is skipped.
         inline: Fuse the rule into the plans that read it, and materialize it only if it is a graph output. Intended for
             projections and joins with small tables.
-        probed: The rule is an inline filter of one input, and the scheduler checks whether it is empty (`spark.probes`).
+        filters: The rule is an inline filter of one input, so the step that computes that input can evaluate it (`spark.probes`).
+            It may call only `where`, and `select` with column names. Its condition must not fail on any row.
+        probed: Like `filters`, but knowing whether the result is empty is worth a query of its own.
         pushdown: A filter that lets Delta skip files of an input that is not cached.
         splits: The rule divides its driving inputs into blocks, so that its readers can work in parallel. It is skipped if they
             fit into one block (`BLOCK_ROWS`). An empty output must not change the results of its readers.
@@ -91,6 +93,7 @@ class Rule:
     needs: tuple[str, ...]
     amends: str
     inline: bool
+    filters: bool
     probed: bool
     adds: str
     pushdown: Pushdown | None
@@ -152,6 +155,7 @@ def rule(
     needs: tuple[str, ...] = (),
     amends: str = "",
     inline: bool = False,
+    filters: bool = False,
     probed: bool = False,
     pushdown: Pushdown | None = None,
     splits: bool = False,
@@ -165,8 +169,8 @@ def rule(
         name = f"{body.__module__.rpartition('.')[2]}.{body.__name__}"
         driving = drives or (() if needs else tuple(positional))
         declared = Rule(
-            name, body, signature, returns, like or amends, driving, needs, amends, inline or probed, probed, adds, pushdown,
-            splits, recomputed,
+            name, body, signature, returns, like or amends, driving, needs, amends, inline or filters or probed,
+            filters or probed, probed, adds, pushdown, splits, recomputed,
         )  # fmt: skip
         RULES[name] = declared
 

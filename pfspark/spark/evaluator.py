@@ -124,13 +124,13 @@ class Evaluator:
             collected = collected.union(self.spilled(Relation.of(page, schema)))
         return collected
 
-    def cache_if_small(self, relation: Relation) -> Relation:
-        """Return a lazy relation as cached rows if it is within the limits, and unchanged otherwise."""
+    def cache_if_small(self, relation: Relation, *, expect_few: bool = False) -> Relation:
+        """Return a lazy relation as cached rows if it is within the limits, and unchanged otherwise. See `fetch_if_small`."""
         if relation.count is not None or (fetched := relation.try_fetch()) is Unfetched.TOO_LARGE:
             return relation
         if isinstance(fetched, Relation):
             return fetched
-        rows = fetch_if_small(self.lookup_frame(relation))
+        rows = fetch_if_small(self.lookup_frame(relation), expect_few=expect_few)
         return relation if rows is None else Relation.of(rows, relation.columns)
 
     def matching(self, relation: Relation, keys: Relation) -> Relation:

@@ -41,27 +41,23 @@ class PlanReuse:
         """`session` returns a child session for `prepared.PlanCache`, and `ordinary` runs a step without reuse."""
         self._session, self._ordinary = session, ordinary
         self.cache: prepared.PlanCache | None = None
-        self._is_decided = self._has_logged_setting = False
+        self._is_checked = False
+        self._logged_obstacle: str | None = None
         self._lock = Lock()
 
     def start(self, spark: SparkSession) -> prepared.PlanCache | None:
-        """Return the prepared plans if the session may use them. The first call checks the version and runs the self-check."""
-        is_wanted = private_api.is_enabled(spark)
+        """Return the prepared plans if the session may use them. The first such call runs the self-check."""
+        obstacle = _obstacle(spark)
         with self._lock:
-            if not is_wanted:
-                if not self._has_logged_setting:
-                    logger.info("Plans are not reused: %s is false.", SETTING)
-                self._has_logged_setting = True
+            if obstacle:
+                if obstacle != self._logged_obstacle:
+                    logger.info("Plans are not reused: %s.", obstacle)
+                self._logged_obstacle = obstacle
                 return None
-            if not self._is_decided:
-                if untested := private_api.untested_runtime(spark):
-                    logger.info(
-                        "Plans are not reused: that is tested only on Spark %sx, not on %s.", private_api.SPARK_VERSION, untested
-                    )
-                else:
-                    with labels.labelled(spark, "pfspark: self-check of plan reuse"):
-                        self._self_check()
-                self._is_decided = True
+            if not self._is_checked:
+                with labels.labelled(spark, "pfspark: self-check of plan reuse"):
+                    self._self_check()
+                self._is_checked = True
             return self.cache
 
     @contextmanager
@@ -93,6 +89,14 @@ class PlanReuse:
         logger.warning(
             "Plans are not reused, so small rounds are slower. To skip the attempt, set %s to false. Cause: %s", SETTING, cause
         )
+
+
+def _obstacle(spark: SparkSession) -> str | None:
+    """Return why a session must not try to reuse plans, if there is a reason."""
+    if (is_wanted := private_api.setting(spark)) is not None:
+        return None if is_wanted else f"{SETTING} is false"
+    untested = private_api.untested_runtime(spark)
+    return untested and f"that is not tested on {untested}. To try it, set {SETTING} to true"
 
 
 def _known_step(left: list[int], right: list[int]) -> Step:

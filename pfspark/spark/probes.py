@@ -1,22 +1,28 @@
-"""Probes: one query that finds out which of several filters over the same input return rows.
+"""Probes: find out which rows of one input pass each of its filters, so that the branch behind an empty filter is skipped.
 
-A filter is fused into the plans that read it, so its row count is unknown. The scheduler needs to know whether it is empty in
-order to skip the branch behind it. All filters over one input share a probe, which costs one job instead of one per filter.
+A small step evaluates the filters of its result along with it, and returns one *mark* per filter and row. These filters then need
+no query. The filters of any other input are fused into the plans that read them. Those that are declared as `probed` share one
+query, the *probe*, which tells whether they are empty.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import reduce
-from typing import NamedTuple, cast
+from operator import and_
+from typing import NamedTuple, TypeAlias, cast
 
-from pyspark.sql import DataFrame
+import pyarrow as pa
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.spark.dag import Node, node, rule
 from pfspark.spark.traversal import steps
+
+Marks: TypeAlias = Mapping[Node, pa.ChunkedArray]
+"""For each filter, whether each row of a result passes it. Null counts as false."""
 
 
 class Probe(NamedTuple):
@@ -38,6 +44,45 @@ def plan_probes(outputs: Iterable[DataFrame]) -> dict[Node, Probe]:
     return probes
 
 
+def plan_marks(outputs: Iterable[DataFrame]) -> dict[Node, list[Node]]:
+    """Return, for each step, the filters that may read its rows."""
+    by_step: dict[Node, list[Node]] = defaultdict(list)
+    for each in filter(is_filter, steps(outputs)):
+        for origin in _origins(each):
+            by_step[origin].append(each)
+    return by_step
+
+
+def with_marks(rows: DataFrame, filters: Sequence[Node]) -> DataFrame:
+    """Add one column per filter, for `marks_in`."""
+    marks = [_condition(each).alias(f"_mark{position}") for position, each in enumerate(filters)]
+    return rows.select("*", *marks) if marks else rows
+
+
+def marks_in(rows: pa.Table, filters: Sequence[Node]) -> Marks:
+    """Return the marks in a collected result of `with_marks`."""
+    return {each: rows[f"_mark{position}"] for position, each in enumerate(filters)}
+
+
+@dataclass(frozen=True)
+class _Conditions:
+    """Takes the place of a filter's DataFrame, and records the conditions that the filter applies."""
+
+    conditions: tuple[Column, ...] = ()
+
+    def where(self, condition: Column | str) -> _Conditions:
+        return _Conditions((*self.conditions, F.expr(condition) if isinstance(condition, str) else condition))
+
+    def select(self, *names: str) -> _Conditions:
+        assert all(isinstance(name, str) for name in names), "A probed rule must not compute columns."
+        return self
+
+
+def _condition(step: Node) -> Column:
+    recorded: _Conditions = step.call(lambda _input: _Conditions())
+    return reduce(and_, recorded.conditions)
+
+
 @dataclass(frozen=True)
 class _Filters:
     """A wrapper for a probe's filters. In a plain tuple, the scheduler would treat them as inputs and compute them first."""
@@ -56,6 +101,11 @@ def non_empty(rows: DataFrame, *, filters: _Filters) -> DataFrame:
     return reduce(lambda left, right: left.union(right), matches)
 
 
+def is_filter(step: Node) -> bool:
+    """Return whether a step only filters its input."""
+    return step.rule is not None and step.rule.filters
+
+
 def _is_probed(step: Node) -> bool:
     return step.rule is not None and step.rule.probed
 
@@ -65,3 +115,12 @@ def _unfiltered(step: Node) -> Node:
     while _is_probed(step):
         [step] = step.inputs
     return step
+
+
+def _origins(step: Node) -> Iterator[Node]:
+    """Yield the steps whose rows can reach this one unchanged: through filters, and through rules that are skipped."""
+    if step.rule is not None:
+        for origin in step.inputs if step.rule.filters else step.inputs_for([step.rule.amends]):
+            if not is_filter(origin):
+                yield origin
+            yield from _origins(origin)

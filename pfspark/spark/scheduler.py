@@ -1,7 +1,7 @@
 """The scheduler: run each required step (node) of a graph once, on Spark, as soon as its inputs are ready.
 
 A step is skipped if the inputs that its rule declares in `drives` or `needs` are empty, and so are the steps that only it would
-read. An inline rule is fused into the plans of its readers; if it is a filter, a probe (`spark.probes`) checks whether it is
+read. An inline rule is fused into the plans of its readers; if it is a filter, `spark.probes` finds out whether it is
 empty. Every other step is materialized. A result within the limits of `spark.limits` is cached and reused as a local relation,
 which keeps plans short. Any other result stays on the executors. Through Spark Connect, the small steps that are ready share one
 query (`spark.batches`).
@@ -27,7 +27,7 @@ from pfspark.spark import batches, dag, labels, limits, small
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, Session, struct, to_arrow
 from pfspark.spark.dag import Node, node
-from pfspark.spark.probes import Probe, plan_probes
+from pfspark.spark.probes import Marks, Probe, is_filter, marks_in, plan_marks, plan_probes, with_marks
 from pfspark.spark.pushdown import narrowed
 from pfspark.spark.relation import Relation, conformed
 from pfspark.spark.runtime.external_session import is_classic
@@ -111,6 +111,9 @@ class Execution:
         self._sources = sources
         self._label = labels.prefix()
         self._probes: dict[Node, Probe] = {}
+        self._filters: dict[Node, list[Node]] = {}
+        """The filters for which each step returns marks, if it is small."""
+        self._marks: dict[Relation, Marks] = {}
         self._pool = pool
         self.results: dict[Node, Relation] = {}
         self._requested: set[Node] = set()
@@ -130,6 +133,7 @@ class Execution:
     def execute(self, outputs: Mapping[str, DataFrame]) -> dict[str, Relation]:
         """Materialize the output nodes and the steps that they depend on."""
         self._probes = plan_probes(outputs.values())
+        self._filters = plan_marks(outputs.values())
         self._requested = {*map(node, outputs.values())}
         for step in map(node, outputs.values()):
             self._request(step)
@@ -147,6 +151,7 @@ class Execution:
         """Drop the intermediate results."""
         self.results.clear()
         self._narrowed.clear()
+        self._marks.clear()
 
     def _submit(self, work: Callable[[], Any], callback: Callable[[Any], None]) -> None:
         self._running[self._pool.submit(work)] = callback
@@ -154,6 +159,8 @@ class Execution:
     def _request(self, step: Node) -> None:
         if step not in self._missing_inputs:
             self._await(step, () if step.rule is None else step.inputs_for(step.rule.needs))
+            for amended in step.inputs_for([step.rule.amends]) if step.rule else ():  # needed even if the step is skipped
+                self._request(amended)
 
     def _await(self, step: Node, inputs: tuple[Node, ...]) -> None:
         """Mark the step as ready once the given inputs have results."""
@@ -177,6 +184,8 @@ class Execution:
                 self.complete(step, self.results[amended[0]])
             else:
                 self._await(step, amended)
+        elif marked := self._marked_rows(step):
+            self.complete(step, marked)
         elif pending := self._pending(step):
             self._await(step, pending)
         elif table := self._table_to_narrow(step):
@@ -187,6 +196,15 @@ class Execution:
             self._unbatched[step] = small_step
         else:
             self._submit(partial(self._materialize, step, self._fused(step)), partial(self.complete, step))
+
+    def _marked_rows(self, step: Node) -> Relation | None:
+        """Return the result of a filter if Spark has already marked its rows."""
+        unfiltered = self.results.get(step.inputs[0]) if is_filter(step) else None
+        if unfiltered is None or unfiltered.rows is None or step not in (marks := self._marks.get(unfiltered, {})):
+            return None
+        result = Relation.of(unfiltered.rows.filter(marks[step]), self.schema(step))
+        self._marks[result] = {each: passes.filter(marks[step]) for each, passes in marks.items()}
+        return result
 
     def _table_to_narrow(self, step: Node) -> Node | None:
         """Return the large input of a step that its `pushdown` has yet to reduce."""
@@ -222,7 +240,14 @@ class Execution:
 
     def _materialize_batch(self, batch: Mapping[Node, Step]) -> dict[Node, Relation]:
         results = batches.collect(self._session(), [*batch.values()], self._label_of(*batch))
-        return {step: self._cached_or_kept(step, self._fused(step), rows) for step, rows in zip(batch, results, strict=True)}
+        return {step: self._small_result(step, self._fused(step), rows) for step, rows in zip(batch, results, strict=True)}
+
+    def _small_result(self, step: Node, plan: Relation, rows: pa.Table) -> Relation:
+        """Separate the rows that a small step has returned from their marks."""
+        result = self._cached_or_kept(step, plan, rows)
+        if plan.fused in self._filters and limits.can_cache(rows):  # otherwise it was computed again, in any order
+            self._marks[result] = marks_in(rows, self._filters[plan.fused])
+        return result
 
     def _complete_batch(self, results: Mapping[Node, Relation]) -> None:
         self._batch_is_running = False
@@ -273,8 +298,8 @@ class Execution:
         with labels.labelled(self._session(), self._label_of(step)):
             rows = None
             if plan.fused and (small_step := self._small_step(plan.fused)):
-                rows = small.collect(self._session(), small_step)
-            elif plan.fused and all(leaf.is_cached for leaf in self._leaves(plan.fused)):
+                return self._small_result(step, plan, small.collect(self._session(), small_step))
+            if plan.fused and all(leaf.is_cached for leaf in self._leaves(plan.fused)):
                 rows = to_arrow(self._frame(plan).limit(_row_limit()))
             return self._cached_or_kept(step, plan, rows)
 
@@ -333,20 +358,21 @@ class Execution:
         inputs = [Input(leaf.rows, leaf.schema, leaf.frame) for leaf in leaves if leaf.schema and _is_small(leaf)]
         if len(inputs) < len(leaves):
             return None
+        filters = self._filters.get(step, ())
 
         def build(frames: Sequence[DataFrame]) -> DataFrame:
             # A limit over several partitions would add a shuffle that a prepared plan does not repeat.
-            return self._build(step, dict(zip(leaves, frames, strict=True))).coalesce(1).limit(_row_limit())
+            return with_marks(self._build(step, dict(zip(leaves, frames, strict=True))), filters).coalesce(1).limit(_row_limit())
 
-        return Step((self._key(step, leaves), _row_limit()), inputs, build)
+        mark_keys = (_rule_key(each, lambda _input: Input) for each in filters)
+        return Step((self._key(step, leaves), *mark_keys, _row_limit()), inputs, build)
 
     def _key(self, step: Node, leaves: Sequence[Relation]) -> Hashable:
         def of_input(each: Node) -> Hashable:
             result = self._result(step, each)
             return self._key(result.fused, leaves) if result.fused else (Input, leaves.index(result))
 
-        assert step.rule is not None
-        return step.rule.body, *step.arguments(of_input).items()
+        return _rule_key(step, of_input)
 
     def _build(self, step: Node, built: dict[Relation, DataFrame]) -> DataFrame:
         for result in map(partial(self._result, step), step.inputs):
@@ -360,6 +386,11 @@ class Execution:
     def schema(self, step: Node) -> StructType:
         """Return the declared columns of a node."""
         return result_schema(step, lambda leaf: self._input(leaf).schema or self._frame(self._input(leaf)).schema)
+
+
+def _rule_key(step: Node, of_input: Callable[[Node], Hashable]) -> Hashable:
+    assert step.rule is not None
+    return step.rule.body, *step.arguments(of_input).items()
 
 
 def _is_small(leaf: Relation) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
@@ -17,9 +16,9 @@ from pfspark.spark.runtime.external_session import is_classic
 
 if TYPE_CHECKING:
     import pyarrow as pa
-    from pyspark.sql import SparkSession
+    from pyspark.sql import DataFrame, SparkSession
 
-    from pfspark.spark.step import Step
+    from pfspark.spark.step import Input, Step
 
 SKIPPED_RULES = (
     "catalyst.optimizer.BooleanSimplification", "catalyst.optimizer.FoldablePropagation",
@@ -77,9 +76,22 @@ class _Children:
         # Holds no reference to `spark`, which would keep its key in `_CHILDREN` alive.
         self.ordinary = child_session(spark, SINGLE_PARTITION)
         self._others: dict[frozenset[tuple[str, str]], SparkSession] = {}
-        self.reuse = plan_reuse.PlanReuse(
-            lambda: self.session(SINGLE_PARTITION | prepared.SETTINGS), partial(_collect, self.ordinary)
-        )
+        self._empty: dict[tuple[str, int], DataFrame] = {}
+        self.reuse = plan_reuse.PlanReuse(lambda: self.session(SINGLE_PARTITION | prepared.SETTINGS), self.collect)
+
+    def collect(self, step: Step) -> pa.Table:
+        """Run a step as an ordinary query."""
+        return step.build([self._frame(each, position) for position, each in enumerate(step.inputs)]).toArrow()
+
+    def _frame(self, source: Input, position: int) -> DataFrame:
+        """Empty inputs are common, so they are kept. Each position has its own, so that a join of two is not a self-join."""
+        from pfspark.spark.conversion import local_frame
+
+        if source.rows.num_rows:
+            return source.frame(self.ordinary)
+        if (key := (source.schema.json(), position)) not in self._empty:
+            self._empty[key] = local_frame(self.ordinary, source.rows, source.schema)
+        return self._empty[key]
 
     def session(self, settings: Mapping[str, str]) -> SparkSession:
         with _LOCK:
@@ -97,12 +109,12 @@ _LOCK = Lock()
 def collect(spark: SparkSession, step: Step) -> pa.Table:
     """Run a small step as one Spark job and return its rows."""
     if not is_classic(spark):
-        return _collect(spark, step)
+        return step.build([each.frame(spark) for each in step.inputs]).toArrow()
     children = _children(spark)
     if cache := children.reuse.start(spark):
         with children.reuse.guarding(step):
             return cache.collect(step)
-    return _collect(children.ordinary, step)
+    return children.collect(step)
 
 
 def enable_plan_cache(spark: SparkSession) -> None:
@@ -145,10 +157,6 @@ def keeping_active_session() -> Iterator[None]:
     finally:
         with _LOCK:
             SparkSession._activeSession = _ACTIVE_AT_ENTRY.pop() or SparkSession._instantiatedSession
-
-
-def _collect(session: SparkSession, step: Step) -> pa.Table:
-    return step.build([each.frame(session) for each in step.inputs]).toArrow()
 
 
 def _children(spark: SparkSession) -> _Children:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import cached_property, partial
 from typing import ParamSpec, TypeVar
 
@@ -22,6 +24,18 @@ from pfspark.spark.runtime.own_threads import adopt_thread
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_FORBIDS_THREADS: ContextVar[bool] = ContextVar("_FORBIDS_THREADS", default=False)
+
+
+@contextmanager
+def without_threads() -> Iterator[None]:
+    """Make the pools that this thread creates within the block run their tasks in the thread itself."""
+    token = _FORBIDS_THREADS.set(True)
+    try:
+        yield
+    finally:
+        _FORBIDS_THREADS.reset(token)
+
 
 def inheriting_thread_pool(spark: Session, max_workers: int) -> ThreadPoolExecutor:
     """Return a thread pool that inherits the caller's job group, tags, scheduler pool and progress display.
@@ -29,11 +43,22 @@ def inheriting_thread_pool(spark: Session, max_workers: int) -> ThreadPoolExecut
     Canceling the job group, as a notebook does, therefore also cancels the pool's jobs. A session that has not started yet has
     no properties to inherit. If the session allows private API, the threads build plans faster (`own_threads`).
     """
+    if _FORBIDS_THREADS.get():
+        return _CallingThread()
     session = SparkSession.getActiveSession() if callable(spark) else spark
     start_thread = partial(round_progress.CURRENT.set, round_progress.CURRENT.get())
     if session is None:
         return ThreadPoolExecutor(max_workers, initializer=start_thread)
     return _InheritingPool(session, max_workers, start_thread)
+
+
+class _CallingThread(ThreadPoolExecutor):
+    """Runs each task when it is submitted. An error is raised at once."""
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        future: Future[T] = Future()
+        future.set_result(fn(*args, **kwargs))
+        return future
 
 
 class _InheritingPool(ThreadPoolExecutor):
@@ -47,9 +72,9 @@ class _InheritingPool(ThreadPoolExecutor):
 
     @cached_property
     def _is_patched(self) -> bool:
-        if (is_allowed := private_api.is_allowed(self._spark)) and is_classic(self._spark):
+        if (is_enabled := private_api.is_enabled(self._spark)) and is_classic(self._spark):
             cache_lookups_in_own_threads(self._spark._jvm)
-        return is_allowed
+        return is_enabled
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if self._unprepared:

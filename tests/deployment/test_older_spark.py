@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -10,14 +11,23 @@ from pathlib import Path
 
 import pytest
 
+from pfspark.config.resources import conf_folder
+from pfspark.sim.player import play
+from pfspark.sim.scenario import read
 from tests.support.processes import ROOT, SHORT_LIVED
 
 pytestmark = pytest.mark.older_spark
 
+SCENARIO = "hole_and_backfill.toml"
+"""Its rounds run the reused plans on different rows."""
 REPLICATE = f"""
-import os
+import json, os
 from pyspark.sql import SparkSession
 from pfspark import Lake
+from pfspark.config.resources import conf_folder
+from pfspark.sim.player import play
+from pfspark.sim.scenario import read
+from pfspark.spark import small
 from pfspark.spark.runtime.installation import delta_jars, find_java
 
 jars = os.pathsep.join(map(str, delta_jars(find_java().path)))
@@ -32,12 +42,15 @@ with Lake.create("spark_catalog.mail", spark) as lake:
     lake.submit(offers, "PFS1", "/Sales", at="2026-01-05T00:00:00Z")
     lake.run("2026-01-05T00:05:00Z")
     [item] = lake.items("PFS2", "/Sales", bodies=True).selectExpr("item", "name", "string(body)").collect()
+records = list(play(read([conf_folder() / "scenarios" / {SCENARIO!r}], conf_folder()), spark))
+print(json.dumps(records))
+assert small._children(spark).reuse.cache is not None, "plans are not reused"
 print(spark.version, *item, sep=", ")
 """
 
 
 @pytest.mark.parametrize("version", ["4.0.1", "4.1.0"])
-def test_catalog_lake_replicates_in_a_supplied_session(version: str, tmp_path: Path) -> None:
+def test_catalog_lake_replicates_in_a_supplied_session(version: str, spark, tmp_path: Path) -> None:
     """Like a cluster, the environment has Spark and Delta in the same version, and no delta-rs."""
     python = tmp_path / "venv" / "bin" / "python"
     env = {name: value for name, value in os.environ.items() if not re.match("PFSPARK|PYSPARK|PYTHON|SPARK", name)}
@@ -50,3 +63,5 @@ def test_catalog_lake_replicates_in_a_supplied_session(version: str, tmp_path: P
         done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.splitlines()[-1] == f"{version}, PFS1:1, offer, Ten units"
+    expected = list(play(read([conf_folder() / "scenarios" / SCENARIO], conf_folder()), spark))
+    assert json.loads(done.stdout.splitlines()[-2]) == expected

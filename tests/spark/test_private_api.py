@@ -1,4 +1,4 @@
-"""One setting turns off every optional use of private API, and an untested runtime turns off the patches."""
+"""One setting turns off every optional use of private API."""
 
 from __future__ import annotations
 
@@ -6,14 +6,13 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
-import pyspark
 import pytest
 from py4j.java_gateway import JVMView
 from pyspark.errors import PySparkException, utils
 from pyspark.sql import SparkSession
 
 from pfspark.spark import connect, session, small, threads
-from pfspark.spark.runtime import own_threads, private_api
+from pfspark.spark.runtime import jvm_lookups, own_threads, private_api
 
 
 @pytest.fixture
@@ -38,14 +37,17 @@ def is_own_thread(spark: SparkSession) -> bool:
         return pool.submit(own_threads.IS_OWN.get).result()
 
 
-@pytest.mark.parametrize("cause", ["setting", "version", "vendor"])
-def test_nothing_is_patched(supplied: SparkSession, patches: list[str], monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
-    if cause == "setting":
-        supplied.conf.set(private_api.SETTING, "false")
-    elif cause == "version":
-        monkeypatch.setattr(private_api, "SPARK_VERSION", "3.5.")
-    else:
-        monkeypatch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0")
+def test_vendor_runtime_is_patched_unless_the_self_check_fails(supplied: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0")
+    with monkeypatch.context() as broken:
+        broken.setattr(jvm_lookups._Caching, "__getattr__", lambda _view, _name: None)
+        assert is_own_thread(supplied) and type(supplied._jvm) is JVMView
+    assert is_own_thread(supplied) and type(supplied._jvm) is not JVMView
+    assert not session._has_delta_settings(supplied)
+
+
+def test_nothing_is_patched_if_the_setting_is_false(supplied: SparkSession, patches: list[str]) -> None:
+    supplied.conf.set(private_api.SETTING, "false")
     assert not is_own_thread(supplied)
     assert (patches, type(supplied._jvm)) == ([], JVMView)
     assert not session._has_delta_settings(supplied)
@@ -86,10 +88,5 @@ def test_connect_reads_the_setting_once(monkeypatch: pytest.MonkeyPatch, value: 
     checked: list[Any] = []
     monkeypatch.setattr(connect, "_self_check", lambda spark: not checked.append(spark))
     client: Any = Client(value)
-    assert (connect.saves_requests(client), private_api.is_allowed(client), bool(checked)) == (expected,) * 3
+    assert (connect.saves_requests(client), private_api.is_enabled(client), bool(checked)) == (expected,) * 3
     assert client.requests == 1
-
-
-def test_untested_connect_client_is_not_patched(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pyspark, "__version__", "5.0.0")
-    assert not private_api.is_allowed(Client("true"))

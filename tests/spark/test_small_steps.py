@@ -13,7 +13,7 @@ from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 
 from pfspark.errors import SparkStartError
-from pfspark.rules.dataframe_ops import materialized
+from pfspark.rules.dataframe_ops import append, materialized
 from pfspark.spark import plan_reuse, prepared, small
 from pfspark.spark.conversion import arrow, rows_of, schema_of, struct
 from pfspark.spark.dag import RULES, node, rule, source
@@ -162,6 +162,24 @@ def test_filters_share_one_probe_and_empty_branches_are_skipped(session):
     ]
 
 
+@pytest.mark.data_loss
+def test_step_evaluates_the_filters_of_its_result(session):
+    """The filters are chained, and read the result through a rule that is skipped. A null passes none."""
+
+    @rule(like="rows", probed=True)
+    def above(rows, *, least):
+        return rows.where(F.col("n") > least)
+
+    rows = append(materialized(LEFT), RIGHT)
+    for least, expected in ((1, [2, 3]), (2, [3])):
+        some = above(rows, least=least)
+        filters = {"some": some, "chained": above(some, least=0), "none": materialized(above(some, least=3))}
+        with executed_queries(session) as queries:
+            results = collected(session, filters, {"left": numbers(1, None, 2, 3), "right": numbers()})
+        assert [results[name]["n"].to_pylist() for name in filters] == [expected, expected, []]
+        assert len(queries) == 1
+
+
 @pytest.fixture
 def supplied(spark, monkeypatch):
     """A session whose context has not run a small step yet."""
@@ -211,8 +229,8 @@ def call_missing_method(parameter, _rows):
 @pytest.mark.parametrize(
     ("sabotage", "cause"),
     [
-        (lambda patch: patch.setattr(plan_reuse.private_api, "SPARK_VERSION", "3.5."), "only on Spark 3.5.x, not on Spark 4."),
-        (lambda patch: patch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0"), "not on Databricks Runtime 19.0"),
+        (lambda patch: patch.setattr(plan_reuse.private_api, "SPARK_VERSIONS", ("3.5",)), "not tested on Spark 4."),
+        (lambda patch: patch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0"), "not tested on Databricks Runtime 19.0"),
         (lambda patch: patch.setattr(prepared._Parameter, "bind", bind_only_once), "self-check returned [(1, 2)] instead of"),
         (lambda patch: patch.setattr(prepared._Parameter, "bind", call_missing_method), "noSuchMethod"),
     ],
@@ -223,6 +241,18 @@ def test_reuse_stays_off_and_logs_why(supplied, monkeypatch, caplog, sabotage, c
     assert count_builds(supplied) == 2
     [message] = caplog.messages
     assert cause in message
+
+
+def test_vendor_runtime_reuses_plans_only_on_request_and_after_the_self_check(supplied, monkeypatch):
+    monkeypatch.setenv("DATABRICKS_RUNTIME_VERSION", "19.0")
+    assert count_builds(supplied) == 2
+    supplied.conf.set(plan_reuse.SETTING, "true")
+    assert count_builds(supplied) == 1
+    assert count_builds(small.child_session(supplied, {})) == 2
+
+    small._CHILDREN.clear()
+    monkeypatch.setattr(prepared._Parameter, "bind", bind_only_once)
+    assert count_builds(supplied) == 2
 
 
 def test_later_failure_of_private_api_falls_back(supplied, monkeypatch, caplog):

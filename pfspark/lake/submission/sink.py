@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import nullcontext
 from typing import Any
 
 from pyspark.sql import DataFrame
@@ -15,6 +16,8 @@ from pfspark.lake.submission.micro_batches import MicroBatch
 from pfspark.model.units import counted
 from pfspark.spark.conversion import Session
 from pfspark.spark.labels import streaming_query_id
+from pfspark.spark.runtime.external_session import is_classic
+from pfspark.spark.threads import without_threads
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
@@ -42,7 +45,9 @@ class Sink:
         if self._context is None:
             self._context = LakeContext(Tables.open(self._session or batch.sparkSession, self._where), ahead=self._ahead)
         try:
-            self._submit(self._context, batch, number)
+            # Standard and serverless compute on Databricks, which use Spark Connect, support no threads in `foreachBatch`.
+            with nullcontext() if is_classic(batch.sparkSession) else without_threads():
+                self._submit(self._context, batch, number)
         finally:
             self._context.runner.release_scratch()
 

@@ -6,10 +6,12 @@ all JARs for a class of that name.
 
 from __future__ import annotations
 
+import logging
 from functools import lru_cache
 from typing import Any
 
 from py4j.java_gateway import JavaClass, JavaMember, JavaPackage, JVMView
+from py4j.protocol import Py4JError
 
 from pfspark.spark.runtime.own_threads import IS_OWN
 
@@ -28,8 +30,24 @@ def cache_lookups_in_own_threads(jvm: JVMView) -> None:
     if type(jvm) is JVMView:
         cached = object.__new__(_View)
         cached.__dict__ = vars(jvm).copy()
-        vars(jvm)["_cached"] = cached
-        jvm.__class__ = _SharedView
+        if _self_check(cached, jvm):
+            vars(jvm)["_cached"] = cached
+            jvm.__class__ = _SharedView
+
+
+def _self_check(cached: JVMView, original: JVMView) -> bool:
+    """Return whether both views build the same expression. A vendor may ship another Py4J."""
+
+    def expression(jvm: JVMView) -> str:
+        return str(jvm.org.apache.spark.sql.functions.abs(getattr(jvm, FUNCTIONS).col("n")).toString())
+
+    try:
+        if (found := expression(cached)) == expression(original):
+            return True
+    except (Py4JError, AttributeError, TypeError) as error:
+        found = repr(error)
+    logging.getLogger(__name__).info("Lookups in the JVM are not cached. The self-check gave %s.", found)
+    return False
 
 
 class _SharedView(JVMView):  # type: ignore[misc]

@@ -17,7 +17,7 @@ IS_OWN: ContextVar[bool] = ContextVar("IS_OWN", default=False)
 
 
 def adopt_thread() -> None:
-    """Mark the current thread as one that pfspark started. This patches PySpark, so check `private_api.is_allowed` first."""
+    """Mark the current thread as one that pfspark started. This patches PySpark, so check `private_api.is_enabled` first."""
     _skip_call_sites()
     IS_OWN.set(True)
 

@@ -1,7 +1,8 @@
 """Decides whether pfspark may use private API of PySpark, Py4J or the JVM to go faster.
 
 `SETTING` turns off all such use: plan reuse (`plan_reuse`), the patches (`jvm_lookups`, `own_threads`) and the plan nodes for
-Spark Connect (`connect`). The first two also require a tested runtime. The nodes patch nothing, and check themselves instead.
+Spark Connect (`connect`). Each of them checks itself first. Plan reuse depends on the internals of the JVM, so on an untested
+runtime it also needs the setting to be true explicitly.
 
 A few uses do not depend on it, because public API has no equivalent and correctness depends on them: detecting the kind of
 session, its file system and its heap size, restoring the active session (`small`), and observing a peer's jobs (`watchdog`).
@@ -22,13 +23,16 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 SETTING = "spark.pfspark.planReuse.enabled"
-SPARK_VERSION = "4.2."
+SPARK_VERSIONS = ("4.0", "4.1", "4.2")
+"""The versions of Apache Spark on which plan reuse is tested."""
 
-_CONNECT_SETTINGS: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()
+_CONNECT_SETTINGS: WeakKeyDictionary[SparkSession, bool | None] = WeakKeyDictionary()
 
 
-def is_enabled(spark: SparkSession) -> bool:
-    """Return the user's setting, which can change at any time. Through Spark Connect that takes a request, so it is read once.
+def setting(spark: SparkSession) -> bool | None:
+    """Return the user's setting, or None if there is none.
+
+    It can change at any time. Through Spark Connect, reading it takes a request, so it is read once.
 
     Raises:
         SparkStartError: If it is neither true nor false.
@@ -40,27 +44,32 @@ def is_enabled(spark: SparkSession) -> bool:
     return _CONNECT_SETTINGS[spark]
 
 
-def _read_setting(spark: SparkSession) -> bool:
+def is_enabled(spark: SparkSession) -> bool:
+    """Return whether the user has left private API on."""
+    return setting(spark) is not False
+
+
+def _read_setting(spark: SparkSession) -> bool | None:
     from pyspark.errors import PySparkException
 
-    value = "true"
+    value = None
     with suppress(PySparkException):  # some sessions do not allow reading settings
-        value = str(spark.conf.get(SETTING, value))
+        value = spark.conf.get(SETTING, None)
+    if value is None:
+        return None
     if value.strip().lower() not in ("true", "false"):
         raise SparkStartError(f"The Spark session has {SETTING} set to {value!r}. Set it to true or false.")
     return value.strip().lower() == "true"
 
 
 def untested_runtime(spark: SparkSession) -> str | None:
-    """Name the runtime unless it is tested. A vendor's Spark has other internals, even if it reports the same version."""
-    import pyspark
-
+    """Name the runtime of a classic session unless it is tested. A vendor's Spark has other internals, whatever its version."""
     if vendor_version := os.environ.get("DATABRICKS_RUNTIME_VERSION"):
         return f"Databricks Runtime {vendor_version}"
-    version = spark.version if is_classic(spark) else pyspark.__version__  # of Spark Connect, only the client is patched
-    return None if re.fullmatch(rf"{re.escape(SPARK_VERSION)}\d+", version) else f"Spark {version}"
+    release = re.fullmatch(r"(\d+\.\d+)\.\d+", version := spark.version)
+    return None if release and release[1] in SPARK_VERSIONS else f"Spark {version}"
 
 
 def is_allowed(spark: SparkSession) -> bool:
-    """Return whether the setting is on and the runtime is tested."""
+    """Return whether a classic session may use private API without a self-check: it is on, and the runtime is tested."""
     return is_enabled(spark) and untested_runtime(spark) is None
