@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
@@ -172,7 +173,8 @@ class LakeContext:
         if version is None:
             version = recent(self.tables, name, lambda: self.tables.version(name))
         if name not in self._entries or self._entries[name][0] != version:
-            rows = latest(snapshot or self.tables.snapshot(), [name])[name].to_pylist()
+            at_version = replace(snapshot or self.tables.recent_snapshot(), user_table_versions={name: version})
+            rows = latest(at_version, [name])[name].to_pylist()
             self._entries[name] = version, {tuple(row[key] for key in DIRECTORY[name]): row for row in rows}
         return self._entries[name][1]
 
@@ -216,7 +218,7 @@ class LakeContext:
         table = rows_of(name, [{**row, "at": when} for row, when in zip(rows, times, strict=True)])
 
         def check_unchanged() -> None:
-            current = self.directory(name)
+            current = self.directory(name) if any("at" in row for row in rows) else {}
             for row in rows:
                 key = tuple(row[column] for column in DIRECTORY[name])
                 if "at" in row and row["at"] != current[key]["at"]:
@@ -224,10 +226,6 @@ class LakeContext:
                     raise RefusedError(f"{subject} was changed by another writer. Review it and try again.")
 
         self.tables.append(name, table, precondition=check_unchanged)
-        version, entries = self._entries[name]
-        if self.tables.version(name) == version + 1:  # no concurrent write, so the cache can be updated
-            written = {tuple(row[key] for key in DIRECTORY[name]): row for row in table.to_pylist()}
-            self._entries[name] = version + 1, {**entries, **written}
 
     def check_not_retired(self, org: str, *stores: str) -> None:
         """Raise RefusedError if one of the stores is retired."""

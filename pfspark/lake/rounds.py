@@ -25,6 +25,7 @@ from pfspark.replication.round_result import RoundResult
 from pfspark.replication.round_times import last_round_times
 from pfspark.spark import round_progress
 from pfspark.spark.dag import rule
+from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)
 
@@ -203,12 +204,12 @@ def _after_last_round(context: LakeContext, span: timedelta) -> datetime:
     return min(latest + span, MAX_TIME)
 
 
-def clocks_ahead(context: LakeContext) -> dict[str, timedelta]:
-    """Return the offset of each organization whose clock is ahead of the system time.
+def clocks_ahead(context: LakeContext, snapshot: Snapshot | None = None) -> dict[str, timedelta]:
+    """Return the offset of each organization whose clock is ahead of the system time, by default in the latest round.
 
     These clocks never move backward, so new edits wait for the organization's next cycle.
     """
-    snapshot, now = context.tables.snapshot(), datetime.now(UTC)
+    snapshot, now = snapshot or context.tables.snapshot(), datetime.now(UTC)
     if snapshot.latest_round_time is None or snapshot.latest_round_time <= now:
         return {}
     return {org: at - now for org, at in sorted(last_round_times(snapshot).items()) if at > now}

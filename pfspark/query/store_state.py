@@ -17,7 +17,7 @@ from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPL
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import edit_refs, hierarchy, intake, items, sending, source_ranking, startup, status, transfer
 from pfspark.rules import state as state_rules
-from pfspark.rules.dataframe_ops import in_folders, union_all
+from pfspark.rules.dataframe_ops import in_folders, materialized, union_all
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
@@ -65,9 +65,8 @@ def reported_ranges(state: ReplicationState) -> DataFrame:
     """Return the ranges that each replica's possible backfill sources report; see `rules.state.source_ranges`."""
     reported = state_rules.peer_reports(state.node("state"), replicas=state.node("replicas"))
     holders = status.holders(replica_lists(state))
-    return state_rules.source_ranges(
-        reported, holders=holders, incarnations=state.node("peer_incarnations"), stores=state.node("stores")
-    )
+    incarnations, stores = state.node("peer_incarnations"), state.node("stores")
+    return materialized(state_rules.source_ranges(reported, holders=holders, incarnations=incarnations, stores=stores))
 
 
 def gaps(state: ReplicationState) -> DataFrame:

@@ -8,13 +8,14 @@ from functools import cache
 from pyspark.sql import DataFrame
 
 from pfspark import aliases
+from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication import pipeline, tree_rebuild
 from pfspark.replication.recovery import follow_merge_policy
 from pfspark.replication.state import BY_FOLDER, SCHEMAS, Clocks, ReplicationState, organizations
 from pfspark.rules import intake, receiving, scope, transfer, transitions
 from pfspark.rules.dataframe_ops import in_folders, in_ranges, union_all
-from pfspark.spark.conversion import schema_of
+from pfspark.spark.conversion import schema_of, struct
 from pfspark.spark.dag import phase, source
 from pfspark.spark.relation import ArrowTables, Relation
 from pfspark.spark.threads import inheriting_thread_pool
@@ -32,14 +33,17 @@ def advance(state: ReplicationState, clocks: Clocks) -> ArrowTables:
     `clocks` has the time and policy of each organization that takes part.
     """
     outputs = vars(pipeline.graph())
-    results = preview(state, clocks, outputs | {f"next {name}": update for name, update in update_state().items()})
+    # The update of `agenda` has the same rows as that output, so one step computes both.
+    nodes = {name: rows for name, rows in outputs.items() if name != "agenda"}
+    results = preview(state, clocks, nodes | {f"next {name}": update for name, update in update_state().items()})
+    results["agenda"] = results["next agenda"].select(struct(INTERMEDIATE_SCHEMAS["agenda"].ddl))
     updates = {name: results[f"next {name}"] for name in update_state()}
     state.replace("edits", updates.pop("edits"))
     state.replace("ingested_edit_ids", ())
     state.update(updates)
     statuses = state.relation("in_flight_statuses").union(results["messages"])
     still_needed = transitions.statuses_in_flight(statuses.node, in_flight=state.table("in_flight").materialized().node)
-    state.replace("in_flight_statuses", state.evaluator.run(still_needed))
+    state.defer("in_flight_statuses", still_needed)
     # A state table's name selects its update. The output from which that was derived stays under the released key.
     rows = {aliases.released_table(name): results[name] for name in outputs} | state.take_unsaved()
     evaluator = state.evaluator

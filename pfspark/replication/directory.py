@@ -38,12 +38,7 @@ def directory(snapshot: Snapshot, names: Iterable[str] = DIRECTORY) -> dict[str,
 
 def latest(snapshot: Snapshot, names: Iterable[str]) -> dict[str, pa.Table]:
     """Return the current entries of the named tables. The directory is configuration, and the driver holds all of it."""
-    return {name: latest_per_key(_stored_rows(snapshot, name), DIRECTORY[name]) for name in names}
-
-
-def _stored_rows(snapshot: Snapshot, name: str) -> pa.Table:
-    rows = snapshot.arrow(name)
-    return snapshot.read(name).toArrow() if rows is None else rows
+    return {name: latest_per_key(snapshot.collect(name), DIRECTORY[name]) for name in names}
 
 
 def latest_per_key(rows: pa.Table, key: Sequence[str]) -> pa.Table:

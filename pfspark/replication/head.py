@@ -11,6 +11,8 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
+from pyspark.sql import DataFrame
+
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.constants import MIN_TIME
 from pfspark.model.units import time_before
@@ -53,6 +55,9 @@ class Head:
         self.last_round_at = last_round_times(self.snapshot)
         self._work: dict[str, Work] | None = None
         self._next_edits: dict[str, datetime] | None = None
+        self._ingested: Relation | None = None
+        """The receipts of all edits, if they are cached."""
+        self._may_cache_ingested = True
         self._read_directory()
         self.reconfigured = reconfigured_since_last_round(self.snapshot, self.policies, self.directory)
         unchanged = self.policies.keys() - self.reconfigured.keys()
@@ -95,13 +100,23 @@ class Head:
         self.last_round_at |= round_times
         self._work = self._next_edits = None
 
-    def mark_committed(self, row: LedgerRow) -> None:
-        """Advance the snapshot to the ledger row that committed this state. Uncached tables are then read from Delta."""
+    def mark_committed(self, row: LedgerRow, receipts: Relation | None = None) -> None:
+        """Advance the snapshot to the ledger row that committed this state. Uncached tables are then read from Delta.
+
+        `receipts` are those that the round has appended. Without them, the cached receipts are dropped.
+        """
+        ingested = self._ingested and receipts and self._ingested.union(_of_edits(receipts))
+        self._ingested = ingested if ingested and ingested.is_cached else None
         self.snapshot = self.snapshot.after(row)
         loader = Loader(self.snapshot, self.state.evaluator)
         for name in (*COMMITTED, "edits"):
             self.state.reload_from(name, partial(loader.load, name))
         self.state.replace("floors", loader.load("floors"))
+
+    def run_with_next_work(self, rows: DataFrame) -> Relation:
+        """Materialize a graph node, and find the pending work in the same execution."""
+        self._work, results = self.state.summarize(self._suspended(), {"rows": rows})
+        return results["rows"]
 
     def due_times(self, without_timeouts: Collection[str] = ()) -> dict[str, datetime]:
         """Return when work is next due, for each organization that has any. Timeouts are ignored in the given organizations."""
@@ -155,16 +170,27 @@ class Head:
             return evaluator.matching(recent, ids).fetched() if ids.is_cached or ids.estimated_rows <= PUSHED_KEYS else recent
 
         times_with_hosts = {org: now for org, now in round_times.items() if org in self.hosts}
+        receipts = candidates(self._edit_receipts())
         duplicates = scheduling.duplicate_edit_ids(
             state.node("edits"),
-            receipts=candidates(scan(self.snapshot, "receipts")).node,
+            receipts=receipts.node,
             changes=(candidates(state.relation("changes")) if times_with_hosts else Relation.empty(INGESTED)).node,
             memory=windows.node,
             clocks=times(times_with_hosts).node,
         )
         if ids.estimated_rows <= PUSHED_KEYS and not self.snapshot.tables.uses_delta_rs:  # too few for scratch storage
-            duplicates = evaluator.cache_if_small(evaluator.plan(duplicates)).node
+            duplicates = evaluator.cache_if_small(evaluator.view(duplicates)).node
         return evaluator.run(duplicates)
+
+    def _edit_receipts(self) -> Relation:
+        """Return the receipts of edits. A small lake caches them, which saves a scan in each round."""
+        if self._ingested is not None:
+            return self._ingested
+        receipts = scan(self.snapshot, "receipts")
+        if self._may_cache_ingested and receipts.fetch is None and self.state.relation("changes").is_cached:
+            receipts = self.state.evaluator.cache_if_small(_of_edits(receipts), expect_few=True)
+            self._ingested, self._may_cache_ingested = receipts if receipts.is_cached else None, receipts.is_cached
+        return receipts
 
     def edit_memory(self) -> Iterable[dict[str, Any]]:
         """Yield the start of each organization's window for detecting duplicate edits."""
@@ -176,8 +202,11 @@ class Head:
 
     def _pending_work(self) -> dict[str, Work]:
         if self._work is None:
-            self._work = self.state.next_work([org for org, (row, _) in self.policies.items() if row["suspended"]])
+            self._work = self.state.next_work(self._suspended())
         return self._work
+
+    def _suspended(self) -> list[str]:
+        return [org for org, (row, _) in self.policies.items() if row["suspended"]]
 
     def _pending_edits(self) -> dict[str, datetime]:
         if self._next_edits is None:
@@ -192,3 +221,8 @@ class Head:
             self.state.replace(name, Relation.of(self.directory[name], SCHEMAS[name]))
         self.hosts = topology.by_organization(self.directory)
         self.state.replace("remote", topology.remote_stores(self.hosts))
+
+
+def _of_edits(receipts: Relation) -> Relation:
+    # Spark and Arrow have no common test for null. Every other string passes this comparison.
+    return receipts.select(INGESTED).where(lambda column: column("edit_id") >= "")

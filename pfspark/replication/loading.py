@@ -97,7 +97,7 @@ def submitted_edits(snapshot: Snapshot, evaluator: Evaluator, after: int, last: 
     if isinstance(feed, DataFrame):
         lazy = Relation(lambda _spark: intake.well_formed(feed), schema=schema_of("edits")).select(SCHEMAS["edits"])
         # Files are scanned only if they are too large for the cache. The change feed must fail now if it was vacuumed.
-        return lazy if snapshot.tables.uses_delta_rs and feed.inputFiles() else evaluator.cache_if_small(lazy)
+        return lazy if snapshot.tables.uses_delta_rs and feed.inputFiles() else evaluator.cache_if_small(lazy, expect_few=True)
     rows = Relation.of(feed, SCHEMAS["edits"])
     return rows if _is_well_formed(feed) else evaluator.run(intake.well_formed(rows.node))
 
@@ -176,7 +176,7 @@ class Loader:
 
     def _scan(self, name: str) -> Relation:
         rows = scan(self._snapshot, name)
-        return rows if self._snapshot.tables.uses_delta_rs else self._evaluator.cache_if_small(rows)
+        return rows if self._snapshot.tables.uses_delta_rs else self._evaluator.cache_if_small(rows, expect_few=True)
 
     def _since_restored(self, name: str) -> DataFrame:
         return state_rebuild.since_restored(self._scan(name).node, restored=last_restores(self._snapshot).node)

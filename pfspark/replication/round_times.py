@@ -30,6 +30,8 @@ def last_rounds(snapshot: Snapshot, orgs: Iterable[str]) -> dict[str, LedgerRow]
         return dict.fromkeys(orgs, snapshot.row)
     last = _last(snapshot, "round", RoundKind.PLAYED)
     numbers = sorted({last[org] for org in orgs if org in last})
+    if not numbers:
+        return {}
     cached = snapshot.arrow(LEDGER, pc.field("round").isin(numbers))
     ledger = snapshot.read(LEDGER).where(F.col("round").isin(numbers)).toArrow() if cached is None else cached
     rows = {row["round"]: LedgerRow.read(row) for row in ledger.to_pylist()}
@@ -38,6 +40,8 @@ def last_rounds(snapshot: Snapshot, orgs: Iterable[str]) -> dict[str, LedgerRow]
 
 def _last(snapshot: Snapshot, column: str, *kinds: RoundKind) -> dict[str, Any]:
     """Return the time (`now`) or number (`round`) of each organization's last round of the given kinds."""
+    if snapshot.latest_round_time is None:
+        return {}
     if (ledger := snapshot.arrow(LEDGER, pc.field("kind").isin(kinds), ["round", "turns", "kind"])) is not None:
         return last_per_org(ledger, column)
     round_times = snapshot.read(LEDGER).where(F.col("kind").isin(*kinds)).select("round", F.inline("turns"))

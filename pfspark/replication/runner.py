@@ -39,6 +39,8 @@ VERSION_REFRESH_INTERVAL = timedelta(hours=1)
 """The time between refreshes of all table versions in a lake that is not local."""
 VERSIONS_REFRESHED = "versions_refreshed"
 """The entry of the ledger's `cursors` with the system time of the last such refresh. A colon would mark the lake as a host."""
+INVALID_ORGANIZATIONS = "invalid_organizations"
+"""The entry of `cursors` that counts the organizations that cannot run, if any, so that an idle run still reports them."""
 
 MAX_FLUSH_ROUNDS = 10
 """Ends a flush while edits or messages keep arriving. A new folder with a post takes four rounds."""
@@ -180,6 +182,10 @@ class Runner:
         """Return the state after the last round, with the edits and directory changes made since."""
         return self._refresh()
 
+    def last_snapshot(self) -> Snapshot:
+        """Return the last round that this process has read or committed. Another writer may have committed since."""
+        return self._head.snapshot if self._head else self.tables.recent_snapshot()
+
     def is_cached(self, head: Head) -> bool:
         """Return whether this is the cached head. One that a failed round has changed, or that was reloaded, is not."""
         return head is self._head
@@ -212,7 +218,14 @@ class Runner:
 
     def _is_idle_until(self, end: datetime) -> bool:
         """Return whether the ledger alone shows that no round is due by `end`, so that Spark need not be started."""
-        head = self._refresh()
+        prefetched = None
+        if self._head is None:  # a scheduled job usually ends here, without reading the directory
+            row = (prefetched := self._lake_versions())[0].row
+            is_backup = prefetched[0].first_round > 1 and row.kind != RoundKind.PLAYED  # its organizations count as reconfigured
+            needs_directory = is_backup or cursors.has_peers(row.cursors) or INVALID_ORGANIZATIONS in row.cursors
+            if row.has_state_tables and not needs_directory and self._is_idle(*prefetched, end):
+                return True
+        head = self._refresh(prefetched)
         snapshot = head.snapshot
         is_idle = head.is_next_due_current and (
             not snapshot.row.next_due or self._is_idle(snapshot, snapshot.user_table_versions, end)
@@ -227,9 +240,17 @@ class Runner:
     def _has_unread(self, head: Head) -> bool:
         return bool(exchange.peer_work(head, self.exchange.peers(head)).unread)
 
-    def _user_versions(self) -> dict[str, int]:
-        edits = self.tables.version("edits")  # read first, so that the directory has every store that an edit names
-        return {**self.tables.versions(DIRECTORY), "edits": edits}
+    def _user_versions(self, snapshot: Snapshot) -> dict[str, int]:
+        """Return the latest versions of `edits` and of a directory that has every store that these edits name."""
+        committed = max(snapshot.row.versions["edits"], self.tables.known_commits.lowest_version("edits"))
+        versions = self.tables.versions((*DIRECTORY, "edits"))
+        if versions["edits"] > committed:  # such an edit may be newer than the lookup of the directory
+            versions |= self.tables.versions(DIRECTORY)
+        return versions
+
+    def _lake_versions(self) -> LakeVersions:
+        snapshot = self.tables.snapshot()  # first, so that no user write is missed
+        return snapshot, self._user_versions(snapshot)
 
     # Loading the head
 
@@ -240,11 +261,8 @@ class Runner:
         if head is not None and others_may_write:
             head = head if self.tables.snapshot().row.digest == head.snapshot.row.digest else None
         if head is not None:
-            return self._catch_up(head, self._user_versions())
-        snapshot, user_versions = prefetched or (
-            self.tables.snapshot(),
-            self._user_versions(),
-        )  # in this order, so that no user write is missed
+            return self._catch_up(head, self._user_versions(head.snapshot))
+        snapshot, user_versions = prefetched or self._lake_versions()
         return self._catch_up(Head(snapshot, user_versions, self.materializer), user_versions)
 
     def _catch_up(self, head: Head, user_versions: Mapping[str, int]) -> Head:
@@ -254,7 +272,7 @@ class Runner:
         except SPARK_ERRORS as error:
             logger.info("Reloading the state, because the new edits cannot be read from the change feed: %r", error)
             self._head = None
-            head = Head(self.tables.snapshot(), self._user_versions(), self.materializer)
+            head = Head(*self._lake_versions(), self.materializer)
         except BaseException:  # a partially updated head is unusable
             self._head = None
             raise
@@ -266,7 +284,7 @@ class Runner:
     def _run_round(self, at: datetime, dry_run: bool = False, *, advance_clock: bool = False) -> RoundResult:
         prefetched = None
         if self._head is None:
-            prefetched = self.tables.snapshot(), self._user_versions()
+            prefetched = self._lake_versions()
             is_host = cursors.has_peers(prefetched[0].row.cursors)
             if self._is_idle(*prefetched, at) and not (is_host and self._has_unread(self._refresh(prefetched))):
                 return RoundResult()
@@ -340,7 +358,7 @@ class Runner:
         if snapshot.row.sealed(head.snapshot.row.digest) == snapshot.row:
             head.snapshot = head.snapshot.after(snapshot.row)
         else:  # another writer committed in the meantime
-            user_versions = self._user_versions()
+            user_versions = self._user_versions(snapshot)
             head = self._catch_up(Head(snapshot, user_versions, self.materializer), user_versions)
         if not snapshot.row.has_state_tables:
             head.mark_committed(migrate(head, writer))
@@ -386,31 +404,39 @@ class Runner:
         number = previous.round + 1
         head.mark_advanced(round_times)
         with reporting_failures():
+            appended = append_round(tables, head.state.evaluator, number, outputs, head.run_with_next_work)
             next_due = head.due_times()
-            appended = append_round(tables, head.state.evaluator, number, outputs)
         # A catalog needs one query per table, so refresh all versions only periodically. The refresh is still needed, because
         # external maintenance removes the files of old versions. After a long pause, it may already have done so.
         digests = appended.digests | {name: digest for name, (_, digest) in removals.items()}
         age = began - cursors.from_micros(previous.cursors.get(VERSIONS_REFRESHED, 0))
         is_stale = not tables.lists_versions_cheaply and abs(age) > VERSION_REFRESH_INTERVAL  # the clock may have been set back
-        tables_to_refresh = ROUND_TABLES if tables.lists_versions_cheaply or is_stale else digests
+        tables_to_refresh = {*digests}
+        if tables.lists_versions_cheaply:
+            tables_to_refresh |= {*ROUND_TABLES, "content"}
+        elif is_stale:
+            tables_to_refresh |= {name for name in (*ROUND_TABLES, "content") if not head.snapshot.is_unwritten(name)}
+        elif head.hosts or restored or user_versions["edits"] != previous.versions["edits"]:  # otherwise no body is new
+            tables_to_refresh.add("content")
         refreshed = {VERSIONS_REFRESHED: cursors.to_micros(began)} if is_stale else {}
         edits_cursor = {} if restored else {"edits": user_versions["edits"]}  # a restore ingests nothing
+        carried = {name: value for name, value in (new_cursors or previous.cursors).items() if name != INVALID_ORGANIZATIONS}
+        invalid = {INVALID_ORGANIZATIONS: len(head.config_errors)} if head.config_errors else {}
         row = LedgerRow(
             round=number,
             kind=RoundKind.RESTORED if restored else RoundKind.PLAYED,
             writer=writer.name,
             turns=round_times,
             began=began,
-            versions={**previous.versions, **tables.versions([*tables_to_refresh, "content"]), **user_versions},
+            versions={**previous.versions, **tables.versions(sorted(tables_to_refresh)), **user_versions},
             ended=datetime.now(UTC),
-            cursors={**(new_cursors or previous.cursors), **edits_cursor, **refreshed},
+            cursors={**carried, **edits_cursor, **refreshed, **invalid},
             counts=appended.counts | {name: -rows for name, (rows, _) in removals.items()},
             next_due=next_due,
             restored=restored,
             facts=digests,
         )
-        head.mark_committed(writer.record(row))
+        head.mark_committed(writer.record(row), outputs.get("receipts"))
         stored = {name: _read_back(head.snapshot, name, outputs[name]) for name in appended.digests}
         return RoundResult.of(number, round_times, {**outputs, **stored}, head.state)
 

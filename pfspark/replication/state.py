@@ -79,6 +79,7 @@ class ReplicationState(WithAliases):
         self.evaluator = Evaluator(spark, materializer)
         self._tables: dict[str, StateTable] = {}
         self._unsaved: dict[str, Relation] = {}
+        self._deferred: dict[str, tuple[StateTable, DataFrame]] = {}
         self.merge_policies: dict[str, str] = {}
         """The `hierarchy_merge` policy with which each organization's trees were built, where it is known."""
         inputs = {current_table(name): table_rows for name, table_rows in (rows or {}).items()}
@@ -105,6 +106,7 @@ class ReplicationState(WithAliases):
         """Return an independent state with the same content. No rows are copied."""
         other = copy(self)
         other._tables, other._unsaved, other.merge_policies = dict(self._tables), dict(self._unsaved), dict(self.merge_policies)
+        other._deferred = {}
         return other
 
     def table(self, name: str) -> StateTable:
@@ -137,6 +139,11 @@ class ReplicationState(WithAliases):
     def load_from(self, name: str, load: Callable[[], Relation]) -> None:
         """Replace a table with rows that are loaded on first use."""
         self._tables[current_table(name)] = StateTable(self.evaluator, REPLACEMENT_KEYS.get(name, ()), cache(load))
+
+    def defer(self, name: str, rows: DataFrame) -> None:
+        """Replace a table with a graph node. It is computed on first use, or together with the next `summarize`."""
+        self.load_from(name, partial(self.evaluator.run, rows))
+        self._deferred[name] = self._tables[name], rows
 
     def reload_from(self, name: str, load: Callable[[], Relation]) -> None:
         """Switch an uncached table to `load`, which must return the same rows, so that its scratch data can be released."""
@@ -177,13 +184,24 @@ class ReplicationState(WithAliases):
 
     def next_work(self, suspended: Collection[str]) -> dict[str, Work]:
         """Return the pending messages and tasks of each organization that has any."""
+        return self.summarize(suspended, {})[0]
+
+    def summarize(
+        self, suspended: Collection[str], others: Mapping[str, DataFrame]
+    ) -> tuple[dict[str, Work], dict[str, Relation]]:
+        """Return `next_work` and the results of other nodes. They and the deferred tables share one execution."""
         work = scheduling.next_work(
             self.table("in_flight").materialized().node,
             self.node("agenda"),
             conditions=self.node("conditions"),
             suspended=organizations(suspended).node,
         )
-        return {row.pop("org"): Work(**row) for row in self.evaluator.collect(work).to_pylist()}
+        deferred = {name: rows for name, (table, rows) in self._deferred.items() if table is self._tables[name]}
+        results = self.evaluator.run_all({"work": work, **deferred, **others})
+        self._deferred = {}
+        for name in deferred:
+            self.replace(name, results.pop(name))
+        return {row.pop("org"): Work(**row) for row in self.evaluator.collect(results.pop("work")).to_pylist()}, results
 
 
 def organizations(names: Iterable[str]) -> Relation:

@@ -52,23 +52,24 @@ def erased(replicas: DataFrame) -> DataFrame:
     return replicas.where(F.col("standing") == ReplicaStatus.ERASED)
 
 
-@rule("agenda", drives=("scheduled", "recomputed"))
+@rule("agenda", drives=("scheduled", "recomputed"), inline=True)
 def update(agenda: DataFrame, *, scheduled: DataFrame, recomputed: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the changes to the scheduled tasks: new or modified tasks, and cancellations, whose `due` is null.
 
     `recomputed` lists the replicas and task kinds (`why`) whose tasks `scheduled` replaces: an existing task of these is
     cancelled unless it is scheduled again. All other tasks remain, and unchanged tasks yield no row.
     """
-    cancelled = (
-        agenda.join(recomputed, [*REPLICA_KEY, "why"], "left_semi")
-        .join(scheduled.select(*TASK_KEY), list(TASK_KEY), "left_anti")
-        .withColumn("due", F.lit(None).cast("timestamp"))
+    timing = F.struct("attempt", "since", "due")
+    old = agenda.select(*TASK_KEY, timing.alias("old"))
+    new = scheduled.select(*TASK_KEY, timing.alias("new"))
+    replaced = recomputed.select(*REPLICA_KEY, "why", F.lit(True).alias("is_recomputed")).distinct()
+    # One join finds both kinds of change, so that `scheduled` is computed once.
+    rows = (
+        old.join(replaced, [*REPLICA_KEY, "why"], "left")
+        .join(new, list(TASK_KEY), "full")
+        .where("if(new is null, is_recomputed, not (new <=> old))")
+        .selectExpr(*TASK_KEY, "coalesce(new, old).attempt as attempt", "coalesce(new, old).since as since", "new.due")
     )
-    compared = (*TASK_KEY, "attempt", "since", "due")
-    existing = agenda.select(*compared)
-    is_unchanged = [F.col(f"a.{name}").eqNullSafe(F.col(f"b.{name}")) for name in compared]
-    changed = scheduled.alias("a").join(existing.alias("b"), is_unchanged, "left_anti")
-    rows = changed.unionByName(cancelled.select(*scheduled.columns))
     return rows.join(clock.select("org", F.col("now").alias("at")), "org")
 
 

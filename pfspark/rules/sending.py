@@ -240,7 +240,7 @@ def updates(ranges: DataFrame, *, changes: DataFrame, superseded: DataFrame, emp
     )
 
 
-@rule("ranges", inline=True)
+@rule("ranges", filters=True)
 def returned_ranges(gained: DataFrame) -> DataFrame:
     """Return the store's own change numbers that come back after a restore, in a message or as empty ranges.
 

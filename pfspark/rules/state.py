@@ -23,7 +23,7 @@ from pfspark.rules import sites
 from pfspark.spark.dag import rule
 
 
-@rule("received_reports")
+@rule("received_reports", inline=True)
 def received_reports(accepted: DataFrame, *, statuses: DataFrame, recorded: DataFrame) -> DataFrame:
     """Return the ranges that accepted messages report about other replicas, one row per recipient, range and sender.
 
@@ -160,7 +160,7 @@ def from_current_replicas(accepted: DataFrame, *, incarnations: DataFrame) -> Da
     )
 
 
-@rule("source_ranges")
+@rule("source_ranges", inline=True)
 def source_ranges(reports: DataFrame, *, holders: DataFrame, incarnations: DataFrame, stores: DataFrame) -> DataFrame:
     """Return the recorded ranges of the peers that a store can ask: the listed and delete-pending `holders`.
 
@@ -280,7 +280,7 @@ def carried_ranges(carried: DataFrame) -> DataFrame:
     return carried.select(*REPLICA_RANGE_KEY)
 
 
-@rule("ranges", inline=True)
+@rule("ranges", filters=True)
 def ranges_of(own: DataFrame, *, entry: Entry) -> DataFrame:
     """Return the ranges of one `entry` kind among a store's own rows."""
     return own.where(F.col("entry") == entry).select(*REPLICA_RANGE_KEY)

@@ -115,7 +115,7 @@ def with_responder_choice(requests: DataFrame, *, replicas: DataFrame) -> DataFr
     return requests.join(active.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
 
 
-@rule("holders", inline=True)
+@rule("holders", filters=True)
 def holders(lists: DataFrame) -> DataFrame:
     """Return the other holders of each folder: the listed and the delete-pending replicas."""
     return lists.where((F.col("peer") != F.col("store")) & (F.col("listing") != Listing.GONE)).select(
@@ -296,9 +296,10 @@ def unsolicited_due(due: DataFrame, *, changed: DataFrame) -> DataFrame:
 
 
 @rule("keys", inline=True)
-def with_lagging_peers(advertised: DataFrame, *, reports: DataFrame, peers: DataFrame) -> DataFrame:
-    """Return the replicas that advertise a range that at least one of their `peers` has not reported."""
-    return _unreported(advertised, reports=reports, peers=peers).select(*REPLICA_KEY).distinct()
+def with_lagging_peers(keys: DataFrame, *, advertised: DataFrame, reports: DataFrame, peers: DataFrame) -> DataFrame:
+    """Return the replicas in `keys` that advertise a range that at least one of their `peers` has not reported."""
+    selected = advertised.join(keys.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi")
+    return _unreported(selected, reports=reports, peers=peers).select(*REPLICA_KEY).distinct()
 
 
 def _unreported(advertised: DataFrame, *, reports: DataFrame, peers: DataFrame) -> DataFrame:

@@ -10,7 +10,7 @@ A null column contributes nothing, which keeps earlier digests valid when a null
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
@@ -26,6 +26,9 @@ from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 
 EMPTY_DIGEST = hashlib.sha256().hexdigest()
+
+Run = Callable[[DataFrame], Relation]
+"""Materializes a graph node, like `Evaluator.run`."""
 
 
 @rule("table string, round bigint, hash bigint", inline=True)
@@ -46,12 +49,12 @@ def digests(hashes: DataFrame, *, per_round: bool) -> DataFrame:
     return hashes.select("table", number, "hash").groupBy("table", "round").agg(combined.alias("digest"))
 
 
-def table_digests(evaluator: Evaluator, tables: Mapping[str, Relation]) -> dict[str, str]:
-    """Return the digest of the given rows of each table, in one query."""
+def table_digests(evaluator: Evaluator, tables: Mapping[str, Relation], run: Run | None = None) -> dict[str, str]:
+    """Return the digest of the given rows of each table, in one query. With `run`, the caller can add its own steps to it."""
     if not tables:
         return {}
     hashes = union_all(*(row_hashes(rows.node, table=name) for name, rows in sorted(tables.items())))
-    results = evaluator.collect(digests(hashes, per_round=False)).to_pylist()
+    results = evaluator.collect((run or evaluator.run)(digests(hashes, per_round=False))).to_pylist()
     return dict.fromkeys(tables, EMPTY_DIGEST) | {row["table"]: row["digest"] for row in results}
 
 

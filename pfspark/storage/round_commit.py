@@ -97,7 +97,8 @@ class LedgerWriter:
             versions=previous.versions, cursors=previous.cursors, next_due=previous.next_due, format=previous.format,
         )  # fmt: skip
         opened = self.record(row)
-        for name, version in self._tables.versions(name for name in REWRITTEN_TABLES if name in previous.versions).items():
+        written = (name for name in REWRITTEN_TABLES if not snapshot.is_unwritten(name))
+        for name, version in self._tables.versions(written).items():
             if version > previous.versions[name] and self._tables.was_rewritten(name, previous.versions[name]):
                 self._tables.restore_version(name, previous.versions[name])
         return snapshot.after(opened)

@@ -11,7 +11,7 @@ from pfspark.spark.conversion import schema_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.spark.threads import inheriting_thread_pool
-from pfspark.storage.digests import table_digests
+from pfspark.storage.digests import Run, table_digests
 from pfspark.storage.ledger import HISTORY_TABLES, ROUND_TABLES
 from pfspark.storage.table_io import TableIO
 
@@ -31,7 +31,9 @@ def row_counts(outputs: Mapping[str, Relation]) -> dict[str, int]:
     return {name: outputs[name].estimated_rows for name in HISTORY_TABLES if name in outputs and not outputs[name].is_empty}
 
 
-def append_round(tables: TableIO, evaluator: Evaluator, number: int, outputs: Mapping[str, Relation]) -> Appended:
+def append_round(
+    tables: TableIO, evaluator: Evaluator, number: int, outputs: Mapping[str, Relation], run: Run | None = None
+) -> Appended:
     """Append materialized outputs under a round number. Executors write all rows that are not cached.
 
     Args:
@@ -39,6 +41,7 @@ def append_round(tables: TableIO, evaluator: Evaluator, number: int, outputs: Ma
         evaluator: Computes the digests.
         number: The round.
         outputs: Rows by table name, without `round`. Entries that are not Delta tables are ignored.
+        run: As in `table_digests`. It is called while the tables are written.
 
     Raises:
         LakeError: If a table cannot be written.
@@ -55,6 +58,6 @@ def append_round(tables: TableIO, evaluator: Evaluator, number: int, outputs: Ma
     with inheriting_thread_pool(tables.session, WRITERS) as threads:
         appends = threads.map(append, non_empty)
         numbered = {name: rows.with_constant("round", number).select(schema_of(name)) for name, rows in non_empty.items()}
-        digests = table_digests(evaluator, numbered)
+        digests = table_digests(evaluator, numbered, run)
         list(appends)
     return Appended(row_counts(non_empty), digests)

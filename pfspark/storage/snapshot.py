@@ -22,8 +22,8 @@ from pfspark.errors import LakeError
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark import limits
-from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct
-from pfspark.spark.relation import Fetch, Fetched
+from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow
+from pfspark.spark.relation import Fetch, Fetched, conformed
 from pfspark.storage import delta_log, delta_rs, fetching, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, ROUND_TABLES, USER_TABLES, AsOf, LedgerRow, RestoredStore
@@ -91,6 +91,21 @@ class Snapshot(WithAliases):
             if columns and {*columns} <= {*LOOKUP_COLUMNS}:
                 return ledger.rows.filter(reduce(operator.and_, filters)).select(list(columns))
         return self.tables.arrow(name, self.version(name), reduce(operator.and_, filters) if filters else None, columns)
+
+    def collect(self, name: str) -> pa.Table:
+        """Return all rows of a small table that users write. Spark reads them only if they do not follow from the last call."""
+        if (rows := self.arrow(name)) is not None:
+            return rows
+        if (version := self.version(name)) is None or self.tables.local_dir is not None:  # a repair reuses local versions
+            return to_arrow(self.read(name))
+        was_empty = self.row.versions.get(name) == INITIAL_VERSION
+        known_version, rows = self.tables.whole_tables.get(name, (INITIAL_VERSION if was_empty else -1, rows_of(name, ())))
+        if (appended := self.tables.known_commits.appended(name, known_version, version)) is not None:
+            rows = pa.concat_tables([rows, appended])
+        elif version != known_version:
+            rows = conformed(to_arrow(self.read(name)), schema_of(name))
+        self.tables.whole_tables[name] = version, rows
+        return rows
 
     def _commit_filters(self, name: str) -> Iterator[pc.Expression]:
         """Yield the filters that select the committed rows, unless there are too many uncommitted rounds to list."""

@@ -30,13 +30,13 @@ RETENTION = ("delta.logRetentionDuration", "delta.deletedFileRetentionDuration")
 UNLIMITED = dict.fromkeys(RETENTION, "interval 5200 weeks")
 
 
-def create(tables: TableIO, name: str, history: timedelta) -> None:
-    """Create an empty table that retains `history` for time travel. An existing empty lake table is reused.
+def create(tables: TableIO, name: str, history: timedelta) -> bool:
+    """Create an empty table that retains `history` for time travel. Return False if an empty lake table is reused instead.
 
     Raises:
         LakeError: If a different table has that name, or the table cannot be written.
     """
-    _create(tables, name, dict.fromkeys(RETENTION, f"interval {max(1, round(history.total_seconds() / 3600))} hours"))
+    return _create(tables, name, dict.fromkeys(RETENTION, f"interval {max(1, round(history.total_seconds() / 3600))} hours"))
 
 
 def create_like(tables: TableIO, name: str, model: TableIO, extra_properties: Mapping[str, str]) -> None:
@@ -60,7 +60,7 @@ def _retention(tables: TableIO) -> dict[str, str]:
     return {key: value for key, value in tables.properties(LEDGER).items() if key in RETENTION}
 
 
-def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
+def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> bool:
     table = STORED_TABLES[name]
     columns = ", ".join(f"`{each.name}` {each.type} COMMENT {quoting.literal(each.description)}" for each in table.columns)
     settings = {
@@ -75,15 +75,16 @@ def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> None:
             try:
                 delta_rs.create(table_dir, arrow_schema_of(name), comments, table.row_description, settings)
                 tables.sync(name)
-                return
+                return True
             except DeltaRsUnsupportedError as error:
                 logger.info("Creating %s with Spark, because delta-rs cannot: %s", name, error)
-        _create_with_spark(
+        is_new = _create_with_spark(
             tables,
             name,
             f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} {quoting.table_properties(settings)}",
         )
         tables.sync(name)
+        return is_new
     except Exception as error:
         if isinstance(error, LakeError) or not (isinstance(error, SPARK_ERRORS) or is_storage_error(error)):
             raise
@@ -186,12 +187,14 @@ def _already_exists(tables: TableIO, name: str) -> bool:
     return bool(columns)
 
 
-def _create_with_spark(tables: TableIO, name: str, definition: str) -> None:
+def _create_with_spark(tables: TableIO, name: str, definition: str) -> bool:
     try:
         with suppress_error_logs():
             tables.spark.sql(f"CREATE TABLE {tables.name(name)} {definition}")
     except PySparkException as error:
         _require_empty(tables, name, error)
+        return False
+    return True
 
 
 def _require_empty(tables: TableIO, name: str, create_error: PySparkException) -> None:

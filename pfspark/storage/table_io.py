@@ -47,7 +47,8 @@ from pfspark.storage.failures import (
     write_error,
 )
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
-from pfspark.storage.ledger import LEDGER, ROUND_TABLES, CachedLedger
+from pfspark.storage.known_commits import KnownCommits
+from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, CachedLedger
 from pfspark.storage.locks import UNKNOWN_VERSION, append_lock
 
 logger = logging.getLogger(__name__)
@@ -118,6 +119,9 @@ class TableIO(WithAliases):
         self._can_combine_histories = True
         self._last_commits: dict[str, Mapping[str, Any]] = {}
         """The commit that `version` last found for each table that is not local."""
+        self.known_commits = KnownCommits()
+        self.whole_tables: dict[str, tuple[int, pa.Table]] = {}
+        """The version and rows that `Snapshot.collect` last returned for each table."""
         self._log_checks = damage.LogChecks()
         self._session_lock = Lock()
         self.hook = hook
@@ -200,8 +204,7 @@ class TableIO(WithAliases):
             DamageError: If the table has no log.
         """
         if self.local_dir is None:
-            [self._last_commits[table]] = to_records(self._history(table, 1))
-            return int(self._last_commits[table]["version"])
+            return self._query_versions([table])[table]
         newest = delta_log.latest_version(self.local_dir / table)
         if newest is None:
             raise damage_error(table, self.where, "_delta_log")
@@ -211,9 +214,8 @@ class TableIO(WithAliases):
         """Return the latest version of each table."""
         table_names = list(names)
         if self.local_dir is None and table_names and self._can_combine_histories and connect.saves_requests(self.spark):
-            latest = (self._history(name, 1).select(F.lit(name).alias("name"), "version") for name in table_names)
             try:
-                return {row["name"]: row["version"] for row in to_records(reduce(lambda a, b: a.union(b), latest))}
+                return self._query_versions(table_names)
             except AnalysisException as error:
                 versions = self._separate_versions(table_names)  # raises if a table is the cause
                 logger.info("Reading table versions separately, because the server cannot combine the statements: %r", error)
@@ -221,13 +223,22 @@ class TableIO(WithAliases):
                 return versions
         return self._separate_versions(table_names)
 
+    def _query_versions(self, names: Sequence[str]) -> dict[str, int]:
+        def query() -> dict[str, int]:
+            latest = reduce(lambda left, right: left.union(right), (self._history(name, 1) for name in names))
+            commits = {row["name"]: row for row in to_records(latest)}
+            self._last_commits.update(commits)
+            return {name: commit["version"] for name, commit in commits.items()}
+
+        return self.known_commits.observing(query)
+
     def _separate_versions(self, names: Sequence[str]) -> dict[str, int]:
         with self.threads() as threads:
             return dict(zip(names, threads.map(self.version, names), strict=True))
 
     def _history(self, name: str, commits: int) -> DataFrame:
         history = connect.statement(self.spark, f"DESCRIBE HISTORY {self.name(name)} LIMIT {commits}")
-        return history.select("version", "operation", "operationParameters")
+        return history.select(F.lit(name).alias("name"), "version", "operation", "operationParameters")
 
     def properties(self, name: str) -> dict[str, str]:
         """Return the properties of a table.
@@ -363,7 +374,7 @@ class TableIO(WithAliases):
         return None if table_dir is None else delta_rs.read(table_dir, arrow_schema_of(name, columns), version, keep)
 
     def edits_between(self, first: int, last: int) -> pa.Table | DataFrame:
-        """Return the edits appended after version `first` up to `last`, as a DataFrame unless delta-rs can cache them.
+        """Return the edits appended after version `first` up to `last`, as a DataFrame unless they are known without Spark.
 
         Spark's error propagates if the retained history does not reach back to `first`.
 
@@ -371,6 +382,8 @@ class TableIO(WithAliases):
             RewrittenError: If the range has a commit other than an append or maintenance. After a RESTORE, the change feed would
                 report old rows as new.
         """
+        if (own_rows := self.known_commits.appended("edits", first, last)) is not None:
+            return own_rows
         for commit in self._commits("edits", first, last):
             if commit["version"] <= last and not _is_append_only(commit):
                 raise RewrittenError(
@@ -417,7 +430,9 @@ class TableIO(WithAliases):
                 except DeltaRsUnsupportedError as error:
                     logger.info("Appending to %s with Spark, because delta-rs cannot write it: %s", name, error)
             options = {} if round is None else {"userMetadata": str(round), "maxRecordsPerFile": str(MAX_ROWS_PER_FILE)}
-            self.save(name, self.to_dataframe(name, rows, round), "append", options)
+            is_read_back = name in USER_TABLES and not _has_bodies(name) and not isinstance(rows, DataFrame)
+            with self.known_commits.appending(name, self.conform(name, rows, None)) if is_read_back else contextlib.nullcontext():
+                self.save(name, self.to_dataframe(name, rows, round), "append", options)
 
     def rewrite(self, name: str, rows: DataFrame, round: int) -> None:
         """Replace the rows up to a round, unless a writer of a later round has already rewritten the table.

@@ -30,7 +30,7 @@ from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow,
 from pfspark.storage.locks import UNKNOWN_VERSION, recorded_ledger_version
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.session_checks import storage_risk
-from pfspark.storage.snapshot import Snapshot, cap_uncommitted, resolve_as_of_with_spark
+from pfspark.storage.snapshot import INITIAL_VERSION, Snapshot, cap_uncommitted, resolve_as_of_with_spark
 from pfspark.storage.table_io import Hook, TableIO
 
 logger = logging.getLogger(__name__)
@@ -49,6 +49,8 @@ Delta refuses a shorter retention than the table's `delta.deletedFileRetentionDu
 class Tables(TableIO):
     """The tables of one lake, with the ledger that determines which rows are committed."""
 
+    _last_snapshot: Snapshot | None = None
+
     @classmethod
     def create(cls, spark: Session, where: str | os.PathLike[str], *, history: timedelta = timedelta(days=30)) -> Tables:
         """Create an empty lake that retains `history` for `as_of` reads.
@@ -61,9 +63,11 @@ class Tables(TableIO):
         if risk := storage_risk(tables.where, lambda: tables.spark):
             logger.warning("%s", risk)
         with tables.threads() as threads:
-            list(threads.map(lambda name: table_creation.create(tables, name, history), TABLES))
+            is_new = dict(
+                zip(TABLES, threads.map(lambda name: table_creation.create(tables, name, history), TABLES), strict=True)
+            )
         now = datetime.now(UTC)
-        versions = tables.versions(name for name in TABLES if name != LEDGER)
+        versions = {name: INITIAL_VERSION if is_new[name] else tables.version(name) for name in TABLES if name != LEDGER}
         cursors = {"edits": versions["edits"]}
         with tables.writing() as writer:
             writer.record(
@@ -216,7 +220,7 @@ class Tables(TableIO):
         follows_maintenance = as_of is None and (
             self.lists_versions_cheaply or datetime.now(UTC) - row.ended > MIN_FILE_RETENTION
         )
-        return Snapshot(
+        snapshot = Snapshot(
             self,
             row,
             cap_uncommitted(resolved["uncommitted"]),
@@ -227,6 +231,13 @@ class Tables(TableIO):
             first_round=copied or 1,
             is_past=as_of is not None,
         )
+        if as_of is None and not self.lists_versions_cheaply:
+            self._last_snapshot = snapshot
+        return snapshot
+
+    def recent_snapshot(self) -> Snapshot:
+        """Return the last result of `snapshot()` if a new one would take a query. Rounds may have been committed since."""
+        return self._last_snapshot or self.snapshot()
 
     def _resolve_from_cache(self, as_of: AsOf, org: str | None) -> dict[str, Any] | None:
         """Resolve `as_of` from the cached ledger, or return None if Spark is required."""

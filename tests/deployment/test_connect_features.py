@@ -81,12 +81,16 @@ def test_warm_post_runs_at_most_8_queries(replication):
         assert 2 <= requests["ExecutePlan"] <= 8, requests
 
 
-def test_small_sending_round_runs_at_most_45_queries_and_20_other_requests(replication):
+def test_small_sending_round_runs_at_most_35_queries_and_20_other_requests(replication):
     requests, counts = replication.round_requests, replication.round_counts
     assert counts["changes"] == 3
     assert counts["messages"] >= 2
-    assert 0 < requests["ExecutePlan"] <= 45, requests
+    assert 0 < requests["ExecutePlan"] <= 35, requests
     assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
+
+
+def test_opening_a_lake_and_finding_nothing_due_runs_at_most_4_queries(replication):
+    assert 0 < replication.idle_requests["ExecutePlan"] <= 4, replication.idle_requests
 
 
 def assert_submitted_once(seen):

@@ -128,7 +128,7 @@ def test_compaction_commits_are_not_read_as_user_changes(copy_new_lake: LakeCopi
             pass  # the new store receives its folders
         compact(lake, "edits", "stores")
         versions = tables.snapshot().row.versions
-        assert lake._context.runner._user_versions() == {name: versions[name] for name in lake._context.runner._user_versions()}
+        assert lake._context.runner._lake_versions()[1].items() <= versions.items()
         assert not lake._context.runner.head().reconfigured
         assert lake.round(next(minutes)).turns == {}
 

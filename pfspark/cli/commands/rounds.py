@@ -264,7 +264,7 @@ def _report_next_due(due: Mapping[str, datetime]) -> None:
 def _warn_if_clock_ahead(lake: Lake) -> None:
     from pfspark.lake.rounds import clocks_ahead
 
-    for org, lead in clocks_ahead(lake._context).items():
+    for org, lead in clocks_ahead(lake._context, lake._context.runner.last_snapshot()).items():
         screen.note(
             f"{org}'s clock is {show_span(lead)} ahead of system time, so new edits wait for its next cycle. Use `pfspark "
             "round` to run that cycle now. `pfspark run --until now` runs only what is due by system time."

@@ -69,7 +69,7 @@ def graph(source: Callable[[str], DataFrame]) -> DataFrame:
     chosen = choose_sources(
         timed_gaps,
         gaps=timed_gaps,
-        source_ranges=source_ranges,
+        source_ranges=materialized(source_ranges),
         contacts=projected_contacts,
         stores=stores,
         links=links,

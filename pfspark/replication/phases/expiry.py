@@ -9,10 +9,10 @@ from pyspark.sql import DataFrame
 from pfspark.model.constants import TaskKind
 from pfspark.model.round_data import RoundInputs
 from pfspark.replication.phases.delivery import Tasks
-from pfspark.replication.phases.ingestion import Edits, changes_in
+from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.state_update import DirtyState
 from pfspark.rules import agenda, aging, hierarchy, items, state
-from pfspark.rules.dataframe_ops import in_folders, materialized
+from pfspark.rules.dataframe_ops import in_folders, in_ranges, materialized, union_all
 from pfspark.spark.dag import phase
 
 
@@ -40,7 +40,7 @@ def expire_items(
     )
     maintained = aging.due_for_expiry(limited, due=due_now, new=newly_limited, clock=clock)
     held = materialized(state.contents(in_folders(dirty_state.applied, maintained), empty=dirty_state.empty))
-    changes = changes_in(inputs, edits, held)
+    changes = union_all(in_ranges(inputs.changes, held), edits.changes)
     versions = items.versions(items.held_versions(changes, applied=held))
     return Expiry(
         age_limited=limited, expired=aging.expire(versions, winners=items.winning_versions(versions), replicas=maintained)

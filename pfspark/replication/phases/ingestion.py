@@ -14,7 +14,7 @@ from pfspark.replication.phases.delivery import Inbox, MergedHierarchy, Tasks
 from pfspark.replication.phases.replica_lifecycle import Lifecycle
 from pfspark.replication.phases.updates import merge_hierarchy, overlay_trees, replace_rows
 from pfspark.rules import agenda, folder_edits, hierarchy, intake, item_edits, items, placement, removal
-from pfspark.rules.dataframe_ops import append, in_ranges, union_all, with_round_time
+from pfspark.rules.dataframe_ops import append, union_all, with_round_time
 from pfspark.spark.dag import phase
 
 
@@ -210,8 +210,3 @@ def _validate_items(
     replicas = replica_updates.replicas
     validated = item_validation.validated_items(edits, validate_folder, held, changes=inputs.changes, replicas=replicas)
     return item_validation.numbered_items(validated, replicas=replicas, applied=merged.applied)
-
-
-def changes_in(inputs: RoundInputs, edits: Edits, ranges: DataFrame) -> DataFrame:
-    """Return the stored changes within `ranges`, plus all changes made in this round."""
-    return union_all(in_ranges(inputs.changes, ranges), edits.changes)

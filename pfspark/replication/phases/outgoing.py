@@ -8,12 +8,12 @@ from pyspark.sql import DataFrame
 
 from pfspark.model.round_data import RoundInputs
 from pfspark.replication.phases.gap_detection import Gaps
-from pfspark.replication.phases.ingestion import Edits, changes_in
+from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.send_cycle import Cycle, Replies
 from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.status_exchange import StatusRequests, UnsolicitedStatus
 from pfspark.rules import addressing, packing, sending, state, status, transport
-from pfspark.rules.dataframe_ops import in_folders, keys_of, materialized, union_all
+from pfspark.rules.dataframe_ops import in_folders, in_ranges, keys_of, materialized, union_all
 from pfspark.spark.dag import phase
 
 
@@ -33,9 +33,10 @@ def pack_changes(
 ) -> PackedChanges:
     """Pack the changes that are due in this cycle and those that peers requested."""
     outgoing = materialized(union_all(replies.content, in_folders(cycle.sending, sending.recipients(dirty_state.lists))))
-    changes = changes_in(inputs, edits, outgoing)
+    stored = in_ranges(inputs.changes, outgoing)
+    changes = union_all(stored, edits.changes)
     revisions = union_all(
-        sending.revisions(inputs.changes, items=changes),
+        sending.revisions(inputs.changes, items=stored),  # no earlier change supersedes one of this round
         sending.revisions(sending.with_predecessors(edits.changes), items=changes),
     )
     contents = state.contents(in_folders(dirty_state.applied, outgoing), empty=dirty_state.empty)

@@ -15,7 +15,7 @@ from pfspark.replication.phases.send_cycle import Cycle
 from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.status_exchange import StatusRequests, UnsolicitedStatus
 from pfspark.rules import agenda, backfill, intake, receiving, round_invariants, state, status
-from pfspark.rules.dataframe_ops import counted, in_folders, materialized, outside_folders, sent_later, union_all
+from pfspark.rules.dataframe_ops import counted, in_folders, outside_folders, sent_later, union_all
 from pfspark.spark.dag import phase
 
 
@@ -44,7 +44,7 @@ def schedule_tasks(
         agenda.as_tasks(agenda.next_maintenance(to_erase, clock=clock), TaskKind.ERASE),
         agenda.as_tasks(agenda.next_maintenance(expiry.age_limited, clock=clock), TaskKind.EXPIRE),
     )
-    scheduled = materialized(outside_folders(tasks, agenda.erased(replicas)))
+    scheduled = outside_folders(tasks, agenda.erased(replicas))
     recomputed = agenda.recomputed_keys(dirty, status_due=unsolicited.idle, replicas=edits.replicas)
     return agenda.update(inputs.agenda, scheduled=scheduled, recomputed=recomputed, clock=clock)
 

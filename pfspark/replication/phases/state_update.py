@@ -78,10 +78,10 @@ class DirtyState(OwnCnsets):
 @phase
 def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edits: Edits, dirty: DataFrame) -> DirtyState:
     """Record the CNSets that peers reported, and compare them with the ranges that each replica holds or has received."""
-    state_rows = materialized(in_folders(lifecycle.state, dirty))
+    state_rows = in_folders(lifecycle.state, dirty)
     own_rows = materialized(state.own_rows(state_rows, replicas=edits.replicas))
     applied_before = state.ranges_of(own_rows, entry=Entry.APPLIED)
-    reported_before = state.peer_reports(state_rows, replicas=edits.replicas)
+    reported_before = materialized(state.peer_reports(state_rows, replicas=edits.replicas))
     reports = state.received_reports(inbox.current, statuses=inputs.in_flight_statuses, recorded=reported_before)
     newly_reported = state.new_reports(reports, recorded=reported_before, incarnations=inbox.incarnations)
     reported = state.with_new_reports(reported_before, newly_reported)
@@ -104,7 +104,7 @@ def compare_cnsets(inputs: RoundInputs, inbox: Inbox, lifecycle: Lifecycle, edit
         coverage=coverage,
         received=received,
         newly_empty=newly_empty,
-        returned=sending.returned_ranges(union_all(received, newly_empty)),
+        returned=union_all(sending.returned_ranges(received), sending.returned_ranges(newly_empty)),
         gained=gained,
         held=held,
         applied=state.canonical(held),

@@ -15,7 +15,7 @@ from pfspark.replication.phases.send_cycle import Cycle
 from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.updates import replace_rows
 from pfspark.rules import agenda, intake, sending, source_ranking, status
-from pfspark.rules.dataframe_ops import in_folders, keys_of, outside_folders, sent_now, union_all
+from pfspark.rules.dataframe_ops import in_folders, keys_of, materialized, outside_folders, sent_now, union_all
 from pfspark.spark.dag import phase
 
 
@@ -87,9 +87,10 @@ def report_status(
     tasks: Tasks, dirty_state: DirtyState, edits: Edits, cycle: Cycle, dirty: DataFrame, clock: DataFrame
 ) -> UnsolicitedStatus:
     """Send status after a folder has been idle, and repeat it while a peer is behind."""
-    unchanged = in_folders(outside_folders(dirty, dirty_state.changed), status.live_replicas(edits.replicas))
+    # Usually every dirty replica has changed. Knowing that saves the comparison of CNSets.
+    unchanged = in_folders(materialized(outside_folders(dirty, dirty_state.changed)), status.live_replicas(edits.replicas))
     behind = status.with_lagging_peers(
-        in_folders(cycle.advertised, unchanged), reports=dirty_state.reported, peers=sending.recipients(dirty_state.lists)
+        unchanged, advertised=cycle.advertised, reports=dirty_state.reported, peers=sending.recipients(dirty_state.lists)
     )  # fmt: skip
     repeat_tasks, status_tasks = (
         in_folders(agenda.of_kind(tasks.agenda, kind=kind), dirty) for kind in (TaskKind.REPEAT, TaskKind.STATUS)
