@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import runpy
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -76,23 +75,6 @@ def test_whatif_notebook_compares_variants_with_baseline(spark: SparkSession) ->
     assert hours["post and 1h timeout"] < hours["extra post"] < hours["post and outage"]
     assert variants["difference"]["baseline"] is None
     assert namespace["drained"]["lost_now"] == [{"folder": "/Sales", "numbers": "PFS1:1"}]
-
-
-@pytest.mark.exhaustive
-def test_databricks_notebook_queries_catalog_lake_as_of_round(spark: SparkSession) -> None:
-    """Simulates a workspace whose widgets name the schema for the course's lakes."""
-    widgets = SimpleNamespace(text=lambda name, default: None, get={"course": "spark_catalog.pfspark_course"}.__getitem__)
-    namespace = run("08_databricks.py", dbutils=SimpleNamespace(widgets=widgets))
-    try:
-        assert namespace["then"].keys() <= {"PFS1"} and namespace["now"] == {"PFS1": 2, "PFS2": 2}
-        assert ("PFS2", "numbers", "PFS1:1,PFS2:1") in namespace["diff"]
-        assert len(namespace["lists"]) and namespace["lists"].equals(namespace["plain_lists"])
-        assert namespace["late"] == [] and not any(namespace["audit"].values())
-        assert namespace["lake"].where == namespace["schema"] == "spark_catalog.pfspark_course_databricks"
-        shown = {name: cntext.show(cnset) for name, cnset in namespace["held"].items()}
-        assert list(shown.values())[:2] == ["PFS1:1", ""] and list(shown.values())[-2:] == ["PFS1:1,PFS2:1"] * 2
-    finally:
-        spark.sql(f"DROP SCHEMA {namespace['schema']} CASCADE")
 
 
 @pytest.mark.exhaustive

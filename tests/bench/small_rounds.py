@@ -18,8 +18,8 @@ FIRST_ROUNDS = 2
 """The first item is sent in one round and received in the next."""
 
 
-def main(where, settings, cycles):
-    """Return the seconds of each measure, and the time at which the pending posts are due."""
+def main(where, settings, cycles, calls):
+    """Return the seconds of each measure, the `calls` of each round (`compute.py`), and when the last posts are due."""
     seconds, started = defaultdict(list), perf_counter()
     from pyspark.sql import SparkSession
 
@@ -35,9 +35,10 @@ def main(where, settings, cycles):
         return at
 
     def timed_round(kind, at, table):
-        before = perf_counter()
+        before, calls_before = perf_counter(), len(calls)
         result = lake.round(at)
         seconds[kind].append(perf_counter() - before)
+        seconds[f"{kind} calls"].append(len(calls) - calls_before)
         assert result.counts[table] >= len(STORES)
 
     with Lake.create(where, spark) as lake:
@@ -53,8 +54,19 @@ def main(where, settings, cycles):
         for _ in range(cycles):
             timed_round("send", post_everywhere(), "changes")
             timed_round("receive", next(times), "receipts")
+        if calls:
+            seconds["idle job calls"].append(count_idle_job(where, calls, cycles))
         return {**seconds, "due": post_everywhere().isoformat()}
 
 
+def count_idle_job(where, calls, cycles):
+    """Return the calls of a scheduled command that opens the lake and finds nothing due."""
+    from pfspark import cli
+
+    before, until = len(calls), START + timedelta(minutes=5 * (FIRST_ROUNDS + 2 * cycles))
+    assert cli.run(["run", "--until", until.isoformat(), "--lake", where]) == 0
+    return len(calls) - before
+
+
 if __name__ == "__main__":
-    print(json.dumps(main(sys.argv[1], json.loads(sys.argv[2]), int(sys.argv[3]))))
+    print(json.dumps(main(sys.argv[1], json.loads(sys.argv[2]), int(sys.argv[3]), globals().get("calls", ()))))

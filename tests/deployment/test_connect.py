@@ -59,11 +59,10 @@ EXPECTED: dict[str, tuple[str, object]] = {
     "05_restore": ("held_at_the_end", dict.fromkeys(("PFS1", "PFS2"), "PFS2:1-5:8,PFS2~2:1")),
     "06_why_is_it_not_here": ("list(story['cause'])", ["not_heard", "waiting_to_ask", "waiting_to_ask", "asked", "here"]),
     "07_what_if": ("list(outcomes['variant'])", ["baseline", "extra post", "post and outage", "post and 1h timeout"]),
-    "08_databricks": ("now", {"PFS1": 2, "PFS2": 2}),
     "09_losing_a_site": ("sorted(rebuilt)", ["invoice", "offer", "reply"]),
     "10_dataframes_and_mail": ("[after['units'].tolist(), int(chart['count'].sum())]", [[3, 4, 1], 32]),
 }
-"""An expression to evaluate after each notebook, and its expected value."""
+"""An expression to evaluate after each notebook, and its expected value. test_workspace_check.py runs the Databricks one."""
 RUN = """
 import json, runpy, sys
 seen = runpy.run_path(sys.argv[1])
@@ -220,7 +219,7 @@ def test_lake_api_through_connect_matches_classic_session(used_through_connect: 
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("notebook", [file.stem for file in NOTEBOOKS])
+@pytest.mark.parametrize("notebook", [file.stem for file in NOTEBOOKS if file.stem != "08_databricks"])
 def test_notebook_runs_through_connect(notebook: str, service: str, tmp_path: Path) -> None:
     expression, expected = EXPECTED[notebook]
     done = python(RUN, str(ROOT / "notebooks" / f"{notebook}.py"), expression, cwd=tmp_path, SPARK_REMOTE=service)

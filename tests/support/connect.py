@@ -4,6 +4,8 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from pyspark.sql import SparkSession
@@ -23,17 +25,21 @@ FOR_SMALL_LAKES = {
 @pytest.fixture(scope="module")
 def server(spark: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a Spark Connect server with Delta. Depends on `spark`, which downloads the jars."""
+    with running_server(tmp_path_factory.mktemp("server"), SHORT_LIVED | SMALL_SETTINGS | FOR_SMALL_LAKES) as url:
+        yield url
+
+
+@contextmanager
+def running_server(directory: Path, settings: dict[str, str]) -> Iterator[str]:
+    """Start a Spark Connect server with Delta, and yield its URL."""
     port = free_port()
-    settings = {
-        **SHORT_LIVED, **SMALL_SETTINGS,
-        **FOR_SMALL_LAKES,
+    settings = settings | {
         "spark.connect.grpc.binding.address": "127.0.0.1",
         "spark.connect.grpc.binding.port": str(port),
         "spark.driver.bindAddress": "127.0.0.1",
     }  # fmt: skip
     command = spark_submit("--class", SERVER, "spark-internal", settings=settings)
     env = environment(SPARK_HOME=str(SPARK_HOME))
-    directory = tmp_path_factory.mktemp("server")
     with (directory / "server.log").open("w") as log:
         process = subprocess.Popen(command, env=env, cwd=directory, stdout=log, stderr=log)
         try:

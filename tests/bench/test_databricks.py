@@ -1,0 +1,42 @@
+"""Small rounds on a catalog lake, along the code paths of dedicated and serverless compute (`tests/support/compute.py`).
+
+    pytest --bench -s tests/bench/test_databricks.py [--bench-baseline=CHECKOUT] [-k dedicated]
+
+Each checkout gets a new JVM. The numbers of calls are asserted, and the times are reported.
+"""
+
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+
+from tests.bench.test_sessions import quick_start_settings, run_with
+from tests.support import compute
+from tests.support.connect import FOR_SMALL_LAKES, running_server
+from tests.support.processes import QUICK_JVM, ROOT, SMALL
+
+SETTINGS = SMALL | FOR_SMALL_LAKES | {"spark.driver.memory": "3g", "spark.driver.extraJavaOptions": QUICK_JVM}
+CYCLES = 2
+"""The first cycle also carries the status replies of the new replicas. The second is measured."""
+MAX_CALLS = {"dedicated": 25_000, "serverless": 48}
+"""Py4J calls or Spark Connect queries of one sending and one receiving round."""
+
+
+def measure(checkout, kind, directory):
+    settings = quick_start_settings() | SETTINGS
+    with running_server(directory, SETTINGS) if kind == "serverless" else nullcontext(settings) as session:
+        command = compute.command(
+            kind, session, Path(__file__).with_name("small_rounds.py"), "spark_catalog.bench", "{}", str(CYCLES)
+        )
+        last = {name: values[-1] for name, values in run_with(checkout, command, directory).items() if name != "due"}
+    return last | {"both": last["send"] + last["receive"], "both calls": last["send calls"] + last["receive calls"]}
+
+
+@pytest.mark.parametrize("kind", MAX_CALLS)
+def test_small_rounds(kind, tmp_path_factory, pytestconfig):
+    measures = measure(ROOT, kind, tmp_path_factory.mktemp(kind))
+    print(f"\n{kind}:", ", ".join(f"{name} {value:,.1f}" for name, value in measures.items()))
+    if checkout := pytestconfig.getoption("--bench-baseline"):
+        for name, before in measure(checkout, kind, tmp_path_factory.mktemp("baseline")).items():
+            print(f"{name}: baseline {before:,.1f}; ratio {measures[name] / before:.2f}")
+    assert 0 < measures["both calls"] <= MAX_CALLS[kind]

@@ -1,0 +1,66 @@
+"""Run a script on Apache Spark along the code path that one kind of Databricks compute takes.
+
+    python -P compute.py dedicated SETTINGS_JSON SCRIPT [ARGUMENT ...]
+    python -P compute.py serverless URL SCRIPT [ARGUMENT ...]
+
+Dedicated compute has a classic session. Serverless compute has a Spark Connect session that cannot be cloned, and that generates
+code as Spark does by default. The script gets the global `calls`, which grows by one entry for each Py4J call or Connect query.
+This file does not import pfspark, so that it can run any release.
+"""
+
+import json
+import os
+import runpy
+import sys
+
+SPARK_DEFAULTS = {
+    "spark.sql.codegen.factoryMode": "FALLBACK",
+    "spark.sql.codegen.wholeStage": "true",
+    "spark.sql.adaptive.enabled": "true",
+    "spark.sql.optimizer.excludedRules": "",
+}
+
+
+def command(kind, session, script, *arguments):
+    """Return the command line that runs a script. `session` has the settings or the URL."""
+    return [sys.executable, "-P", __file__, kind, session if kind == "serverless" else json.dumps(session), script, *arguments]
+
+
+def counted(owner, method):
+    original, calls = getattr(owner, method), []
+
+    def counting(*args, **kwargs):
+        calls.append(None)
+        return original(*args, **kwargs)
+
+    setattr(owner, method, counting)
+    return calls
+
+
+def dedicated(settings):
+    from py4j.java_gateway import GatewayClient
+    from pyspark.sql import SparkSession
+
+    return SparkSession.builder.config(map=json.loads(settings)).getOrCreate(), counted(GatewayClient, "send_command")
+
+
+def serverless(url):
+    os.environ["SPARK_REMOTE"] = url
+    from pyspark.sql import SparkSession
+    from pyspark.sql.connect.client import SparkConnectClient
+
+    spark = SparkSession.builder.getOrCreate()
+    del type(spark).cloneSession
+    for name, value in SPARK_DEFAULTS.items():
+        spark.conf.set(name, value)
+    return spark, counted(SparkConnectClient, "_execute_plan_request_with_metadata")
+
+
+if __name__ == "__main__":
+    _, kind, session, *sys.argv = sys.argv
+    spark, calls = {"dedicated": dedicated, "serverless": serverless}[kind](session)
+    os.environ["DATABRICKS_RUNTIME_VERSION"] = "19.0"
+    try:
+        runpy.run_path(sys.argv[0], {"calls": calls}, "__main__")
+    finally:
+        spark.stop()
