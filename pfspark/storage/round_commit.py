@@ -155,6 +155,7 @@ class LedgerWriter:
     def _record_with_spark(self, round: int, data: pa.Table) -> None:
         tables = self._tables
         # Delta silently skips a transaction that is already committed, even for a stalled writer, so read the row back.
+        # Looking at the history instead saves nothing: the next transaction would then load the table's state, as this scan does.
         options = {"userMetadata": str(round), "txnAppId": TXN_APP_ID, "txnVersion": str(round)}
         try:
             tables.save(LEDGER, tables.to_dataframe(LEDGER, data, None), "append", options)

@@ -26,6 +26,7 @@ from pfspark.spark.conversion import Session, to_arrow
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import backup_files, certificates, damage, delta_log, locations, locks, table_creation, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
+from pfspark.storage.known_commits import KnownCommits
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
 from pfspark.storage.locks import UNKNOWN_VERSION, recorded_ledger_version
 from pfspark.storage.round_commit import LedgerWriter
@@ -232,6 +233,9 @@ class Tables(TableIO):
             is_past=as_of is not None,
         )
         if as_of is None and not self.lists_versions_cheaply:
+            if self._last_snapshot and self._last_snapshot.row.digest != row.digest:
+                # The lake may have been replaced by one that has other rows under the same table versions.
+                self.known_commits, self.whole_tables = KnownCommits(), {}
             self._last_snapshot = snapshot
         return snapshot
 
