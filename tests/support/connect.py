@@ -37,6 +37,7 @@ def running_server(directory: Path, settings: dict[str, str]) -> Iterator[str]:
         "spark.connect.grpc.binding.address": "127.0.0.1",
         "spark.connect.grpc.binding.port": str(port),
         "spark.driver.bindAddress": "127.0.0.1",
+        "spark.driver.host": "127.0.0.1",
     }  # fmt: skip
     command = spark_submit("--class", SERVER, "spark-internal", settings=settings)
     env = environment(SPARK_HOME=str(SPARK_HOME))
