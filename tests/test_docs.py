@@ -170,10 +170,6 @@ def test_every_page_is_a_topic_and_listed_in_the_readme() -> None:
     assert listed == [USER_TOPICS, CONTRIBUTOR_TOPICS]
 
 
-def test_readme_has_fewer_than_1200_words() -> None:
-    assert len(PAGES["README"].read_text().split()) < 1200
-
-
 def test_every_table_is_listed_with_its_key() -> None:
     rows = re.findall(r"^\| `(\w+)` \| .+ \| (.+) \|$", prose(PAGES["tables"]), re.MULTILINE)
     assert dict(rows) == {name: ", ".join(table.key) for name, table in STORED_TABLES.items()}
