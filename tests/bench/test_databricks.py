@@ -20,6 +20,8 @@ CYCLES = 2
 """The first cycle also carries the status replies of the new replicas. The second is measured."""
 MAX_CALLS = {"dedicated": 25_000, "serverless": 48}
 """Py4J calls or Spark Connect queries of one sending and one receiving round."""
+MAX_IDLE_QUERIES = 5
+"""The check for Delta, the list of catalogs, two reads of the ledger, and the table versions."""
 
 
 def measure(checkout, kind, directory):
@@ -40,3 +42,4 @@ def test_small_rounds(kind, tmp_path_factory, pytestconfig):
         for name, before in measure(checkout, kind, tmp_path_factory.mktemp("baseline")).items():
             print(f"{name}: baseline {before:,.1f}; ratio {measures[name] / before:.2f}")
     assert 0 < measures["both calls"] <= MAX_CALLS[kind]
+    assert kind != "serverless" or measures["idle job calls"] <= MAX_IDLE_QUERIES

@@ -89,10 +89,6 @@ def test_small_sending_round_runs_at_most_35_queries_and_20_other_requests(repli
     assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
 
 
-def test_opening_a_lake_and_finding_nothing_due_runs_at_most_4_queries(replication):
-    assert 0 < replication.idle_requests["ExecutePlan"] <= 4, replication.idle_requests
-
-
 def assert_submitted_once(seen):
     assert seen.submitted == [SubmitResult(3, 0), SubmitResult(0, 3)]
     assert seen.unknown_item.startswith("Nothing was submitted. 1 row has an `item`")

@@ -11,6 +11,7 @@ from pyspark.sql import SparkSession
 from pfspark.lake import Lake
 from pfspark.replication import runner
 from pfspark.replication.hosts.topology import Hosts
+from pfspark.spark.conversion import rows_of
 
 pytestmark = pytest.mark.integration
 
@@ -45,3 +46,19 @@ def test_remote_peers_are_polled_less_often_without_missing_due_work(
         monkeypatch.setattr(runner, "datetime", _Clock)
         due = {"main": NOW + timedelta(seconds=due_in)}
         assert lake_runner._seconds_to_next_check(due, NOW - timedelta(seconds=5)) == expected
+
+
+def test_idle_run_reads_the_directory_only_to_report_an_invalid_organization(spark: SparkSession, tmp_path: Path) -> None:
+    def idle_run(minutes: int) -> tuple[bool, list[str]]:
+        with Lake.open(tmp_path / "lake", spark) as cold:
+            assert cold.run(NOW + timedelta(minutes=minutes)) == 0
+            return cold._context.runner._head is not None, [*cold._context.config_errors]
+
+    with Lake.create(tmp_path / "lake", spark) as lake:
+        lake.organization(profile="modern", start=NOW)
+        assert lake.round(NOW).round
+        assert idle_run(1) == (False, [])
+        lake.store("PFS1", "Redmond")
+        lake._context.tables.append("organizations", rows_of("organizations", [{"org": "invalid", "at": NOW}]))
+        assert lake.round(NOW + timedelta(minutes=5)).round
+        assert idle_run(6) == (True, ["invalid"])

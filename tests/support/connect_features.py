@@ -56,7 +56,6 @@ def replication(story, seen):
         seen.post_requests = [post(other, "PFS2", "by another process"), post(lake, "PFS1", "by the writer")]
     result, seen.round_requests = requests.during(lambda: lake.round(story.now))
     seen.round_counts = result.counts
-    _, seen.idle_requests = requests.during(lambda: Lake.open(story.schema, story.spark).run(story.now + INTERVAL / 5))
     story.now += INTERVAL
 
 
