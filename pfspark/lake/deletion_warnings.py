@@ -18,7 +18,7 @@ from pfspark.model.units import counted
 from pfspark.query import folder_refs, lost_posts, refused_posts
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.lookup import Lookup
-from pfspark.replication.hosts.peers import READ_ERRORS
+from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.loading import load_state, scan
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.state import ReplicationState

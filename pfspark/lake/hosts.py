@@ -11,7 +11,8 @@ from pfspark.lake.context import LakeContext
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import hosts as host_queries
-from pfspark.replication.hosts.peers import READ_ERRORS, Peer
+from pfspark.replication.hosts.peers import Peer
+from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.storage.failures import short_cause
 
 logger = logging.getLogger(__name__)

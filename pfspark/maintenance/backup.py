@@ -13,7 +13,7 @@ from pfspark.model.constants import RoundKind
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.replication.directory import DIRECTORY
-from pfspark.replication.hosts.peers import ledger_digests
+from pfspark.replication.hosts.polling import ledger_digests
 from pfspark.spark.checkpoint import Materializer
 from pfspark.storage import backup_rows, table_creation
 from pfspark.storage.backup_files import FileCopy, Manifest

@@ -16,7 +16,8 @@ from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import store_state
 from pfspark.query.json_records import format_time
-from pfspark.replication.hosts.peers import READ_ERRORS, Peer
+from pfspark.replication.hosts.peers import Peer
+from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.replication.loading import load_state
 from pfspark.replication.recovery import store_keys

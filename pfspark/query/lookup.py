@@ -94,9 +94,10 @@ class Lookup:
         row_filter = _row_filter(matches)
         if snapshot.is_readable_on_driver(table) and (rows := snapshot.arrow(table, row_filter, columns)) is not None:
             return Relation.of(rows, schema)
-        if (fetch := snapshot.fetcher(table)) and not isinstance(fetched := fetch(row_filter, columns), Unfetched):
+        stored = snapshot.relation(table)
+        if stored.fetch and not isinstance(fetched := stored.fetch(row_filter, columns), Unfetched):
             return Relation.of(fetched, schema)
-        return self.where(Relation(lambda _spark: snapshot.read(table), schema=schema_of(table)), *columns, **matches)
+        return self.where(Relation(stored.frame, schema=stored.schema, scratch=stored.scratch), *columns, **matches)
 
     def first(self, limit: int, source: str | Relation, /, *columns: str, **matches: Match) -> pa.Table:
         """Return at most `limit` matching rows, in no particular order."""

@@ -59,7 +59,7 @@ def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: 
 
 
 def scan(snapshot: Snapshot, name: str) -> Relation:
-    """Return the committed rows of a Delta table: cached if delta-rs can read them within the limits, or else as a lazy scan."""
+    """Return the committed rows of a Delta table: cached if the driver can read them within the limits, or else a lazy scan."""
     schema = schema_of(name)
     if snapshot.is_unwritten(name):
         return Relation.empty(schema)
@@ -67,7 +67,7 @@ def scan(snapshot: Snapshot, name: str) -> Relation:
         rows = snapshot.arrow(name)
         if rows is not None and limits.can_cache(rows):
             return Relation.of(rows, schema)
-    return Relation(lambda _spark: snapshot.read(name), schema=schema, fetch=snapshot.fetcher(name))
+    return snapshot.relation(name)
 
 
 def rebuild(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) -> dict[str, Relation]:
@@ -222,5 +222,5 @@ class Loader:
         messages = scan(self._snapshot, "messages")
         if not messages.is_cached:  # the predicate lets Delta skip the files of older rounds
             [first] = self._evaluator.collect(_first_sent(in_flight.node))["at"].to_pylist()
-            messages = Relation.lazy(messages.frame(self._evaluator.spark).where(F.col("at") >= F.lit(first)))
+            messages = messages.where(lambda column: column("at") >= first)
         return self._evaluator.run(transitions.statuses_in_flight(messages.node, in_flight=in_flight.node))

@@ -127,7 +127,8 @@ class Runner:
         last_reported: object = None
         while True:
             checked_at = datetime.now(UTC)
-            result = self._run_round(checked_at)
+            with self.exchange.continuously():
+                result = self._run_round(checked_at)
             if result.turns:
                 yield result
                 continue
@@ -242,7 +243,8 @@ class Runner:
 
     def _user_versions(self, snapshot: Snapshot) -> dict[str, int]:
         """Return the latest versions of `edits` and of a directory that has every store that these edits name."""
-        committed = max(snapshot.row.versions["edits"], self.tables.known_commits.lowest_version("edits"))
+        known = snapshot.user_table_versions.get("edits", snapshot.row.versions["edits"])
+        committed = max(known, self.tables.known_commits.lowest_version("edits"))
         versions = self.tables.versions((*DIRECTORY, "edits"))
         if versions["edits"] > committed:  # such an edit may be newer than the lookup of the directory
             versions |= self.tables.versions(DIRECTORY)
@@ -370,6 +372,8 @@ class Runner:
     ) -> RoundResult:  # fmt: skip
         self._validate_session()
         self.tables.compact_small_files()
+        if head.hosts:
+            self.tables.compact_remote_ledger(head.snapshot.row.round)
         with labels.in_round(head.snapshot.row.round + 1):
             incoming = self.exchange.pull(head, head.state, peers, round_times, dry_run=False)
             outputs = execute_round(head, head.state, round_times, self.disconnected, flush=flush)

@@ -146,6 +146,10 @@ class Relation(WithAliases):
             fetch=fetch and (lambda row_filter, names: fetch(row_filter & condition(pc.field), names)),
         )  # fmt: skip
 
+    def batches(self, spark: SparkSession) -> Iterator[Relation]:
+        """Yield the rows in parts, if reading all at once would need too much temporary space."""
+        yield self
+
     def try_fetch(self) -> Relation | Unfetched:
         """Return the relation as cached rows, without a Spark job."""
         if self.fetch is None or not limits.cache_rows():

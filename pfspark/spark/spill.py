@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from pathlib import Path
@@ -19,7 +19,8 @@ import pyarrow as pa
 
 from pfspark.spark import limits, row_groups
 from pfspark.spark.checkpoint import Materialized, Materializer, checkpoint
-from pfspark.spark.conversion import local_frame
+from pfspark.spark.conversion import empty_table, local_frame
+from pfspark.spark.relation import conformed
 from pfspark.spark.runtime import file_systems, temp_dirs, tuning
 
 if TYPE_CHECKING:
@@ -42,15 +43,27 @@ MAX_PARQUET_OVERHEAD = 4
 def to_frame(spark: SparkSession, rows: pa.Table, schema: StructType) -> DataFrame:
     """Convert an Arrow table to a DataFrame. A large one is passed as a file, so that the JVM need not hold all rows."""
     if rows.num_rows >= limits.MAX_ROWS and file_systems.executors_are_local(spark):
-        import pyarrow.parquet as pq
-
         try:
-            with _new_directory(_temporary_root()) as directory:
-                pq.write_table(rows, directory / "rows.parquet", row_group_size=ROW_GROUP_ROWS)
-            return _read(spark, directory, schema)
+            return pages_to_frame(spark, [rows], schema)
         except OSError as error:
             logging.getLogger(__name__).info("Passing rows to Spark in memory: %r", error)
     return local_frame(spark, rows, schema)
+
+
+def pages_to_frame(spark: SparkSession, pages: Iterable[pa.Table], schema: StructType) -> DataFrame:
+    """Write rows to a temporary file, which is deleted with the returned DataFrame. The executors must be local."""
+    import pyarrow.parquet as pq
+
+    for_bodies = {"compression": "none", "use_dictionary": False, "write_statistics": False}
+    options = for_bodies if row_groups.has_bodies(schema) else {}
+    with (
+        _new_directory(_temporary_root()) as directory,
+        pq.ParquetWriter(directory / "rows.parquet", empty_table(schema).schema, **options) as writer,
+    ):
+        for page in pages:
+            if page.num_rows:
+                writer.write_table(conformed(page, schema), row_group_size=ROW_GROUP_ROWS)
+    return _read(spark, directory, schema)
 
 
 def keep(frame: DataFrame) -> Materialized:

@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cached_property, partial
+from functools import cached_property
 from typing import ParamSpec, TypeVar
 
 from py4j.protocol import Py4JError
 from pyspark import inheritable_thread_target
 from pyspark.sql import SparkSession
 
-from pfspark.spark import round_progress
+from pfspark.spark import round_progress, watchdog
 from pfspark.spark.conversion import Session
 from pfspark.spark.runtime import private_api
 from pfspark.spark.runtime.external_session import is_classic
@@ -38,7 +38,7 @@ def without_threads() -> Iterator[None]:
 
 
 def inheriting_thread_pool(spark: Session, max_workers: int) -> ThreadPoolExecutor:
-    """Return a thread pool that inherits the caller's job group, tags, scheduler pool and progress display.
+    """Return a thread pool that inherits the caller's job group, tags, scheduler pool and reports of progress.
 
     Canceling the job group, as a notebook does, therefore also cancels the pool's jobs. A session that has not started yet has
     no properties to inherit. If the session allows private API, the threads build plans faster (`own_threads`).
@@ -46,7 +46,12 @@ def inheriting_thread_pool(spark: Session, max_workers: int) -> ThreadPoolExecut
     if _FORBIDS_THREADS.get():
         return _CallingThread()
     session = SparkSession.getActiveSession() if callable(spark) else spark
-    start_thread = partial(round_progress.CURRENT.set, round_progress.CURRENT.get())
+    display, watched = round_progress.CURRENT.get(), watchdog.CURRENT.get()
+
+    def start_thread() -> None:
+        round_progress.CURRENT.set(display)
+        watchdog.CURRENT.set(watched)
+
     if session is None:
         return ThreadPoolExecutor(max_workers, initializer=start_thread)
     return _InheritingPool(session, max_workers, start_thread)

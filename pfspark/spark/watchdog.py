@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from concurrent.futures import CancelledError, Future, wait
 from concurrent.futures import thread as thread_pools
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from typing import Any, Generic, TypeVar
 from uuid import uuid4
@@ -27,7 +28,7 @@ T = TypeVar("T")
 CHECKS_PER_TIMEOUT = 10
 """How often progress is checked. Most work ends before the first check, and then costs no query of Spark's status."""
 
-_CURRENT: ContextVar[Watched[Any] | None] = ContextVar("_CURRENT", default=None)
+CURRENT: ContextVar[Watched[Any] | None] = ContextVar("CURRENT", default=None)
 
 
 class Watched(Generic[T]):
@@ -36,75 +37,88 @@ class Watched(Generic[T]):
     Progress is a job that starts or ends, a task that finishes or reads data, or a call of `report_progress`.
     """
 
-    def __init__(self, spark: SparkSession, work: Callable[[], T]) -> None:
-        """Start the work. It inherits the caller's job group, tags and context variables."""
-        self._spark, self._tag, self._is_classic = spark, f"pfspark-{uuid4().hex}", is_classic(spark)
-        self._reports, self._is_cancelled = 0, False
+    def __init__(self, spark: SparkSession | None, work: Callable[[], T]) -> None:
+        """Start the work. It inherits the caller's job group, tags and context variables. Without `spark`, no job is observed."""
+        self._spark, self._tag = spark, f"pfspark-{uuid4().hex}"
+        self._progressed_at, self._is_cancelled = time.monotonic(), False
+        self._requests: set[object] = set()
+        self._jobs: Hashable = (None, frozenset())
         self._operations: dict[str | None, Hashable] = {}
         """The last reported progress of each running Spark Connect operation."""
-        context, inherit = copy_context(), inheritable_thread_target(spark)
-        self.future: Future[T] = in_background(inherit(lambda: context.run(self._run, work)))
+        context = copy_context()
+
+        def run() -> T:
+            return context.run(self._run, work)
+
+        self.future: Future[T] = in_background(inheritable_thread_target(spark)(run) if spark else run)
 
     def wait(self, timeout_s: float) -> bool:
         """Wait until `future` is done, and return True. After `timeout_s` without progress, cancel the work and return False."""
+        if not (is_done := self.follow(timeout_s)):
+            self.cancel()
+        return is_done
+
+    def follow(self, timeout_s: float, request_timeout_s: float = math.inf) -> bool:
+        """Wait like `wait`, but let the work continue. The second limit applies while it is `awaiting_response`."""
+        shorter = min(timeout_s, request_timeout_s)
         try:
-            last: Hashable = None
-            since = time.monotonic()
-            while not wait([self.future], timeout_s / CHECKS_PER_TIMEOUT).done:
+            while not wait([self.future], shorter / CHECKS_PER_TIMEOUT).done:
                 report_progress()  # work that is itself watched has not stalled while it waits here
-                if (current := self._progress()) != last:
-                    last, since = current, time.monotonic()
-                elif time.monotonic() - since >= timeout_s:
+                if self.idle_s() >= (shorter if self._requests else timeout_s):
                     return False
-            return True
-        finally:  # also after Ctrl-C
-            if not self.future.done():
-                self.cancel()
+        except BaseException:  # such as Ctrl-C
+            self.cancel()
+            raise
+        return True
+
+    def idle_s(self) -> float:
+        """Return the seconds since progress was last seen."""
+        if self._spark and is_classic(self._spark) and (jobs := self._job_progress(self._spark)) != self._jobs:
+            self._jobs, self._progressed_at = jobs, time.monotonic()
+        return time.monotonic() - self._progressed_at
 
     def cancel(self) -> None:
         """Cancel the running jobs. The thread ends when it notices that, which a blocked call can delay indefinitely."""
         self._is_cancelled = True
         try:
-            if self._is_classic:
+            if self._spark and is_classic(self._spark):
                 self._spark.sparkContext.cancelJobsWithTag(self._tag)
-            else:
+            elif self._spark:
                 self._spark.interruptTag(self._tag)
         except (PySparkException, Py4JError, OSError) as error:
             logger.info("Could not cancel the jobs with tag %s: %r", self._tag, error)
 
     def _run(self, work: Callable[[], T]) -> T:
-        _CURRENT.set(self)
-        with self._tagging():
+        CURRENT.set(self)
+        with self._tagging(self._spark) if self._spark else nullcontext():
             return work()
 
     @contextmanager
-    def _tagging(self) -> Iterator[None]:
+    def _tagging(self, spark: SparkSession) -> Iterator[None]:
         """Tag the jobs of this thread and of the pools that it starts. The tag ends with the thread."""
-        if self._is_classic:
-            self._spark.sparkContext.addJobTag(self._tag)
-            self._spark.sparkContext.setInterruptOnCancel(True)
+        if is_classic(spark):
+            spark.sparkContext.addJobTag(self._tag)
+            spark.sparkContext.setInterruptOnCancel(True)
             yield
             return
-        self._spark.addTag(self._tag)
-        self._spark.registerProgressHandler(self._on_progress)  # type: ignore[arg-type]  # any callable is accepted
+        spark.addTag(self._tag)
+        spark.registerProgressHandler(self._on_progress)  # type: ignore[arg-type]  # any callable is accepted
         try:
             yield
         finally:
-            self._spark.removeProgressHandler(self._on_progress)  # type: ignore[arg-type]
+            spark.removeProgressHandler(self._on_progress)  # type: ignore[arg-type]
 
     def _on_progress(self, stages: Iterable[Any] | None, inflight_tasks: int, operation_id: str | None, done: bool) -> None:
         """Count a Spark Connect report if it differs from the last. It arrives in the thread that runs the operation."""
-        if self._tag in self._spark.getTags():
+        if self._spark and self._tag in self._spark.getTags():
             current = tuple((each.stage_id, each.num_completed_tasks, each.num_bytes_read) for each in stages or ())
-            self._reports += done or self._operations.get(operation_id) != current
+            if done or self._operations.get(operation_id) != current:
+                self._progressed_at = time.monotonic()
             self._operations[operation_id] = current
 
-    def _progress(self) -> Hashable:
-        """Return a value that changes whenever the work makes progress."""
-        return self._reports, self._job_progress() if self._is_classic else None
-
-    def _job_progress(self) -> Hashable:
-        context = self._spark.sparkContext
+    def _job_progress(self, spark: SparkSession) -> Hashable:
+        """Return a value that changes whenever a job of a classic session makes progress."""
+        context = spark.sparkContext
         tracker, jvm_context = context.statusTracker(), context._jsc.sc()
         tagged = {*jvm_context.statusTracker().getJobIdsForTag(self._tag)}
         running = (tracker.getJobInfo(job) for job in tagged.intersection(tracker.getActiveJobsIds()))
@@ -128,10 +142,23 @@ def report_progress() -> None:
     Raises:
         CancelledError: If the work was cancelled.
     """
-    if (watched := _CURRENT.get()) is not None:
+    if (watched := CURRENT.get()) is not None:
         if watched._is_cancelled:
             raise CancelledError
-        watched._reports += 1
+        watched._progressed_at = time.monotonic()
+
+
+@contextmanager
+def awaiting_response() -> Iterator[None]:
+    """Mark a request to another machine, so that waiting for it can be told from computing. Its start and end are progress."""
+    request, requests = object(), watched._requests if (watched := CURRENT.get()) else set()
+    report_progress()
+    requests.add(request)
+    try:
+        yield
+    finally:
+        requests.remove(request)
+    report_progress()
 
 
 def in_background(work: Callable[[], T]) -> Future[T]:

@@ -173,20 +173,32 @@ def list_entries(table: Path) -> set[str]:
     return {*os.listdir(table), *(f"{LOG}/{name}" for name in os.listdir(table / LOG) if ".tmp" in name)}
 
 
-@lru_cache(maxsize=4096)
-def _read_commit(path: Path, *_identity: int) -> Commit | None:
+def parse_commit(text: bytes) -> dict[str, list[Any]] | None:
+    """Return the actions of a commit file by kind, or None if it is incomplete."""
     actions: dict[str, list[Any]] = {"commitInfo": [], "add": [], "remove": []}
     try:
-        for line in path.read_bytes().splitlines():
+        for line in text.splitlines():
             for kind, action in json.loads(line).items():
                 actions.setdefault(kind, []).append(action)
-        info: Mapping[str, Any] = next(iter(actions["commitInfo"]), {})
-        if _is_cut_short(info, actions):
-            return None
-        added = {unquote(each["path"]): each["size"] for each in actions["add"]}
-        return Commit(info, added, frozenset(unquote(each["path"]) for each in actions["remove"]))
+        for action in (*actions["add"], *actions["remove"]):
+            action["path"] = unquote(action["path"])
+        is_complete = text and all("size" in each for each in actions["add"]) and not _is_cut_short(commit_info(actions), actions)
     except (ValueError, AttributeError, KeyError, TypeError):  # not JSON, or not Delta's
         return None
+    return actions if is_complete else None
+
+
+def commit_info(actions: Mapping[str, list[Any]]) -> Mapping[str, Any]:
+    """Return the `commitInfo` of a parsed commit, which is optional."""
+    return next(iter(actions["commitInfo"]), {})
+
+
+@lru_cache(maxsize=4096)
+def _read_commit(path: Path, *_identity: int) -> Commit | None:
+    if (actions := parse_commit(path.read_bytes())) is None:
+        return None
+    added = {each["path"]: each["size"] for each in actions["add"]}
+    return Commit(commit_info(actions), added, frozenset(each["path"] for each in actions["remove"]))
 
 
 def _is_cut_short(info: Mapping[str, Any], actions: Mapping[str, list[Any]]) -> bool:

@@ -269,7 +269,7 @@ def read_file(path: Path | str, schema: pa.Schema, row_group: int | None = None)
         stored = file.schema_arrow.names
         present = [name for name in schema.names if name in stored]
         read = file.read if row_group is None else partial(file.read_row_group, row_group)
-        return _conform(read(present, use_threads=file.metadata.num_rows > PARALLEL_READ_ROWS), schema)
+        return conform(read(present, use_threads=file.metadata.num_rows > PARALLEL_READ_ROWS), schema)
 
 
 def is_within(table_dir: Path, version: int | None, max_rows: int, max_bytes: int) -> bool:
@@ -427,7 +427,7 @@ def read_appended(table_dir: Path, schema: pa.Schema, first: int, last: int) -> 
         for batch in pa.RecordBatchReader.from_stream(table.load_cdf(starting_version=first + 1, ending_version=last)):
             rows = pa.Table.from_batches([batch])
             inserted = pc.equal(rows["_change_type"].cast(pa.string()), "insert")
-            result = pa.concat_tables([result, _conform(rows, schema).filter(inserted)]).combine_chunks()
+            result = pa.concat_tables([result, conform(rows, schema).filter(inserted)]).combine_chunks()
             if not limits.can_cache(result):
                 return None
         return result
@@ -469,7 +469,7 @@ def create(
     )  # fmt: skip
 
 
-def _conform(rows: pa.Table, schema: pa.Schema) -> pa.Table:
+def conform(rows: pa.Table, schema: pa.Schema) -> pa.Table:
     """Return the rows with the given schema, to which `pa.table` casts the columns whose type differs."""
     stored = dict(zip(rows.column_names, rows.columns, strict=True))
     columns = [stored[field.name] if field.name in stored else pa.nulls(rows.num_rows, field.type) for field in schema]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +11,7 @@ import pyarrow.compute as pc
 
 from pfspark.spark import limits
 from pfspark.spark.relation import Fetched, Unfetched
-from pfspark.storage import delta_rs
+from pfspark.storage import delta_rs, statistics
 from pfspark.storage.delta_rs_cache import open_plain
 from pfspark.storage.fallback import attempt
 
@@ -92,15 +91,12 @@ def _files(table_dir: Path, version: int | None, row_filter: pc.Expression) -> d
 
 
 def _bounds(file: Mapping[str, Any], columns: pa.Schema) -> pc.Expression:
-    """Return what the statistics guarantee. Spark truncates the latest time of a file to milliseconds."""
-    bounds = pc.scalar(True)
-    for column in columns:
-        low, high, nulls = (file.get(f"{kind}.{column.name}") for kind in ("min", "max", "null_count"))
-        if low is not None and high is not None and nulls == 0:
-            high = high + timedelta(milliseconds=1) if isinstance(high, datetime) else high
-            value = pc.field(column.name)
-            bounds &= value.is_valid() & (value >= pa.scalar(low, column.type)) & (value <= pa.scalar(high, column.type))
-    return bounds
+    return statistics.guarantee(
+        {
+            each: (file.get(f"min.{each.name}"), file.get(f"max.{each.name}"), file.get(f"null_count.{each.name}"))
+            for each in columns
+        }
+    )
 
 
 def _row_groups(fragment: ds.ParquetFileFragment, row_filter: pc.Expression, columns: pa.Schema) -> list[ds.RowGroupInfo]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
 from datetime import datetime
 from functools import cached_property
@@ -108,7 +108,7 @@ class LedgerRow(WithAliases):
         return replace(self, digest=hashlib.sha256(text.encode()).hexdigest())
 
 
-LOOKUP_COLUMNS = ("round", "kind", "turns", "ended", "restored", "format")
+LOOKUP_COLUMNS = ("round", "kind", "turns", "ended", "restored", "format", "digest")
 """Columns needed to find a row. The others grow with the number of tables and are read for one row only."""
 
 
@@ -176,9 +176,10 @@ def parse_restored(rows: Iterable[Mapping[str, Any]] | None) -> tuple[RestoredSt
 
 @dataclass(frozen=True)
 class CachedLedger:
-    """The `LOOKUP_COLUMNS` of one version of a local ledger, cached per data file. Full rows are read on demand."""
+    """The `LOOKUP_COLUMNS` of one version of a ledger, cached per data file. Full rows are read on demand."""
 
     files: Mapping[Path, pa.Table]
+    read_file: Callable[[Path, pa.Schema], pa.Table]
 
     @classmethod
     def read(cls, table_dir: Path, version: int, previous: CachedLedger | None) -> CachedLedger | None:
@@ -192,7 +193,8 @@ class CachedLedger:
                     {
                         path: cached[path] if path in cached and path.exists() else delta_rs.read_file(path, schema)
                         for path in paths
-                    }
+                    },
+                    delta_rs.read_file,
                 )
         return None
 
@@ -211,7 +213,7 @@ class CachedLedger:
         for path, rows in self.files.items():
             if pc.index(rows["round"], round).as_py() >= 0:
                 with attempt("read the ledger file", path):
-                    full = delta_rs.read_file(path, arrow_schema_of(LEDGER))
+                    full = self.read_file(path, arrow_schema_of(LEDGER))
                     matches: list[dict[str, Any]] = full.filter(pc.equal(full["round"], round)).to_pylist()
                     return matches[0] if matches else None
         return None

@@ -9,7 +9,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import reduce
-from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -23,7 +22,7 @@ from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark import limits
 from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow
-from pfspark.spark.relation import Fetch, Fetched, conformed
+from pfspark.spark.relation import Relation, conformed
 from pfspark.storage import delta_log, delta_rs, fetching, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, ROUND_TABLES, USER_TABLES, AsOf, LedgerRow, RestoredStore
@@ -80,7 +79,7 @@ class Snapshot(WithAliases):
         """Read the committed rows that match the filter `keep` with delta-rs, or return None if Spark is required."""
         if self.is_unwritten(name):
             return rows_of(name, ()).select(list(columns or STORED_TABLES[name].names))
-        if self.tables.local_path(name) is None:  # checked first, because resolving the version may need Spark
+        if not self.tables.is_read_on_driver:  # checked first, because resolving the version may need Spark
             return None
         filters = [*([] if keep is None else [keep]), *self._commit_filters(name)]
         if name in ROUND_TABLES and self.uncommitted_rounds is None:
@@ -116,16 +115,15 @@ class Snapshot(WithAliases):
         if name in ROUND_TABLES and self.uncommitted_rounds:
             yield ~pc.field("round").isin(sorted(self.uncommitted_rounds))
 
-    def fetcher(self, name: str) -> Fetch | None:
-        """Return the function that reads a few committed rows of a table of any size without Spark, if there is one."""
-        if (table_dir := self.tables.local_path(name)) is None or (name in ROUND_TABLES and self.uncommitted_rounds is None):
-            return None
-
-        def fetch(keep: pc.Expression, columns: Sequence[str]) -> Fetched:
-            row_filter = reduce(operator.and_, self._commit_filters(name), keep)
-            return fetching.fetch(table_dir, self.version(name), row_filter, arrow_schema_of(name, columns))
-
-        return fetch
+    def relation(self, name: str) -> Relation:
+        """Return the committed rows of a table of any size, unread. A few of them can often be fetched without Spark."""
+        if self.is_unwritten(name):
+            return Relation.empty(schema_of(name))
+        direct = Relation(lambda _spark: self.read(name), schema=schema_of(name))
+        if name in ROUND_TABLES and self.uncommitted_rounds is None:
+            return direct
+        committed = reduce(operator.and_, self._commit_filters(name), pc.scalar(True))
+        return self.tables.scan(name, lambda: self.version(name), committed, direct)
 
     def fetch_bodies(self, hashes: Collection[str]) -> Iterator[bytes]:
         """Yield the bodies with these hashes that can be read without Spark, in the order of storage and without a check."""
@@ -149,28 +147,20 @@ class Snapshot(WithAliases):
         return rows.filter(pc.invert(pc.is_in(rows["round"], opened["round"].combine_chunks()))).select(list(columns))
 
     def read_if_small(self, name: str) -> pa.Table | None:
-        """Read the committed rows of a small local table, or return None if it is large or Spark is required."""
-        table_dir = self.tables.local_path(name)
-        is_small = table_dir is not None and delta_rs.is_within(
-            table_dir, self.version(name), min(delta_rs.SMALL_ROWS, limits.cache_rows()), delta_rs.SMALL_SIZE
-        )
+        """Read the committed rows of a small table, or return None if it is large or Spark is required."""
+        is_small = self._is_within(name, min(delta_rs.SMALL_ROWS, limits.cache_rows()), delta_rs.SMALL_SIZE)
         return self.arrow(name) if is_small else None
 
     def is_readable_on_driver(self, name: str) -> bool:
-        """Return whether delta-rs can read a table and some of its columns fit in memory."""
-        table_dir = self.tables.local_path(name)
-        return table_dir is not None and delta_rs.fits_in_memory(table_dir, self.version(name))
+        """Return whether the driver can read a table and some of its columns fit in memory."""
+        return self._is_within(name, delta_rs.IN_MEMORY_ROWS, delta_rs.IN_MEMORY_SIZE)
 
     def fits_cache(self, name: str) -> bool:
-        """Return whether a table's log shows that delta-rs can read it within the limits of the cache."""
-        table_dir, max_bytes = self.tables.local_path(name), limits.MAX_BYTES // COMPRESSION
-        return table_dir is not None and delta_rs.is_within(table_dir, self.version(name), limits.cache_rows(), max_bytes)
+        """Return whether a table's log shows that the driver can read it within the limits of the cache."""
+        return self._is_within(name, limits.cache_rows(), limits.MAX_BYTES // COMPRESSION)
 
-    def mounted_files(self, name: str) -> Iterator[Path]:
-        """Yield the data files of a table that Spark would open through this machine's file system."""
-        if (lake_dir := self.tables.local_dir) is not None and not self.is_unwritten(name):
-            files = delta_rs.paths(table_dir, self.version(name)) if (table_dir := self.tables.local_path(name)) else None
-            yield from (lake_dir / name).glob("*.parquet") if files is None else files
+    def _is_within(self, name: str, max_rows: int, max_bytes: int) -> bool:
+        return self.tables.is_read_on_driver and self.tables.is_within(name, self.version(name), max_rows, max_bytes)
 
     def version(self, name: str) -> int | None:
         """Return the version at which a table is read, or None for the latest.

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, reduce
 from pathlib import Path
 from threading import Lock
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -27,13 +27,14 @@ from pfspark.errors import LakeError
 from pfspark.model.schemas import ADDED_COLUMNS, STORED_TABLES, TABLES
 from pfspark.spark import connect, limits, row_groups
 from pfspark.spark.conversion import Session, arrow_schema_of, schema_of, to_records
+from pfspark.spark.relation import Fetched, Relation
 from pfspark.spark.runtime.file_systems import PATTERN_CHARACTERS, executors_are_local, files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.requirements import prepare_session, require_arrow
 from pfspark.spark.runtime.tuning import limiting_tasks, max_tasks
 from pfspark.spark.spill import to_frame
 from pfspark.spark.threads import inheriting_thread_pool
-from pfspark.storage import bloom_filters, damage, delta_log, delta_rs, delta_rs_cache, durability, locations, quoting
+from pfspark.storage import bloom_filters, damage, delta_log, delta_rs, delta_rs_cache, durability, fetching, locations, quoting
 from pfspark.storage.failures import (
     SPARK_ERRORS,
     RewrittenError,
@@ -50,6 +51,8 @@ from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storag
 from pfspark.storage.known_commits import KnownCommits
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, CachedLedger
 from pfspark.storage.locks import UNKNOWN_VERSION, append_lock
+from pfspark.storage.remote.files import HadoopFiles
+from pfspark.storage.remote.log import FollowedLog
 
 logger = logging.getLogger(__name__)
 
@@ -59,6 +62,7 @@ MAX_ROWS_PER_FILE = 500_000
 """Maximum number of rows in one file of a round table. A larger file would be read by a single task."""
 MAX_LEDGER_FILES = 50
 """Ledger file count that triggers compaction. Reading this many takes 50 ms, and compacting all tables half a second."""
+REMOTE_COMPACTION_ROUNDS = 100
 MAX_ATTEMPTS = 6
 """Attempts for a statement that conflicts with concurrent appends."""
 THREADS = 4
@@ -72,6 +76,10 @@ MAINTENANCE_OPERATIONS = ("OPTIMIZE", "REORG", "VACUUM START", "VACUUM END", "SE
 APPEND_OPERATIONS = {*MAINTENANCE_OPERATIONS, "WRITE", "STREAMING UPDATE", "ADD COLUMNS", "CREATE TABLE"}
 """Delta operations that neither remove nor repeat rows, except for a WRITE in overwrite mode."""
 
+POLLED_TABLES = {LEDGER, *USER_TABLES} - {"content"}
+"""The tables in which a continuous run looks for new work."""
+
+T = TypeVar("T")
 Hook = Callable[[str], object]
 
 
@@ -122,6 +130,8 @@ class TableIO(WithAliases):
         self.known_commits = KnownCommits()
         self.whole_tables: dict[str, tuple[int, pa.Table]] = {}
         """The version and rows that `Snapshot.collect` last returned for each table."""
+        self._polled_logs: dict[str, FollowedLog] = {}
+        self._results: dict[tuple[str, str], tuple[object, object]] = {}
         self._log_checks = damage.LogChecks()
         self._session_lock = Lock()
         self.hook = hook
@@ -155,6 +165,36 @@ class TableIO(WithAliases):
     def uses_delta_rs(self) -> bool:
         """Whether small reads, and writes of rows on the driver, use delta-rs instead of Spark."""
         return self.local_path(LEDGER) is not None
+
+    @property
+    def is_read_on_driver(self) -> bool:
+        """Whether small reads usually need no Spark."""
+        return self.uses_delta_rs
+
+    @cached_property
+    def url_files(self) -> HadoopFiles | None:
+        """The files of a lake at a URL, if the driver can open them."""
+        return None if self.local_dir or self._schema else HadoopFiles.of(self.where, self.spark)
+
+    def change_marker(self, name: str) -> object:
+        """Return a value that changes with each commit to a table that is polled, or None if that takes a query."""
+        if self.url_files is None or name not in POLLED_TABLES:
+            return None
+        try:
+            version = self._polled_logs.setdefault(name, FollowedLog(self.url_files, name)).latest()
+        except SPARK_ERRORS as error:
+            logger.info("Querying table %s, because its log cannot be followed: %s", name, short_cause(error))
+            return None
+        # Some log stores publish a commit file after the write has returned.
+        return version.status and (version, self.write_count)
+
+    def unless_changed(self, name: str, subject: str, query: Callable[[], T]) -> T:
+        """Run a query on a table, or return the last result for this `subject` if the table is known to be unchanged."""
+        if (marker := self.change_marker(name)) is None:
+            return query()
+        if (known := self._results.get((name, subject))) is None or known[0] != marker:
+            known = self._results[name, subject] = marker, query()
+        return cast(T, known[1])
 
     def local_path(self, name: str) -> Path | None:
         """Return a table's directory if delta-rs can access it, otherwise None."""
@@ -204,7 +244,7 @@ class TableIO(WithAliases):
             DamageError: If the table has no log.
         """
         if self.local_dir is None:
-            return self._query_versions([table])[table]
+            return self.unless_changed(table, "version", lambda: self._query_versions([table])[table])
         newest = delta_log.latest_version(self.local_dir / table)
         if newest is None:
             raise damage_error(table, self.where, "_delta_log")
@@ -373,6 +413,20 @@ class TableIO(WithAliases):
         table_dir = self.local_path(name)
         return None if table_dir is None else delta_rs.read(table_dir, arrow_schema_of(name, columns), version, keep)
 
+    def is_within(self, name: str, version: int | None, max_rows: int, max_bytes: int) -> bool:
+        """Return whether a table's log shows, without Spark, that it is within these limits."""
+        return (table_dir := self.local_path(name)) is not None and delta_rs.is_within(table_dir, version, max_rows, max_bytes)
+
+    def scan(self, name: str, version: Callable[[], int | None], committed: pc.Expression, direct: Relation) -> Relation:
+        """Return the `committed` rows that Spark reads as `direct`, in a form of which a few can be fetched without Spark."""
+        if (table_dir := self.local_path(name)) is None:
+            return direct
+
+        def fetch(keep: pc.Expression, columns: Sequence[str]) -> Fetched:
+            return fetching.fetch(table_dir, version(), keep & committed, arrow_schema_of(name, columns))
+
+        return Relation(direct.frame, schema=direct.schema, fetch=fetch)
+
     def edits_between(self, first: int, last: int) -> pa.Table | DataFrame:
         """Return the edits appended after version `first` up to `last`, as a DataFrame unless they are known without Spark.
 
@@ -538,6 +592,15 @@ class TableIO(WithAliases):
             with self.threads() as threads:
                 folders = [table_dir.parent / name for name in (LEDGER, *ROUND_TABLES, "content")]
                 list(threads.map(self._compact, filter(Path.is_dir, folders)))  # older formats have fewer tables
+
+    def compact_remote_ledger(self, round: int) -> None:
+        """Compact a ledger that is not local every so many rounds. A peer reads all its files at least once."""
+        is_due = round >= REMOTE_COMPACTION_ROUNDS and round % REMOTE_COMPACTION_ROUNDS < 2  # a new writer skips one number
+        if self.local_dir is None and is_due:
+            try:
+                self._modify(LEDGER, self.spark, f"OPTIMIZE {self.name(LEDGER)}")
+            except LakeError as error:
+                logger.info("Leaving the compaction of the ledger to maintenance: %s", error)
 
     def _compact(self, table_dir: Path) -> None:
         if not self._fits_in_one_row_group(table_dir.name):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, cast
@@ -39,7 +39,7 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL_S = 2.0
 """Seconds between checks for new edits and directory changes when rounds run in real time."""
 REMOTE_POLL_INTERVAL_S = 30.0
-"""The same if the lake or a peer is not a local directory. Each check then lists Delta logs or queries a catalog."""
+"""The same if the lake or a peer is not a local directory. Each check then costs billed requests or queries a catalog."""
 MIN_FILE_RETENTION = timedelta(days=1)
 """Time after a round during which its files are assumed not to be vacuumed.
 
@@ -90,12 +90,6 @@ class Tables(TableIO):
         tables.snapshot()
         return tables
 
-    def peer(self, where: str) -> Tables:
-        """Return the tables of another lake, which share this session. Raise `LakeError` for a directory that holds no lake."""
-        if locations.is_absolute_directory(where):
-            self.require_lake(where)
-        return Tables(self.session, where)
-
     def start_session_for(self, peers: Iterable[str]) -> None:
         """Start Spark now if reading the ledger at one of these locations may need it."""
         if not all(map(locations.is_absolute_directory, peers)):
@@ -109,6 +103,11 @@ class Tables(TableIO):
     @property
     def lists_versions_cheaply(self) -> bool:
         """Whether `version` costs a directory listing, instead of a query or a listing of a whole log on an object store."""
+        return self.local_dir is not None
+
+    @property
+    def is_directory(self) -> bool:
+        """Whether the lake is on a disk or a mount of this machine."""
         return self.local_dir is not None
 
     @property
@@ -170,11 +169,6 @@ class Tables(TableIO):
         if lake_dir and not any((lake_dir / name).is_dir() for name in TABLES):
             raise NoLakeError(f"{lake_dir} is not a lake: it contains no pfspark tables. Create a lake with `pfspark init`.")
 
-    def require_present(self) -> None:
-        """Raise `LakeError` if the lake's directory no longer holds a lake. A read would start Spark only to report that."""
-        if self.local_dir is not None:
-            self.require_lake(self.address)
-
     def snapshot(self, as_of: AsOf = None, org: str | None = None) -> Snapshot:
         """Return the snapshot of the latest round, of a round number, or of the last round at or before a time.
 
@@ -187,7 +181,11 @@ class Tables(TableIO):
         if isinstance(as_of, datetime):
             as_of = as_of if as_of.tzinfo else as_of.replace(tzinfo=UTC)
         target = min(int(as_of), BIGINT_LIMIT - 1) if isinstance(as_of, int) else as_of
-        resolved = self._resolve_from_cache(target, org) or self._resolve_with_spark(target, org)
+
+        def resolve() -> dict[str, Any]:
+            return self._resolve_from_cache(target, org) or self._resolve_with_spark(target, org)
+
+        resolved = self.unless_changed(LEDGER, "last round", resolve) if as_of is None else resolve()
         if resolved["last"] is None:
             raise NoLakeError(f"Initialization of the lake at {self.where} did not finish. Run `pfspark init` again.")
         if resolved["format"] > FORMAT:
@@ -224,7 +222,7 @@ class Tables(TableIO):
         snapshot = Snapshot(
             self,
             row,
-            cap_uncommitted(resolved["uncommitted"]),
+            self._listed(resolved["uncommitted"]),
             restores,
             user_versions,
             latest_round_time=resolved["latest_round_time"],
@@ -238,6 +236,10 @@ class Tables(TableIO):
                 self.known_commits, self.whole_tables = KnownCommits(), {}
             self._last_snapshot = snapshot
         return snapshot
+
+    def _listed(self, uncommitted: Collection[int]) -> frozenset[int] | None:
+        """Return the `uncommitted_rounds` of a snapshot."""
+        return cap_uncommitted(uncommitted)
 
     def recent_snapshot(self) -> Snapshot:
         """Return the last result of `snapshot()` if a new one would take a query. Rounds may have been committed since."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from pfspark import Lake
-from pfspark.replication.hosts.peers import TIMEOUT_VARIABLE
+from pfspark.replication.hosts.polling import TIMEOUT_VARIABLE
 from pfspark.spark.runtime.installation import jar_files
 from pfspark.spark.session import open_session
 from tests.support import s3

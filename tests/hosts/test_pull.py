@@ -198,7 +198,7 @@ def test_edit_and_message_of_a_store_at_the_wrong_host_are_refused(irregular):
 def test_unreadable_table_of_a_peer_does_not_fail_the_round(unpulled, table, caplog):
     sites, file = unpulled, new_file(unpulled, "redmond", table)
     intact = file.read_bytes()
-    file.write_bytes(b"not Parquet")
+    file.write_bytes(bytes(len(intact)))
     sites.post("PFS2", "/Sales", "local")
     sites.step("paris")
     assert sites.bodies("PFS2", "/Sales") == named("local", "old")

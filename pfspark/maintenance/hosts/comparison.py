@@ -19,7 +19,7 @@ from pfspark.query import store_state
 from pfspark.query.folder_names import FolderNames
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.access import PeerError, committed_state, read_peer
-from pfspark.replication.hosts.bodies import content_of
+from pfspark.replication.hosts.bodies import HASHES, offered_content
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.state import organizations
 from pfspark.rules.dataframe_ops import in_ranges, union_all
@@ -30,8 +30,6 @@ from pfspark.spark.relation import Relation
 logger = logging.getLogger(__name__)
 
 CHECK_ID = "peers"
-TABLES = ("state", "replicas", "changes", "content")
-"""The tables that are read at a peer."""
 BLOCK = 1024
 """The change numbers that share a digest. Rows are compared only in the blocks whose digests differ."""
 MAX_LISTED = 1_000
@@ -54,7 +52,7 @@ def compare(head: Head, peers: Sequence[Peer]) -> Iterator[JsonRecord]:
         check: JsonRecord = {"kind": "check", "id": CHECK_ID, "says": says, "rows": None, "sample": None}
         try:
             step = partial(_differences, head, peer)
-            differences = None if peer.snapshot is None else read_peer(head.snapshot.tables, peer, step, TABLES)
+            differences = None if peer.snapshot is None else read_peer(head.snapshot.tables, peer, step)
         except PeerError as error:
             logger.warning("Cannot compare with host %s: %s", peer.host, error)
             differences = None
@@ -76,7 +74,7 @@ def _differences(head: Head, peer: Peer) -> Relation:
     blocks = evaluator.run(_differing_blocks(our_changes, their_changes)).node
     bodyless = missing_bodies(
         theirs.node("changes"), state_table=theirs.node("state"), replicas=theirs.node("replicas"),
-        content=content_of(peer.snapshot).node,
+        content=offered_content(peer.snapshot).select(HASHES).fetched().node,
     )  # fmt: skip
     rows = _differing_rows(in_ranges(our_changes, blocks), in_ranges(their_changes, blocks))
     return evaluator.run(union_all(rows, _without_body(bodyless, changes=their_changes)))

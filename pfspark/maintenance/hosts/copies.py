@@ -13,7 +13,8 @@ from pfspark.query import store_state
 from pfspark.query.hosts import readable_states
 from pfspark.replication import losses, resubmission
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.peers import READ_ERRORS, Peer
+from pfspark.replication.hosts.peers import Peer
+from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.state import ReplicationState
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.relation import Relation

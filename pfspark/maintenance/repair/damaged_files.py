@@ -22,7 +22,7 @@ from pfspark.model.keys import EDIT_KEY, ORIGIN_KEY, STORE_KEY
 from pfspark.model.units import counted
 from pfspark.query import store_state
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.peers import READ_ERRORS
+from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.loading import load_state, scan
 from pfspark.replication.runner import Runner
 from pfspark.rules import rollback

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
+import math
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import wait
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -14,12 +14,13 @@ from pfspark.errors import LakeError
 from pfspark.model.schemas import TABLES
 from pfspark.model.units import show_duration
 from pfspark.replication.directory import DIRECTORY
-from pfspark.replication.hosts.peers import READ_ERRORS, RETRY_TIMEOUT_S, TIMEOUT_VARIABLE, Peer, peer_timeout
+from pfspark.replication.hosts.peers import Peer
+from pfspark.replication.hosts.polling import PATIENCE_S, READ_ERRORS, RETRY_TIMEOUT_S, TIMEOUT_VARIABLE, peer_timeout
 from pfspark.replication.loading import load_state
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.runtime import temp_dirs
-from pfspark.spark.watchdog import Watched, report_progress
+from pfspark.spark.watchdog import Watched
 from pfspark.storage import failures
 from pfspark.storage.sidecar_files import SCRATCH
 from pfspark.storage.snapshot import Snapshot
@@ -30,21 +31,25 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _stalled: dict[str, Watched[Any]] = {}
-"""The last cancelled step of each peer's lake. No other starts until it ends, so blocked threads and tasks do not accumulate."""
+"""The last unfinished step of each peer's lake. No other starts until it ends, so blocked threads do not accumulate."""
 
 
 class PeerError(LakeError):
     """A peer failed or stalled while its tables were read. The message is the cause."""
 
 
-def read_peer(local: TableIO, peer: Peer, step: Callable[[], T], tables: Iterable[str] = ()) -> T:
+class PostponedError(PeerError):
+    """A step is still waiting for a peer, and has not reached the timeout."""
+
+
+def read_peer(local: TableIO, peer: Peer, step: Callable[[], T], *, may_postpone: bool = False) -> T:
     """Run a step that reads a peer, and return its result. A cancelled step may still be running, so give it its own state.
 
     Args:
         local: This lake, which the step may read and write too.
         peer: The peer, which must be reachable.
         step: The work.
-        tables: The peer's tables that the step reads; see `open_files`.
+        may_postpone: Wait only briefly for a silent peer. The step then continues, and keeps the bodies that it stores.
 
     Raises:
         PeerError: If the peer fails, or the step makes no progress within the peer timeout. A local failure is raised unchanged.
@@ -57,14 +62,10 @@ def read_peer(local: TableIO, peer: Peer, step: Callable[[], T], tables: Iterabl
             raise PeerError("an earlier read of its tables is still blocked")
         _stalled.pop(peer.lake, None)
 
-    def run() -> T:
-        open_files(snapshot, tables)
-        return step()
-
-    watched = Watched(snapshot.tables.spark, run)  # Spark starts before the clock does
-    if not watched.wait(timeout.total_seconds()):
+    watched = Watched(snapshot.tables.spark, step)  # Spark starts before the clock does
+    if not watched.follow(timeout.total_seconds(), PATIENCE_S if may_postpone else math.inf):
         _stalled[peer.lake] = watched
-        raise PeerError(f"reading its tables made no progress for {show_duration(timeout)} ({TIMEOUT_VARIABLE})")
+        raise _unfinished_error(watched)
     try:
         return watched.future.result()
     except READ_ERRORS as error:
@@ -73,23 +74,24 @@ def read_peer(local: TableIO, peer: Peer, step: Callable[[], T], tables: Iterabl
         raise PeerError(failures.read_cause(error)) from error
 
 
+def unfinished_read(peer: Peer) -> PeerError | None:
+    """Return the error of a step that `read_peer` has left running, if it still is."""
+    watched = _stalled.get(peer.lake)
+    return None if watched is None or watched.future.done() else _unfinished_error(watched)
+
+
+def _unfinished_error(watched: Watched[Any]) -> PeerError:
+    """Cancel a step if it has reached the timeout."""
+    if watched.idle_s() < (timeout := peer_timeout()).total_seconds():
+        return PostponedError("a read of its tables is still under way")
+    watched.cancel()
+    return PeerError(f"reading its tables made no progress for {show_duration(timeout)} ({TIMEOUT_VARIABLE})")
+
+
 def committed_state(snapshot: Snapshot, materializer: Materializer) -> ReplicationState:
     """Return a peer's state without the edits and directory changes since its last round, so that no version is looked up."""
     pinned = {name: snapshot.row.versions[name] for name in ("edits", *DIRECTORY)}
     return load_state(replace(snapshot, user_table_versions=pinned), materializer)
-
-
-def open_files(snapshot: Snapshot, tables: Iterable[str]) -> None:
-    """Open the data files of a peer in a directory once, before Spark does.
-
-    On a dead mount, this blocks only the calling thread. A Spark task that is blocked in `open` cannot be cancelled, and would
-    keep one of the few task slots of a local master.
-    """
-    for name in tables:
-        for file in snapshot.mounted_files(name):
-            with suppress(OSError):  # the read that follows reports the error
-                file.open("rb").close()
-            report_progress()
 
 
 def is_local_failure(error: BaseException, local: TableIO, peer: TableIO) -> bool:

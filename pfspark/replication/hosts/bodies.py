@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
@@ -24,6 +25,9 @@ HASHES = struct(transfer.HASHES)
 LOCATIONS = struct("hash string, at timestamp")
 SIZED_LOCATIONS = struct("hash string, at timestamp, size bigint")
 
+FETCHED_BYTES = 8 << 20
+"""The most bytes of bodies that pass through the driver if it can read them itself."""
+
 Period = tuple[datetime | None, datetime | None]
 
 
@@ -32,9 +36,14 @@ def content_of(snapshot: Snapshot) -> Relation:
     return scan(replace(snapshot, user_table_versions={}), "content")
 
 
+def offered_content(snapshot: Snapshot) -> Relation:
+    """Return the same rows as `content_of`, but unread however few they are. A peer also has the bodies of other folders."""
+    return replace(snapshot, user_table_versions={}).relation("content")
+
+
 def stored_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -> Relation:
     """Return those of the hashes for which a lake has a row in `content`, without reading the bodies."""
-    return evaluator.matching(content_of(snapshot).select(HASHES), hashes).fetched()
+    return hashes if hashes.is_empty else evaluator.matching(offered_content(snapshot).select(HASHES), hashes).fetched()
 
 
 def lacking_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -> Relation:
@@ -46,22 +55,20 @@ def lacking_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -
 
 
 def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, *, dry_run: bool = False) -> Relation:
-    """Append the intact bodies with these `hashes` to the target lake, in one commit. Return the hashes that were not copied.
+    """Append the intact bodies with these `hashes` to the target lake. Return the hashes that were not copied.
 
     Bodies of a large table are read, verified and written in a single pass on the executors, unless they are few and small.
 
     Raises:
-        LakeError: If the source cannot be read or the target cannot be written. Nothing is appended.
+        LakeError: If the source cannot be read or the target cannot be written. Earlier batches stay.
         PySparkException: If Spark cannot read the source.
     """
     if hashes.is_empty:
         return hashes
-    content = content_of(source)
-    if content.is_cached:
-        return _copy_materialized(evaluator, content, target, hashes, dry_run=dry_run)
+    content = offered_content(source)
     if hashes.estimated_rows <= PUSHED_KEYS:
         return _copy_located(evaluator, content, _locate(evaluator, content, hashes), target, hashes, dry_run=dry_run)
-    availability = evaluator.run(transfer.survey_bodies(hashes.node, content=content.select(LOCATIONS).node))
+    availability = evaluator.run(transfer.survey_bodies(hashes.node, content=content.select(LOCATIONS).fetched().node))
     total = evaluator.run(transfer.wanted_total(availability.node))
     if total.is_empty:
         return evaluator.run(transfer.not_offered(availability.node))
@@ -70,11 +77,14 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     if dry_run:
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
     surplus = evaluator.run(transfer.surplus_hashes(availability.node, total=total.node))
-    if surplus.estimated_rows >= span["rows"]:
-        wanted = evaluator.matching(candidates, hashes).node
-    else:  # excluding the few others avoids a shuffle of all bodies
-        wanted = candidates.node if surplus.is_empty else transfer.absent_bodies(candidates.node, present=surplus.node)
-    copied = _verify_and_append(evaluator, wanted, target)
+
+    def wanted(batch: Relation) -> DataFrame:
+        if surplus.estimated_rows >= span["rows"]:
+            return evaluator.matching(batch, hashes).node
+        # Excluding the few others avoids a shuffle of all bodies.
+        return batch.node if surplus.is_empty else transfer.absent_bodies(batch.node, present=surplus.node)
+
+    copied = _verify_and_append(evaluator, map(wanted, candidates.batches(evaluator.spark)), target)
     if evaluator.frame(copied).count() == span["rows"]:  # no body was damaged, which saves a join
         return evaluator.run(transfer.not_offered(availability.node))
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
@@ -88,7 +98,7 @@ def copy_from_period(
     Neither lake's older files are read. A body is skipped if the target has stored it since, as an interrupted pull does. If the
     target has had it for longer, it gets a second row, like a body that is posted twice.
     """
-    candidates, own = _added_between(content_of(source), *period), content_of(target)
+    candidates, own = _added_between(offered_content(source), *period), content_of(target)
     locations = _locate(evaluator, candidates, hashes)
     if not locations.num_rows:
         return hashes
@@ -110,9 +120,12 @@ def _copy_located(
     if hashes.is_empty or not locations.num_rows:
         return hashes
     candidates = _added_between(content, *pc.min_max(locations["at"]).as_py().values())
-    if dry_run or pc.sum(locations["size"], min_count=0).as_py() <= limits.FETCH_BYTES:
+    max_bytes = FETCHED_BYTES if content.can_fetch else limits.FETCH_BYTES
+    if dry_run or pc.sum(locations["size"], min_count=0).as_py() <= max_bytes:
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
-    copied = _verify_and_append(evaluator, evaluator.matching(candidates, hashes).node, target)
+    values = evaluator.collect(hashes)["hash"].to_pylist()
+    batches = candidates.where(lambda column: column("hash").isin(values)).batches(evaluator.spark)
+    copied = _verify_and_append(evaluator, (each.node for each in batches), target)
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
 
 
@@ -127,11 +140,12 @@ def _copy_materialized(
     return evaluator.run(transfer.absent_bodies(hashes.node, present=intact.select(HASHES).node))
 
 
-def _verify_and_append(evaluator: Evaluator, bodies: DataFrame, target: Snapshot) -> Relation:
-    """Verify and append bodies in a single pass. Return a scan of the hashes that were written."""
+def _verify_and_append(evaluator: Evaluator, batches: Iterable[DataFrame], target: Snapshot) -> Relation:
+    """Verify and append bodies in a single pass, with a commit for each batch. Return a scan of the written hashes."""
     now = datetime.now(UTC)
     with labels.labelled(evaluator.spark, f"{labels.prefix()}: append: content"):
-        target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
+        for bodies in batches:
+            target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
     return Relation.lazy(content_of(target).frame(evaluator.spark).where(F.col("at") == F.lit(now)).select("hash"))
 
 

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
+from typing import NamedTuple, TypeVar
 
 from pfspark.model.constants import MIN_TIME, Entry
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
 from pfspark.replication.hosts import rejoining
-from pfspark.replication.hosts.access import PeerError, committed_state, read_peer
-from pfspark.replication.hosts.peers import Peer, PeerReader, unreachable
-from pfspark.replication.hosts.pull import MESSAGES, Offer, Pulled, Puller
+from pfspark.replication.hosts.access import PeerError, PostponedError, committed_state, read_peer, unfinished_read
+from pfspark.replication.hosts.peers import Peer, PeerReader, postponed, unreachable
+from pfspark.replication.hosts.pull import MESSAGES, Pulled, Puller
 from pfspark.replication.scheduling import PeerWork
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.rules import state as state_rules
@@ -30,8 +32,21 @@ from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
 
-RETRY_AFTER_S = 60.0
-"""Seconds before a run reads a peer again whose ledger was readable but whose other tables were not."""
+T = TypeVar("T")
+
+RETRY_AFTER_S, FIRST_RETRY_S = 60.0, 4.0
+"""Seconds before a run reads a peer again whose ledger was readable but whose other tables were not.
+
+A continuous run starts with the shorter pause and doubles it, because an outdated view of a mount soon passes.
+"""
+
+
+class _Failure(NamedTuple):
+    """The last of a series of failed pulls from a peer. `retry_at` is a monotonic time."""
+
+    error: PeerError
+    pause_s: float
+    retry_at: float
 
 
 @dataclass
@@ -54,14 +69,28 @@ class Exchange:
     def __init__(self, tables: Tables) -> None:
         """Nothing is opened until `peers` is called."""
         self.reader = PeerReader(tables)
-        self._failed: dict[tuple[str, str], tuple[float, str]] = {}
-        """The peers whose tables could not be read, each with the monotonic time of the next attempt and the cause."""
+        self._failures: dict[tuple[str, str], _Failure] = {}
+        self._skipped: dict[tuple[str, str], PeerError] = {}
+        """The peers that are left out until they are read again, because their tables could not be read."""
         self._warnings: dict[tuple[str, str], set[str]] = {}
+        self._outages: set[tuple[str, str]] = set()
+        self._is_continuous = False
 
     def reset(self) -> None:
         """Start a new run: retry the peers that failed, and warn again about those that still do."""
-        self._failed.clear()
-        self._warnings.clear()
+        if not self._is_continuous:
+            self._failures.clear()
+            self._warnings.clear()
+            self._outages.clear()
+
+    @contextmanager
+    def continuously(self) -> Iterator[None]:
+        """Treat the rounds in the block as part of one continuous run, which a silent peer must not hold up."""
+        self._is_continuous = True
+        try:
+            yield
+        finally:
+            self._is_continuous = False
 
     @property
     def problems(self) -> frozenset[str]:
@@ -70,30 +99,51 @@ class Exchange:
 
     def peers(self, head: Head) -> list[Peer]:
         """Read the peers of the organizations that can run, and warn about each problem once."""
-        self._failed = {key: entry for key, entry in self._failed.items() if time.monotonic() < entry[0]}
         runnable = {org: hosts for org, hosts in head.hosts.items() if org in head.policies}
-        all_peers = self.reader.read(runnable, head.snapshot.row.cursors, head.directory)
+        all_peers = self.reader.read(runnable, head.snapshot.row.cursors, head.directory, is_continuous=self._is_continuous)
+        self._skipped = {key: each.error for key, each in self._failures.items() if time.monotonic() < each.retry_at}
+        if self._is_continuous:
+            self._skipped |= {(each.org, each.host): error for each in all_peers if (error := unfinished_read(each))}
         peers = [each for org in sorted(runnable) for each in self._peers_of(org, all_peers)]
         for peer in peers:
-            self._warn(peer)
+            if not (peer.has_unread and (peer.org, peer.host) in self._failures):  # only a pull can show that it has recovered
+                self._report(peer)
         return peers
 
     def _peers_of(self, org: str, peers: Iterable[Peer]) -> list[Peer]:
         """Return an organization's peers, with those that have failed recently marked as unreachable."""
-        failures = {host: error for (owner, host), (_, error) in self._failed.items() if owner == org}
-        return [unreachable(peer, failures[peer.host]) if peer.host in failures else peer for peer in peers if peer.org == org]
+        return [_after(self._skipped.get((org, peer.host)), peer) for peer in peers if peer.org == org]
 
-    def _warn(self, peer: Peer) -> None:
+    def _report(self, peer: Peer) -> None:
+        """Log a peer's new problems, and the end of an outage. An outage is logged once, even if its cause changes."""
+        key = peer.org, peer.host
+        if peer.is_postponed or (peer.snapshot is None and not peer.is_retired and key in self._outages):
+            return
+        if key in self._outages and peer.snapshot is not None:
+            logger.warning("Host %s is reachable again.", peer.host)
         problems = {each for each in (peer.error, peer.mismatch) if each and not peer.is_retired}
-        for problem in sorted(problems - self._warnings.get((peer.org, peer.host), set())):
+        for problem in sorted(problems - self._warnings.get(key, set())):
             logger.warning("%s", problem)
-        self._warnings[peer.org, peer.host] = problems
+        self._warnings[key] = problems
+        (self._outages.add if problems and peer.snapshot is None else self._outages.discard)(key)
 
     def _mark_failed(self, peer: Peer, error: PeerError) -> None:
         """Treat a peer as unreachable for a while, because reading its tables failed."""
-        cause = str(error)
-        self._failed[peer.org, peer.host] = time.monotonic() + RETRY_AFTER_S, cause
-        self._warn(unreachable(peer, cause))
+        key = peer.org, peer.host
+        first_pause = FIRST_RETRY_S if self._is_continuous else RETRY_AFTER_S
+        pause = min(2 * self._failures[key].pause_s, RETRY_AFTER_S) if key in self._failures else first_pause
+        self._failures[key], self._skipped[key] = _Failure(error, pause, time.monotonic() + pause), error
+        self._report(_after(error, peer))
+
+    def _read(self, local: TableIO, peer: Peer, step: Callable[[], T]) -> T | None:
+        """Run a step of a pull, or return None if the peer fails. A pull is not postponed twice, or it might never end."""
+        failure = self._failures.get((peer.org, peer.host))
+        was_postponed = failure is not None and isinstance(failure.error, PostponedError)
+        try:
+            return read_peer(local, peer, step, may_postpone=self._is_continuous and not was_postponed)
+        except PeerError as error:
+            self._mark_failed(peer, error)
+            return None
 
     def recover(self, head: Head, org: str, peers: Sequence[Peer], now: datetime) -> rejoining.Recovery | None:
         """Recover from lost rounds and from the withdrawals of peers. Return the rows to commit, or None if nothing is needed."""
@@ -116,19 +166,13 @@ class Exchange:
         incoming, local = Incoming(), head.snapshot.tables
         for org in sorted(round_times.keys() & head.hosts.keys()):
             puller = partial(Puller, head.snapshot, org=org, hosts=head.hosts[org], now=round_times[org], dry_run=dry_run)
-            offers: list[Offer] = []
-            for peer in [each for each in self._peers_of(org, peers) if each.has_unread]:
-                try:
-                    offers.append(read_peer(local, peer, partial(puller(state.copy()).offer, peer)))
-                except PeerError as error:
-                    self._mark_failed(peer, error)
+            unread = [peer for peer in self._peers_of(org, peers) if peer.has_unread]
+            offers = [offer for peer in unread if (offer := self._read(local, peer, partial(puller(state.copy()).offer, peer)))]
             for offer in offers:
                 sources = [peer for peer in self._peers_of(org, peers) if peer.error is None and peer.host != offer.peer.host]
-                try:
-                    pulled = read_peer(local, offer.peer, partial(puller(state.copy()).copy_offer, offer, offers, sources))
-                except PeerError as error:
-                    self._mark_failed(offer.peer, error)
-                else:
+                if pulled := self._read(local, offer.peer, partial(puller(state.copy()).copy_offer, offer, offers, sources)):
+                    self._failures.pop((org, offer.peer.host), None)
+                    self._report(offer.peer)
                     _deliver(state, pulled)
                     incoming.messages = incoming.messages.union(pulled.messages)
                     incoming.changes = incoming.changes.union(pulled.changes)
@@ -136,6 +180,13 @@ class Exchange:
         erasing = {org: now for org, now in round_times.items() if org in head.hosts and head.is_erasing(org, now)}
         state.replace("confirmed", _confirmed_ranges(local, state, incoming.peers, erasing))
         return incoming
+
+
+def _after(error: PeerError | None, peer: Peer) -> Peer:
+    """Return a peer as it counts after a read of its tables."""
+    if error is None:
+        return peer
+    return postponed(peer) if isinstance(error, PostponedError) else unreachable(peer, str(error))
 
 
 def peer_work(head: Head, peers: Iterable[Peer]) -> PeerWork:
@@ -190,7 +241,7 @@ def _confirmed_ranges(
         if peer.snapshot is not None and peer.has_copies and peer.org in erasing:
             step = partial(_live_ranges, peer.snapshot, state.materializer, folders)
             try:
-                confirmed = confirmed.union(read_peer(local, peer, step, ("state", "replicas")))
+                confirmed = confirmed.union(read_peer(local, peer, step))
             except PeerError as error:
                 logger.warning("Host %s cannot confirm its copies, so no replica relies on them: %s", peer.host, error)
     return confirmed

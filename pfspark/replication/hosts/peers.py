@@ -2,43 +2,23 @@
 
 from __future__ import annotations
 
-import logging
-import os
-from collections.abc import Collection, Iterator, Mapping
-from concurrent.futures import Future, wait
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
-from functools import partial
 from typing import Any
-
-import pyarrow.compute as pc
-from pyspark.sql import functions as F
 
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError, NewerFormatError, NoLakeError, UsageError
-from pfspark.model.units import parse_duration, show_duration
-from pfspark.replication.directory import DIRECTORY, directory, policy_of
+from pfspark.model.units import show_duration
+from pfspark.replication.directory import DIRECTORY, policy_of
+from pfspark.replication.hosts.polling import READ_ERRORS, TIMEOUT_VARIABLE, KnownDigests, PeerLedger, Poller, peer_timeout
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.spark.arrow_keys import TablesByName
-from pfspark.spark.watchdog import in_background
 from pfspark.storage import cursors
 from pfspark.storage.cursors import Cursor, PeerRecord
-from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.storage.ledger import FORMAT, LEDGER
+from pfspark.storage.failures import is_process_failure, short_cause
+from pfspark.storage.ledger import FORMAT
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
-
-logger = logging.getLogger(__name__)
-
-TIMEOUT_VARIABLE, DEFAULT_TIMEOUT = "PFSPARK_PEER_TIMEOUT", "60s"
-"""How long to wait for the ledgers of the peers, and for progress while their other tables are read.
-
-A session's first Delta query on an object store can take half a minute.
-"""
-RETRY_TIMEOUT_S = 2.0
-"""How long to wait for a peer whose last attempt timed out and then failed, or that is retired and has failed before."""
-READ_ERRORS = (LakeError, OSError, *SPARK_ERRORS)
-"""The errors of a peer that is missing, damaged or unreachable."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +39,7 @@ class Peer(WithAliases):
         is_ahead: Whether the peer has read rounds that this lake has lost, so that new incarnations must start.
         knows_another_lake: Whether the peer has read another lake under this host's name.
         is_retired: Whether all its stores are retired. Its messages are still pulled, but nothing waits for it or relies on it.
+        is_postponed: Whether it counts as unreachable only because a continuous run does not wait for it.
     """
 
     org: str
@@ -74,6 +55,7 @@ class Peer(WithAliases):
     is_ahead: bool = False
     knows_another_lake: bool = False
     is_retired: bool = False
+    is_postponed: bool = False
 
     @property
     def has_copies(self) -> bool:
@@ -132,28 +114,22 @@ class Peer(WithAliases):
         return f"Host {self.host} is configured differently ({listed}). Run `pfspark apply` with the same file at every host."
 
 
-@dataclass(frozen=True)
-class _Ledger:
-    """A peer's last round, its directory, and the digests of its first round and of the round under this lake's cursor."""
-
-    snapshot: Snapshot
-    entries: TablesByName
-    digests: Mapping[int, str]
-
-
 class PeerReader:
     """Reads the peers of one lake concurrently and within a time limit."""
 
     def __init__(self, tables: Tables) -> None:
         """Nothing is opened until `read` is called."""
         self._tables = tables
-        self._opened: dict[str, Tables] = {}
-        self._directories: dict[tuple[str, bool], tuple[object, TablesByName]] = {}
-        self._overdue: dict[tuple[str, str], Future[_Ledger]] = {}
-        """The attempts that timed out. No further attempt starts until they end, so blocked threads do not accumulate."""
+        self._pollers: dict[tuple[str, str, str], Poller] = {}
+        self._own_digests = KnownDigests()
 
     def read(
-        self, organizations: Mapping[str, Hosts], recorded: cursors.Cursors, entries: TablesByName | None = None
+        self,
+        organizations: Mapping[str, Hosts],
+        recorded: cursors.Cursors,
+        entries: TablesByName | None = None,
+        *,
+        is_continuous: bool = False,
     ) -> list[Peer]:
         """Return the peers of the organizations, sorted by organization and name. An unreadable peer has an `error`.
 
@@ -163,6 +139,7 @@ class PeerReader:
             organizations: The hosts of each organization.
             recorded: The `cursors` of this lake's last round.
             entries: This lake's directory, to find the `differences`.
+            is_continuous: Whether the caller polls. It then waits only briefly for a silent peer.
 
         Raises:
             UsageError: If `TIMEOUT_VARIABLE` is invalid.
@@ -177,17 +154,21 @@ class PeerReader:
             return []
         timeout = peer_timeout()
         self._tables.start_session_for(peer.lake for peer in peers)  # the time to start Spark does not count against a peer
-        attempts = [self._attempt(peer) for peer in peers]
-        wait([future for future, waits_full_timeout in attempts if waits_full_timeout], timeout.total_seconds())
-        wait(
-            [future for future, waits_full_timeout in attempts if waits_full_timeout is False],
-            min(RETRY_TIMEOUT_S, timeout.total_seconds()),
-        )
+        attempts = [
+            self._poller(peer).start(
+                peer.record.cursor.round if peer.record.cursor else 1,
+                is_gone=peer.is_retired and peer.record.is_gone,
+                is_continuous=is_continuous,
+            )
+            for peer in peers
+        ]
         results = []
-        for peer, (future, _) in zip(peers, attempts, strict=True):
-            if not future.done():
-                self._overdue[peer.org, peer.lake] = future
-                results.append(unreachable(peer, f"it did not respond within {show_duration(timeout)} ({TIMEOUT_VARIABLE})"))
+        for peer, (attempt, seconds) in zip(peers, attempts, strict=True):
+            future = attempt.future
+            if not self._poller(peer).wait(attempt, seconds):
+                may_respond = is_continuous and attempt.idle_s() < timeout.total_seconds()
+                cause = f"it did not respond within {show_duration(timeout)} ({TIMEOUT_VARIABLE})"
+                results.append(postponed(peer) if may_respond else unreachable(peer, cause))
             elif isinstance(error := future.exception(), READ_ERRORS):
                 if is_process_failure(error):
                     cause = short_cause(error)
@@ -199,46 +180,11 @@ class PeerReader:
                 results.append(self._validate_peer(peer, future.result(), organizations[peer.org], entries))
         return results
 
-    def _attempt(self, peer: Peer) -> tuple[Future[_Ledger], bool | None]:
-        """Start reading a peer. Also return whether to wait for the full timeout, or None not to wait at all."""
-        earlier = self._overdue.pop((peer.org, peer.lake), None)
-        if earlier is not None and not earlier.done():
-            return earlier, None
-        has_failed = (peer.is_retired and peer.record.is_gone) if earlier is None else earlier.exception() is not None
-        return in_background(partial(self._read_ledger, peer)), not has_failed
+    def _poller(self, peer: Peer) -> Poller:
+        key = peer.org, peer.host, peer.lake
+        return self._pollers.setdefault(key, Poller(self._tables, *key))
 
-    def _read_ledger(self, peer: Peer) -> _Ledger:
-        if (tables := self._opened.get(peer.lake)) is None:
-            tables = self._opened[peer.lake] = self._tables.peer(peer.lake)
-        tables.require_present()
-        snapshot = tables.snapshot()
-        digests = ledger_digests(snapshot, {1, peer.record.cursor.round if peer.record.cursor else 1})
-        return _Ledger(snapshot, self._committed_directory(peer, snapshot) or self._directory(peer, snapshot, None), digests)
-
-    def _committed_directory(self, peer: Peer, snapshot: Snapshot) -> TablesByName | None:
-        """Return a remote peer's directory as of its last round, or None if the latest versions must be looked up.
-
-        That lookup lists a whole log on an object store, and needs a history that a shared table may not offer.
-        """
-        if self._opened[peer.lake].lists_versions_cheaply:
-            return None
-        try:
-            entries = self._directory(peer, snapshot, snapshot.row.versions)
-        except READ_ERRORS as error:
-            logger.info("Cannot read the directory of host %s as of its last round: %s", peer.host, short_cause(error))
-            return None
-        is_host = any((row["org"], row["host"]) == (peer.org, peer.host) for row in entries["organizations"].to_pylist())
-        return entries if is_host else None
-
-    def _directory(self, peer: Peer, snapshot: Snapshot, pinned: Mapping[str, int] | None) -> TablesByName:
-        """Return a peer's directory at the `pinned` versions, or at the latest."""
-        versions = {name: snapshot.tables.version(name) if pinned is None else pinned[name] for name in DIRECTORY}
-        key, fingerprint = (peer.lake, pinned is None), (snapshot.row.digest, versions)  # versions can repeat after a rollback
-        if key not in self._directories or self._directories[key][0] != fingerprint:
-            self._directories[key] = fingerprint, directory(replace(snapshot, user_table_versions=versions))
-        return self._directories[key][1]
-
-    def _validate_peer(self, peer: Peer, ledger: _Ledger, hosts: Hosts, entries: TablesByName | None) -> Peer:
+    def _validate_peer(self, peer: Peer, ledger: PeerLedger, hosts: Hosts, entries: TablesByName | None) -> Peer:
         """Check a peer's identity, and each lake's cursor against the other's ledger."""
         names = {row["org"]: row["host"] for row in ledger.entries["organizations"].to_pylist()}
         if names.get(peer.org) != peer.host:
@@ -259,7 +205,7 @@ class PeerReader:
         if cursor is None or cursor.digest == peer.record.abandoned:
             return peer
         # This ledger is read after the peer's, so it has every round that the peer can have seen, unless it lost some.
-        digests = ledger_digests(self._tables.snapshot(), {1, cursor.round})
+        digests = self._own_digests.of(self._tables.snapshot(), {1, cursor.round})
         if digests.get(cursor.round) == cursor.digest:
             return peer
         if digests.get(1) == cursor.lake:
@@ -320,9 +266,9 @@ def _superseded(peer: str, local: str) -> str:
     )
 
 
-def peer_timeout() -> timedelta:
-    """Return the value of `TIMEOUT_VARIABLE`. Raises `UsageError` if it is invalid."""
-    return parse_duration(os.environ.get(TIMEOUT_VARIABLE) or DEFAULT_TIMEOUT)
+def postponed(peer: Peer) -> Peer:
+    """Return a peer whose read goes on in the background."""
+    return replace(unreachable(peer, "it has not responded yet"), is_postponed=True)
 
 
 def unreachable(peer: Peer, cause: BaseException | str) -> Peer:
@@ -335,15 +281,6 @@ def unreachable(peer: Peer, cause: BaseException | str) -> Peer:
     outlook = "It is retired, so nothing waits for it" if peer.is_retired else "Replication with it resumes when it can be read"
     message = f"Host {peer.host} is unreachable at {peer.lake}: {reason}. {outlook}."
     return Peer(peer.org, peer.host, peer.lake, peer.record, error=message, is_retired=peer.is_retired)
-
-
-def ledger_digests(snapshot: Snapshot, rounds: Collection[int]) -> dict[int, str]:
-    """Return the digests of those of the given rounds that the ledger has."""
-    numbers, columns = sorted(rounds), ["round", "digest"]
-    rows = snapshot.arrow(LEDGER, pc.field("round").isin(numbers), columns)
-    if rows is None:
-        rows = snapshot.read(LEDGER).where(F.col("round").isin(numbers)).select(*columns).toArrow()
-    return {row["round"]: row["digest"] for row in rows.to_pylist()}
 
 
 def _differences(org: str, ours: TablesByName, theirs: TablesByName) -> Iterator[str]:

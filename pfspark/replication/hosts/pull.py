@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
 from pyspark.sql import DataFrame
 
-from pfspark.model.constants import Entry, Flag, MessageType, Reason
-from pfspark.replication.hosts.access import PeerError, is_local_failure, open_files, read_peer
-from pfspark.replication.hosts.bodies import HASHES, copy_bodies, copy_from_period, lacking_hashes, stored_hashes
-from pfspark.replication.hosts.peers import READ_ERRORS, Peer
+from pfspark.model.constants import MAX_TIME, Entry, Flag, MessageType, Reason
+from pfspark.replication.hosts.access import PeerError, is_local_failure, read_peer
+from pfspark.replication.hosts.bodies import HASHES, Period, copy_bodies, copy_from_period, lacking_hashes, stored_hashes
+from pfspark.replication.hosts.peers import Peer
+from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.replication.loading import scan
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.replication.tree_rebuild import of_hierarchy
@@ -80,7 +80,6 @@ class Puller:
     def offer(self, peer: Peer) -> Offer:
         """Read a peer's unread messages. Raises one of `READ_ERRORS` if either lake fails."""
         assert peer.snapshot is not None
-        open_files(peer.snapshot, ("messages", "changes"))
         peer_stores = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
         unread = _rounds_after(peer.snapshot, "messages", peer.unread_after).node
         messages = self._evaluator.run(transfer.addressed_to_local(unread, local=self._local, hosted=peer_stores))
@@ -89,7 +88,7 @@ class Puller:
         ranges = receiving.new_ranges(transfer.carried_ranges(messages.node), applied=applied)
         wanted = self._evaluator.run(ranges)
         hierarchy = self._evaluator.run(of_hierarchy(wanted.node))
-        announced = self._evaluator.run(self._changes_in(scan(peer.snapshot, "changes"), hierarchy))
+        announced = self._evaluator.run(self._offered_changes(peer, hierarchy))
         return Offer(peer, peer.snapshot, messages, wanted, announced)
 
     def copy_offer(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
@@ -105,7 +104,7 @@ class Puller:
         replicas = transfer.receiving_replicas(state.node("replicas"), announced, local=self._local)
         needed = evaluator.run(transfer.at_replicas(offer.wanted.node, replicas=replicas))
         known = self._changes_in(state.relation("changes"), needed)
-        offered = self._changes_in(scan(offer.snapshot, "changes"), needed)
+        offered = self._offered_changes(offer.peer, needed)
         if not needed.is_empty:  # a large result is written to scratch storage only once, as `new`
             offered = evaluator.view(offered).node
         rows = evaluator.run_all({"known": known, "new": transfer.new_changes(offered, known=known, clocks=self._clocks)})
@@ -126,6 +125,20 @@ class Puller:
         """Select by ranges. The input is narrowed here, so that cached rows and lazy plans benefit too."""
         return in_ranges(narrowed(changes.select(SCHEMAS["changes"]), ranges, BY_RANGES).node, ranges.node)
 
+    def _offered_changes(self, peer: Peer, ranges: Relation) -> DataFrame:
+        """Select a peer's changes. Most are sent as soon as they are made, and then no file of an older round is opened."""
+        assert peer.snapshot is not None
+        if ranges.is_empty:
+            return Relation.empty(SCHEMAS["changes"]).node
+        changes = peer.snapshot.relation("changes")
+        if changes.can_fetch:
+            unread = changes.where(lambda column: column("round") > peer.unread_after).select(SCHEMAS["changes"])
+            if (recent := narrowed(unread, ranges, BY_RANGES).fetched()).is_cached:
+                found = self._evaluator.run(in_ranges(recent.node, ranges.node))
+                if self._evaluator.run(transfer.incomplete_ranges(ranges.node, changes=found.node)).is_empty:
+                    return found.node
+        return in_ranges(narrowed(changes.select(SCHEMAS["changes"]), ranges, BY_RANGES).fetched().node, ranges.node)
+
     def _copy_bodies(self, offer: Offer, hashes: Relation, sources: Sequence[Peer], new: Relation | None) -> DataFrame:
         """Copy the bodies that this lake lacks. Return the hashes of those that could not be copied, each with the reason.
 
@@ -136,7 +149,7 @@ class Puller:
             return transfer.failure_reasons(hashes.node, offered=hashes.node)
         try:
             if new is not None and hashes.estimated_rows <= PUSHED_KEYS:
-                hashes = self._copy_recent(offer.snapshot, hashes, new)
+                hashes = self._copy_recent(offer, hashes, new)
             failed = self._copy(offer.snapshot, lacking_hashes(evaluator, self._snapshot, hashes))
             offered = evaluator.run(stored_hashes(evaluator, offer.snapshot, failed).node)
         except READ_ERRORS as error:
@@ -155,17 +168,26 @@ class Puller:
                 failed = self._copy_if_readable(peer, failed)
         return transfer.failure_reasons(failed.select(HASHES).node, offered=offered.node)
 
-    def _copy_recent(self, source: Snapshot, hashes: Relation, ranges: Relation) -> Relation:
+    def _copy_recent(self, offer: Offer, hashes: Relation, ranges: Relation) -> Relation:
         """Copy the bodies that the peer stored together with the changes in `ranges`. Return the other hashes."""
-        open_files(source, ("content",))
-        if source.fits_cache("content") and self._snapshot.fits_cache("content"):
-            return hashes
-        changes = narrowed(scan(source, "changes").select(CHANGE_ROUNDS), ranges, BY_RANGES)
+        if self._snapshot.fits_cache("content"):
+            hashes = lacking_hashes(self._evaluator, self._snapshot, hashes)
+        periods = self._likely_periods(offer, ranges)
+        while not hashes.is_empty and (period := next(periods, None)):
+            report_progress()  # a step that was cancelled must not begin to write
+            hashes = copy_from_period(self._evaluator, offer.snapshot, self._snapshot, hashes, period, dry_run=self._dry_run)
+        return hashes
+
+    def _likely_periods(self, offer: Offer, ranges: Relation) -> Iterator[Period]:
+        """Yield the times, by the peer's clock, at which it may have stored some bodies. The first costs no query."""
+        source = offer.snapshot
+        if source.tables.is_read_on_driver:
+            yield cursors.from_micros(offer.peer.record.read_at), MAX_TIME
+        changes = narrowed(source.relation("changes").select(CHANGE_ROUNDS), ranges, BY_RANGES).fetched()
         pulled = self._evaluator.view(in_ranges(changes.node, ranges.node))
-        period = transfer.ingestion_period(pulled.node, ledger=scan(source, LEDGER).select(ROUND_TIMES).node)
-        [(first, last)] = (row.values() for row in self._evaluator.collect(period).to_pylist())
-        report_progress()  # a step that was cancelled must not begin to write
-        return copy_from_period(self._evaluator, source, self._snapshot, hashes, (first, last), dry_run=self._dry_run)
+        period = transfer.ingestion_period(pulled.node, ledger=source.relation(LEDGER).select(ROUND_TIMES).fetched().node)
+        [bounds] = self._evaluator.collect(period).to_pylist()
+        yield bounds["first"], bounds["last"]
 
     def _copy(self, source: Snapshot, hashes: Relation) -> Relation:
         return copy_from(self._evaluator, source, self._snapshot, hashes, dry_run=self._dry_run)
@@ -202,12 +224,10 @@ class Puller:
 
 def copy_from(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, *, dry_run: bool = False) -> Relation:
     """Run `copy_bodies` as part of a step of `access.read_peer`."""
-    if not hashes.is_empty:
-        open_files(source, ("content",))
     report_progress()  # a step that was cancelled must not begin to write
     return copy_bodies(evaluator, source, target, hashes, dry_run=dry_run)
 
 
 def _rounds_after(snapshot: Snapshot, name: str, after: int) -> Relation:
     """Return the committed rows of the rounds after `after`."""
-    return scan(snapshot, name).where(lambda column: column("round") > after).fetched()
+    return snapshot.relation(name).where(lambda column: column("round") > after).fetched()

@@ -21,7 +21,8 @@ from pfspark.model.units import counted
 from pfspark.replication import losses, recovery, tree_rebuild
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.access import PeerError, committed_state, is_local_failure, read_peer
-from pfspark.replication.hosts.peers import READ_ERRORS, Peer
+from pfspark.replication.hosts.peers import Peer
+from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.loading import rebuild, scan
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
 from pfspark.rules import hierarchy, intake, rollback, transitions
@@ -32,8 +33,8 @@ from pfspark.storage import cursors
 from pfspark.storage.digests import table_digests
 from pfspark.storage.failures import is_inaccessible, short_cause
 from pfspark.storage.ledger import RestoredStore
+from pfspark.storage.remote.tables import open_peer
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
 
@@ -103,7 +104,7 @@ def examine(
     for peer in [each for each in peers if each.snapshot and (has_lost_rounds or each.withdrawn)]:
         step = partial(_examine_peer, head, peer, local_stores, changes, head.state.node("remote"), has_lost_rounds)
         try:
-            found[peer.host] = read_peer(head.snapshot.tables, peer, step, LABEL_COLUMNS)
+            found[peer.host] = read_peer(head.snapshot.tables, peer, step)
         except PeerError as error:
             if on_failure is None:
                 raise
@@ -142,7 +143,7 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
     """Yield the local changes that each unread withdrawal of a peer removed."""
     if not peer.withdrawn or peer.snapshot is None:
         return
-    tables = Tables(peer.snapshot.tables.session, peer.lake)
+    tables = open_peer(peer.snapshot.tables.session, peer.lake)
     for number in sorted(each for each in peer.snapshot.restores if peer.last_read_round < each <= peer.withdrawn):
         try:
             before, after = (scan(tables.snapshot(each), "changes").node for each in (number - 1, number))

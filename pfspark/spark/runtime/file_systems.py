@@ -1,11 +1,11 @@
-"""Checks for whether a Spark session uses the local file system."""
+"""Which file systems a Spark session uses, and whether the driver can reach them."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import re
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -36,3 +36,18 @@ def executors_are_local(spark: SparkSession) -> bool:
     if getattr(spark, "_jsc", None) is None:  # Spark Connect
         return False
     return re.fullmatch(r"local(\[.*\])?", spark.sparkContext.master or "") is not None
+
+
+def has_hadoop_access(spark: SparkSession) -> bool:
+    """Return whether the driver can open a URL. Connect has no JVM, and Unity Catalog lends credentials only to queries."""
+    return getattr(spark, "_jsc", None) is not None and "DATABRICKS_RUNTIME_VERSION" not in os.environ
+
+
+def jvm_of(spark: SparkSession) -> Any:
+    """Return the Java classes of a session that `has_hadoop_access`."""
+    return spark._jvm
+
+
+def hadoop_configuration(spark: SparkSession) -> Any:
+    """Return the Hadoop settings of a session that `has_hadoop_access`, including those that were set after its start."""
+    return spark._jsparkSession.sessionState().newHadoopConf()

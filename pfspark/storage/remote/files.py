@@ -1,0 +1,159 @@
+"""Read the files of a lake through a mount, or through the Hadoop connector of a classic session."""
+
+from __future__ import annotations
+
+import os
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from contextvars import copy_context
+from functools import cached_property
+from typing import Any, NamedTuple, TypeVar
+
+from py4j.protocol import Py4JJavaError
+from pyspark.sql import SparkSession
+
+from pfspark.spark.runtime import file_systems
+from pfspark.spark.watchdog import awaiting_response, report_progress
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+CONCURRENT_REQUESTS = 16
+PIECE_BYTES = 64 << 10
+"""The bytes between two reports of progress."""
+
+
+class Status(NamedTuple):
+    """What identifies the content of a file. Some mounts invent their inode numbers."""
+
+    size: int
+    modified: int
+
+
+class LakeFiles(ABC):
+    """The files below `root`, by relative path. Each response counts as progress, so a slow link is not taken as stalled."""
+
+    def __init__(self, root: str) -> None:
+        self.root = root
+
+    @abstractmethod
+    def status(self, path: str) -> Status | None:
+        """Return the status of a file, or None if it does not exist."""
+
+    @abstractmethod
+    def names(self, directory: str) -> list[str]:
+        """List a directory. A missing one is empty."""
+
+    def read(self, path: str, start: int, end: int) -> bytes:
+        """Read a range of bytes. The result is shorter if the file is, and empty if the file does not exist."""
+        pieces = []
+        for piece in self._pieces(path, start, end):
+            pieces.append(piece)
+            report_progress()
+        return b"".join(pieces)
+
+    @abstractmethod
+    def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]: ...
+
+
+class MountedFiles(LakeFiles):
+    """Files in this machine's file system. The methods raise OSError."""
+
+    def status(self, path: str) -> Status | None:
+        """See `LakeFiles`."""
+        with self._accessing(path) as file:
+            status = os.stat(file)
+            return Status(status.st_size, status.st_mtime_ns)
+        return None
+
+    def names(self, directory: str) -> list[str]:
+        """See `LakeFiles`."""
+        names = []
+        with self._accessing(directory) as path, os.scandir(path) as entries:
+            for entry in entries:
+                names.append(entry.name)
+                report_progress()
+        return names
+
+    def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]:
+        with self._accessing(path) as name, open(name, "rb", buffering=0) as file:
+            while start < end and (piece := os.pread(file.fileno(), min(PIECE_BYTES, end - start), start)):
+                start += len(piece)
+                yield piece
+
+    @contextmanager
+    def _accessing(self, path: str) -> Iterator[str]:
+        """Yield the absolute path, and end the block if it does not exist. Other errors get its name, which a read omits."""
+        absolute = f"{self.root}/{path}"
+        try:
+            with awaiting_response(), suppress(FileNotFoundError, NotADirectoryError):
+                yield absolute
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, absolute) from None
+
+
+class HadoopFiles(LakeFiles):
+    """Files at a URL, read with the session's connector and credentials but without a job. The methods raise Py4JError."""
+
+    def __init__(self, root: str, spark: SparkSession) -> None:
+        super().__init__(root)
+        self._spark, self._jvm = spark, file_systems.jvm_of(spark)
+        self._path_class = self._jvm.org.apache.hadoop.fs.Path
+
+    @classmethod
+    def of(cls, root: str, spark: SparkSession) -> HadoopFiles | None:
+        """Return the files, or None if only queries can read them."""
+        return cls(root, spark) if file_systems.has_hadoop_access(spark) else None
+
+    @cached_property
+    def _file_system(self) -> Any:
+        return self._path_class(self.root).getFileSystem(file_systems.hadoop_configuration(self._spark))
+
+    def status(self, path: str) -> Status | None:
+        """See `LakeFiles`."""
+        with self._accessing(path) as file:
+            status = self._file_system.getFileStatus(file)
+            return Status(status.getLen(), status.getModificationTime())
+        return None
+
+    def names(self, directory: str) -> list[str]:
+        """See `LakeFiles`."""
+        with self._accessing(directory) as path:
+            paths = self._jvm.org.apache.hadoop.fs.FileUtil.stat2Paths(self._file_system.listStatus(path))
+            listed = self._jvm.java.util.Arrays.deepToString(paths)[1:-1]  # one call, instead of several for each entry
+            return [each.rpartition("/")[2] for each in listed.split(", ") if each]
+        return []
+
+    def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]:
+        with self._accessing(path) as file, closing(self._file_system.open(file)) as stream:
+            stream.seek(start)
+            while start < end and (piece := stream.readNBytes(min(PIECE_BYTES, end - start))):
+                start += len(piece)
+                yield piece
+
+    @contextmanager
+    def _accessing(self, path: str) -> Iterator[Any]:
+        """Yield the Hadoop path, and end the block if the file does not exist or is too short."""
+        try:
+            with awaiting_response():
+                yield self._path_class(f"{self.root}/{path}")
+        except Py4JJavaError as error:
+            if not error.java_exception.getClass().getName().endswith(("FileNotFoundException", "EOFException")):
+                raise
+
+
+def concurrently(request: Callable[[T], R], arguments: Iterable[T], limit: int = CONCURRENT_REQUESTS) -> Iterator[R]:
+    """Yield the results in order. At most `limit` requests are under way or waiting to be consumed."""
+    threads, pending = ThreadPoolExecutor(limit), deque[Future[R]]()
+    try:
+        for argument in arguments:
+            pending.append(threads.submit(copy_context().run, request, argument))
+            if len(pending) == limit:
+                yield pending.popleft().result()
+        while pending:
+            yield pending.popleft().result()
+    finally:
+        threads.shutdown(wait=False, cancel_futures=True)

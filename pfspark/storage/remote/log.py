@@ -1,0 +1,203 @@
+"""Follow the Delta log of a remote table.
+
+Spark and delta-rs list the whole log for each read, and check every file since its checkpoint. Commits have consecutive numbers,
+so a reader that remembers the last one needs two requests to find that nothing is new: that commit is unchanged, and the next
+one does not exist.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+import pyarrow as pa
+
+from pfspark.errors import LakeError
+from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, commit_info, commit_name, parse_commit
+from pfspark.storage.fallback import attempt
+from pfspark.storage.locks import UNKNOWN_VERSION
+from pfspark.storage.remote.files import CONCURRENT_REQUESTS, LakeFiles, Status, concurrently
+
+logger = logging.getLogger(__name__)
+
+KEPT_VERSIONS = 4
+MAX_REPLAYED = 200
+"""The number of new commits above which it is cheaper to start from a checkpoint."""
+_CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\.(?:[\w.-]+\.)?(?:parquet|json)")
+_CHECKPOINT_COLUMNS = [
+    "add.path", "add.size", "add.modificationTime", "add.stats", "protocol.minReaderVersion", "metaData.partitionColumns",
+]  # fmt: skip
+
+
+class IncompleteViewError(LakeError):
+    """A file that a commit refers to is not visible in full. A mount may show an outdated directory, or a copy be under way."""
+
+    def __init__(self, file: str) -> None:
+        super().__init__(f"its file {file} is missing or incomplete. If that lasts, run `pfspark audit --repair` there")
+
+
+class DataFile(NamedTuple):
+    """A Parquet file, with its path in the lake, the time of its creation in milliseconds, and Delta's statistics."""
+
+    path: str
+    size: int
+    written_ms: int
+    stats: Mapping[str, Any]
+
+
+@dataclass(frozen=True)
+class TableVersion:
+    """A version of a table.
+
+    Attributes:
+        status: That of its commit file. It changes if the lake is replaced or rolled back.
+        files: The data files by name.
+        is_plain: Whether these files hold exactly its rows. Otherwise, as with deletion vectors, only Spark can read it.
+        history: An object that it shares with the versions from which it was derived.
+    """
+
+    number: int = UNKNOWN_VERSION
+    status: Status | None = None
+    files: Mapping[str, DataFile] = field(default_factory=dict, compare=False)
+    is_plain: bool = True
+    history: object = field(default_factory=object, compare=False)
+
+
+class _Commit(NamedTuple):
+    number: int
+    status: Status | None
+    actions: Mapping[str, list[Any]]
+
+
+class FollowedLog:
+    """The recent versions of one table. Threads may share it; it has no lock, which a blocked read would hold forever."""
+
+    def __init__(self, files: LakeFiles, table: str) -> None:
+        self._files, self._table = files, table
+        self._versions: Mapping[int, TableVersion] = {}
+        self._expected = UNKNOWN_VERSION
+
+    def expect(self, number: int) -> None:
+        """Note that the table has reached a version, so that `latest` never returns an older one."""
+        self._expected = number
+
+    def at(self, number: int) -> TableVersion:
+        """Return a version. Raises `IncompleteViewError` if a commit that it needs cannot be read."""
+        if known := self._versions.get(number):
+            return known
+        base = self._verified(max((each for each in self._versions if 0 < number - each <= MAX_REPLAYED), default=None))
+        base = base or self._checkpoint(number)
+        return self._remember(self._replay(base, self._required(base.number, number)))
+
+    def latest(self) -> TableVersion:
+        """Return the last complete version. Raises `IncompleteViewError` if that is older than expected."""
+        base = self._verified(max((each for each in self._versions if self._expected - each <= MAX_REPLAYED), default=None))
+        base = base or self._checkpoint(None)
+        base = self._replay(base, self._required(base.number, self._expected))
+        return self._remember(self._replay(base, self._following(base.number)))
+
+    def operations_after(self, number: int) -> Iterator[str]:
+        """Yield the operation of each later commit."""
+        return (commit_info(each.actions).get("operation", "") for each in self._following(number))
+
+    def _verified(self, number: int | None) -> TableVersion | None:
+        """Return a remembered version if its commit file is still the same. Otherwise forget all."""
+        if number is None or (known := self._versions.get(number)) is None:
+            return None
+        if self._files.status(self._commit_path(number)) == known.status:
+            return known
+        self._versions = {}
+        return None
+
+    def _remember(self, version: TableVersion) -> TableVersion:
+        if version.status is not None:
+            others = sorted((number, each) for number, each in self._versions.items() if number != version.number)
+            self._versions = dict([*others[1 - KEPT_VERSIONS :], (version.number, version)])
+        return version
+
+    def _commit_path(self, number: int) -> str:
+        return f"{self._table}/{commit_name(number)}"
+
+    def _read(self, path: str) -> tuple[Status | None, bytes]:
+        status = self._files.status(path)
+        return status, self._files.read(path, 0, status.size) if status else b""
+
+    def _commit(self, number: int) -> _Commit | None:
+        status, text = self._read(self._commit_path(number))
+        return None if (actions := parse_commit(text)) is None else _Commit(number, status, actions)
+
+    def _required(self, after: int, last: int) -> Iterator[_Commit]:
+        for number, commit in enumerate(concurrently(self._commit, range(after + 1, last + 1)), after + 1):
+            if commit is None:
+                raise IncompleteViewError(self._commit_path(number))
+            yield commit
+
+    def _following(self, last: int) -> Iterator[_Commit]:
+        """Yield the commits after `last`. The more there are, the more are requested at once."""
+        window = 1
+        while True:
+            for commit in concurrently(self._commit, range(last + 1, last + 1 + window)):
+                if commit is None:
+                    return
+                yield commit
+            last, window = last + window, min(2 * window, CONCURRENT_REQUESTS)
+
+    def _replay(self, base: TableVersion, commits: Iterable[_Commit]) -> TableVersion:
+        version, files = base, dict(base.files)
+        for number, status, actions in commits:
+            for removed in actions["remove"]:
+                files.pop(removed["path"], None)
+            files |= {added["path"]: self._data_file(added) for added in actions["add"]}
+            version = TableVersion(number, status, files, version.is_plain and _is_plain(actions), base.history)
+        return version
+
+    def _data_file(self, added: Mapping[str, Any]) -> DataFile:
+        try:
+            stats = json.loads(added.get("stats") or "{}")
+        except ValueError as error:
+            logger.info("Ignoring the statistics of %s: %r", added["path"], error)
+            stats = {}
+        return DataFile(f"{self._table}/{added['path']}", added["size"], added.get("modificationTime") or 0, stats)
+
+    def _checkpoint(self, up_to: int | None) -> TableVersion:
+        """Return the version from which to replay commits. The log is listed only if its pointer to a checkpoint is of no use."""
+        log = f"{self._table}/{LOG}"
+        pointer = re.search(rb'"version"\s*:\s*(\d+)', self._read(f"{log}/{LAST_CHECKPOINT}")[1])
+        if pointer is None and self._files.status(self._commit_path(0)):
+            return TableVersion()
+        if pointer and (up_to is None or int(pointer[1]) <= up_to) and (version := self._read_checkpoint(int(pointer[1]))):
+            return version
+        listed = (int(match[1]) for match in map(_CHECKPOINT.fullmatch, self._files.names(log)) if match)
+        if (number := max((each for each in listed if up_to is None or each <= up_to), default=None)) is None:
+            return TableVersion()
+        if version := self._read_checkpoint(number):
+            return version
+        return TableVersion(number, self._files.status(self._commit_path(number)), is_plain=False)  # such as one in several parts
+
+    def _read_checkpoint(self, number: int) -> TableVersion | None:
+        import pyarrow.parquet as pq
+
+        status, path = self._files.status(self._commit_path(number)), f"{self._table}/{LOG}/{number:020}.checkpoint.parquet"
+        _, content = self._read(path)
+        with attempt("read the checkpoint", path), pq.ParquetFile(pa.BufferReader(content), pre_buffer=False) as file:
+            rows = file.read(_CHECKPOINT_COLUMNS, use_threads=False)
+            actions: dict[str, list[Any]] = {"add": [], "remove": []}
+            actions |= {name: rows[name].drop_null().to_pylist() for name in rows.column_names}
+            for added in actions["add"]:
+                added["path"] = unquote(added["path"])
+            return self._replay(TableVersion(), [_Commit(number, status, actions)])
+        return None
+
+
+def _is_plain(actions: Mapping[str, list[Any]]) -> bool:
+    """Reader version 2 and later allow column mapping and deletion vectors. A clone refers to the files of another table."""
+    return (
+        all(each.get("minReaderVersion") == 1 for each in actions.get("protocol", ()))
+        and not any(each.get("partitionColumns") for each in actions.get("metaData", ()))
+        and not any(re.search(r"^/|:|\.\./", each["path"]) for each in actions["add"])
+    )

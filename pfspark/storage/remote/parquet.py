@@ -1,0 +1,186 @@
+"""Read rows from remote Parquet files, transferring only the columns and row groups that a filter needs."""
+
+from __future__ import annotations
+
+import mmap
+import time
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import datetime, timedelta
+from functools import partial
+from itertools import chain
+from threading import Lock
+from typing import TYPE_CHECKING, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from pfspark.errors import LakeError
+from pfspark.spark import limits
+from pfspark.storage import delta_rs, statistics
+from pfspark.storage.failures import damage_error
+from pfspark.storage.remote.files import CONCURRENT_REQUESTS, LakeFiles, concurrently
+from pfspark.storage.remote.log import DataFile, IncompleteViewError
+
+if TYPE_CHECKING:
+    import pyarrow.parquet as pq
+
+TAIL_BYTES = 64 << 10
+"""The first read of a file takes this much from its end: usually the footer, and all of a small file."""
+PART_BYTES = 2 << 20
+"""A longer range is read in concurrent parts. One reader of a mount is limited by the round trips, not by the bandwidth."""
+MAX_CACHED_RANGE = 1 << 20
+READ_AHEAD_BYTES = 2 * limits.MAX_BYTES
+VISIBILITY_DELAY = timedelta(minutes=15)
+"""How long after its creation a missing or short file counts as not visible yet. After that, it counts as damaged."""
+
+
+class RowGroup(NamedTuple):
+    """A row group, with the footer of its file."""
+
+    file: DataFile
+    footer: pq.FileMetaData
+    number: int
+
+    @property
+    def rows(self) -> int:
+        """The number of its rows."""
+        return int(self.footer.row_group(self.number).num_rows)
+
+    def chunks(self, names: Sequence[str]) -> list[pq.ColumnChunkMetaData]:
+        """Return the stored parts of some columns."""
+        group = self.footer.row_group(self.number)
+        return [each for each in map(group.column, range(group.num_columns)) if each.path_in_schema.partition(".")[0] in names]
+
+    def size(self, names: Sequence[str]) -> int:
+        """Return the uncompressed bytes of some columns."""
+        return sum(each.total_uncompressed_size for each in self.chunks(names))
+
+
+class ParquetReader:
+    """Reads data files, and keeps the small ranges that it has read. Threads may share it.
+
+    The methods raise `IncompleteViewError`, `DamageError` and the errors of `LakeFiles`.
+    """
+
+    def __init__(self, files: LakeFiles) -> None:
+        self._files, self._lock = files, Lock()
+        self._ranges, self._cached_bytes = OrderedDict[tuple[str, int, int], bytes](), 0
+
+    def row_groups(
+        self, files: Sequence[DataFile], row_filter: pc.Expression, columns: pa.Schema
+    ) -> Iterator[tuple[RowGroup, int]]:
+        """Yield the row groups that have matches, each with their number. Only the filter's `columns` are read."""
+
+        def candidates(file: DataFile) -> list[RowGroup]:
+            groups = self._row_groups(file)
+            return statistics.candidates(groups, _group_bounds, row_filter, columns) if len(groups) > 1 else groups
+
+        def counted(group: RowGroup) -> tuple[RowGroup, int]:
+            return group, delta_rs.filtered(self._decode(group, columns), row_filter).num_rows if columns.names else group.rows
+
+        groups = chain.from_iterable(concurrently(candidates, statistics.candidates(files, _file_bounds, row_filter, columns)))
+        return ((group, matches) for group, matches in concurrently(counted, groups) if matches)
+
+    def pages(self, groups: Sequence[RowGroup], schema: pa.Schema) -> Iterator[pa.Table]:
+        """Yield the rows of each row group. Columns that a file lacks are null."""
+        largest = max((each.size(schema.names) for each in groups), default=0)
+        ahead = max(1, min(CONCURRENT_REQUESTS, READ_AHEAD_BYTES // max(largest, 1)))
+        return concurrently(partial(self._decode, schema=schema), groups, ahead)
+
+    def read(self, file: DataFile, schema: pa.Schema) -> pa.Table:
+        """Return all rows of a file."""
+        return pa.concat_tables([schema.empty_table(), *(self._decode(each, schema) for each in self._row_groups(file))])
+
+    def _row_groups(self, file: DataFile) -> list[RowGroup]:
+        import pyarrow.parquet as pq
+
+        tail = self._range(file, max(0, file.size - TAIL_BYTES), file.size)
+        length = int.from_bytes(tail[-8:-4], "little") + 8
+        if tail.endswith(b"PAR1") and len(tail) < length <= file.size:
+            tail = self._range(file, file.size - length, file.size)
+        with self._parsing(file):
+            footer = pq.read_metadata(pa.BufferReader(tail))
+        return [RowGroup(file, footer, number) for number in range(footer.num_row_groups)]
+
+    def _decode(self, group: RowGroup, schema: pa.Schema) -> pa.Table:
+        """Arrow gets a sparse copy in memory. It must not call Python to read, because that can abort a process that exits."""
+        import pyarrow.parquet as pq
+
+        file = group.file
+        copy: bytes | mmap.mmap
+        if file.size <= TAIL_BYTES:
+            copy = self._range(file, 0, file.size)
+        else:
+            ranges, copy = _ranges(group.chunks(schema.names)), mmap.mmap(-1, file.size, flags=mmap.MAP_PRIVATE)
+            if not all(0 <= start <= end <= file.size for start, end in ranges):
+                raise self._damage(file)
+            for (start, end), content in zip(ranges, concurrently(lambda each: self._range(file, *each), ranges), strict=True):
+                copy[start:end] = content
+        with self._parsing(file):
+            source = pq.ParquetFile(
+                pa.BufferReader(copy), metadata=group.footer, coerce_int96_timestamp_unit="us", pre_buffer=False
+            )
+            return delta_rs.conform(source.read_row_group(group.number, schema.names, use_threads=False), schema)
+
+    def _range(self, file: DataFile, start: int, end: int) -> bytes:
+        key = file.path, start, end
+        with self._lock:
+            if key in self._ranges:
+                self._ranges.move_to_end(key)
+                return self._ranges[key]
+        if len(content := self._files.read(file.path, start, end)) < end - start:
+            is_new = abs(time.time() - file.written_ms / 1000) < VISIBILITY_DELAY.total_seconds()
+            raise IncompleteViewError(file.path) if is_new else self._damage(file)
+        with self._lock:
+            if len(content) <= MAX_CACHED_RANGE and key not in self._ranges:
+                self._ranges[key] = content
+                self._cached_bytes += len(content)
+            while self._cached_bytes > limits.MAX_BYTES:
+                self._cached_bytes -= len(self._ranges.popitem(last=False)[1])
+        return content
+
+    @contextmanager
+    def _parsing(self, file: DataFile) -> Iterator[None]:
+        """The bytes are in memory, so an error in the block shows that they are corrupt."""
+        try:
+            yield
+        except MemoryError:  # Arrow's is also an ArrowException
+            raise
+        except (OSError, ValueError, pa.ArrowException) as error:
+            raise self._damage(file) from error
+
+    def _damage(self, file: DataFile) -> LakeError:
+        with self._lock:  # the file may be replaced with an intact copy
+            self._ranges, self._cached_bytes = OrderedDict(), 0
+        table, _, name = file.path.partition("/")
+        return damage_error(table, self._files.root, name)
+
+
+def _ranges(chunks: Sequence[pq.ColumnChunkMetaData]) -> list[tuple[int, int]]:
+    """Return the byte ranges to request. Chunks that are close to each other share one."""
+    merged: list[tuple[int, int]] = []
+    for start, size in sorted(
+        (each.dictionary_page_offset or each.data_page_offset, each.total_compressed_size) for each in chunks
+    ):
+        is_close = merged and start - merged[-1][1] <= TAIL_BYTES
+        merged.append((merged.pop()[0] if is_close else start, start + size))
+    return [(part, min(part + PART_BYTES, end)) for start, end in merged for part in range(start, end, PART_BYTES)]
+
+
+def _file_bounds(file: DataFile, column: pa.Field) -> statistics.Bounds:
+    low, high, nulls = ((file.stats.get(kind) or {}).get(column.name) for kind in ("minValues", "maxValues", "nullCount"))
+    if not pa.types.is_timestamp(column.type):
+        return low, high, nulls
+    with suppress(ValueError):  # absent, or outside the years that Python supports
+        return datetime.fromisoformat(str(low)), datetime.fromisoformat(str(high)), nulls
+    return None, None, None
+
+
+def _group_bounds(group: RowGroup, column: pa.Field) -> statistics.Bounds:
+    for chunk in group.chunks([column.name]):
+        if chunk.path_in_schema == column.name and chunk.physical_type != "INT96" and (stats := chunk.statistics) is not None:
+            with suppress(OverflowError, ValueError):  # a time that Python cannot represent, or text that was cut in a character
+                return stats.min, stats.max, stats.null_count
+    return None, None, None

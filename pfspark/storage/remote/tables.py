@@ -1,0 +1,172 @@
+"""The tables of a peer. They are only read, and every request may cross a slow link."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from itertools import takewhile
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyspark.sql import DataFrame, SparkSession
+
+from pfspark.errors import NoLakeError
+from pfspark.model.constants import RoundKind
+from pfspark.spark.conversion import Session, arrow_schema_of
+from pfspark.spark.relation import Relation
+from pfspark.spark.runtime.file_systems import executors_are_local
+from pfspark.storage import delta_rs, locations
+from pfspark.storage.delta_log import LOG
+from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, AsOf, CachedLedger
+from pfspark.storage.locks import UNKNOWN_VERSION
+from pfspark.storage.remote.files import LakeFiles, MountedFiles, concurrently
+from pfspark.storage.remote.log import DataFile, FollowedLog, IncompleteViewError, TableVersion
+from pfspark.storage.remote.parquet import ParquetReader
+from pfspark.storage.remote.scan import RemoteScan, Selection
+from pfspark.storage.snapshot import Snapshot
+from pfspark.storage.table_io import MAINTENANCE_OPERATIONS, POLLED_TABLES
+from pfspark.storage.tables import Tables
+
+
+def open_peer(spark: Session, where: str) -> Tables:
+    """Return the tables of another lake. Raise `LakeError` for a directory that holds no lake."""
+    if locations.is_absolute_directory(where):
+        Tables.require_lake(where)
+    tables = Tables(spark, where)
+    files = tables.url_files if tables.local_dir is None else MountedFiles(tables.where)
+    return tables if files is None else RemoteTables(spark, where, files)
+
+
+class RemoteTables(Tables):
+    """A lake whose files the driver can open. `snapshot` looks for new rounds; other reads use what it has found.
+
+    A table that is not `TableVersion.is_plain` is read like that of any other lake.
+    """
+
+    def __init__(self, spark: Session, where: str, files: LakeFiles) -> None:
+        super().__init__(spark, where)
+        self._files = files
+        self._logs: dict[str, FollowedLog] = {}
+        self._reader, self._lasting_reader = ParquetReader(files), ParquetReader(files)
+        self._ledger_version = TableVersion()
+        self._ledger: CachedLedger | None = None
+
+    def _log(self, name: str) -> FollowedLog:
+        return self._logs.setdefault(name, FollowedLog(self._files, name))
+
+    def _data_files(self, name: str, version: int | None) -> list[DataFile] | None:
+        if version is not None:
+            found = self._log(name).at(version)
+        else:
+            found = self._ledger_version if name == LEDGER else self._log(name).latest()
+        return [*found.files.values()] if found.is_plain else None
+
+    def snapshot(self, as_of: AsOf = None, org: str | None = None) -> Snapshot:
+        """See `Tables`. If the ledger is unchanged, this opens no file."""
+        self._follow_ledger()
+        self._reader = ParquetReader(self._files)  # a damaged file may have been replaced
+        return super().snapshot(as_of, org)
+
+    def _follow_ledger(self) -> None:
+        log = self._log(LEDGER)
+        if (version := log.latest()).number == UNKNOWN_VERSION:
+            raise NoLakeError(f"{self.where} is not a lake: it has no ledger. Create a lake with `pfspark init`.")
+        if version == self._ledger_version:
+            return
+        is_continued = version.history is self._ledger_version.history
+        previous = self._ledger if is_continued else None
+        ledger = self._read_ledger(version, previous)
+        # A repair can replace commits in the middle of a log, so only ordinary rounds keep what is known of the other tables.
+        if ledger is None or previous is None or _irregular_rounds(ledger) != _irregular_rounds(previous):
+            self._logs = {LEDGER: log}
+        self._ledger, self._ledger_version = ledger, version
+
+    def _read_ledger(self, version: TableVersion, previous: CachedLedger | None) -> CachedLedger | None:
+        """Read the files that `previous` lacks. Return None if Spark is required."""
+        files = {Path(each.path): each for each in version.files.values()}
+        if not (files and version.is_plain and _row_count([*files.values()]) <= delta_rs.IN_MEMORY_ROWS):
+            return None
+        reader, known, columns = self._lasting_reader, previous.files if previous else {}, arrow_schema_of(LEDGER, LOOKUP_COLUMNS)
+        rows = concurrently(lambda path: known[path] if path in known else reader.read(files[path], columns), files)
+        return CachedLedger(dict(zip(files, rows, strict=True)), lambda path, schema: reader.read(files[path], schema))
+
+    def ledger(self) -> CachedLedger | None:
+        """Return the ledger as the last `snapshot` found it."""
+        return self._ledger
+
+    def last_round(self) -> int:
+        """See `TableIO`."""
+        return self.snapshot().row.round
+
+    def change_marker(self, name: str) -> object:
+        """See `TableIO`."""
+        return self._ledger_version if name == LEDGER else None
+
+    @property
+    def lists_versions_cheaply(self) -> bool:
+        """See `Tables`. Each lookup takes round trips."""
+        return False
+
+    @property
+    def is_read_on_driver(self) -> bool:
+        """See `TableIO`."""
+        return True
+
+    def version(self, table: str) -> int:
+        """See `TableIO`."""
+        if (number := self._log(table).latest().number) == UNKNOWN_VERSION:
+            raise IncompleteViewError(f"{table}/{LOG}")
+        return number
+
+    def _listed(self, uncommitted: Collection[int]) -> frozenset[int] | None:
+        """Without the numbers, Spark would have to join each table with the ledger across the link."""
+        return frozenset(uncommitted) if self._ledger else super()._listed(uncommitted)
+
+    def last_equivalent_version(self, name: str, version: int) -> int:
+        """See `TableIO`."""
+        operations = self._log(name).operations_after(version)
+        return version + len([*takewhile(lambda operation: operation in MAINTENANCE_OPERATIONS, operations)])
+
+    def require_intact_log(self, name: str, pinned: int = UNKNOWN_VERSION) -> None:
+        """Make the read that follows raise `IncompleteViewError` if the table seems older than the ledger."""
+        self._log(name).expect(pinned)
+
+    def is_within(self, name: str, version: int | None, max_rows: int, max_bytes: int) -> bool:
+        """See `TableIO`."""
+        files = self._data_files(name, version)
+        return files is not None and _row_count(files) <= max_rows and sum(each.size for each in files) <= max_bytes
+
+    def _select(self, name: str, version: int | None, row_filter: pc.Expression) -> Selection | None:
+        files, reader = self._data_files(name, version), self._lasting_reader if name in POLLED_TABLES else self._reader
+        return None if files is None else Selection(reader, name, files, row_filter)
+
+    def arrow(
+        self, name: str, version: int | None = None, keep: pc.Expression | None = None, columns: Sequence[str] = ()
+    ) -> pa.Table | None:
+        """See `TableIO`."""
+        selection, schema = self._select(name, version, pc.scalar(True) if keep is None else keep), arrow_schema_of(name, columns)
+        return selection and pa.concat_tables([schema.empty_table(), *selection.pages(schema.names)])
+
+    def scan(self, name: str, version: Callable[[], int | None], committed: pc.Expression, direct: Relation) -> Relation:
+        """See `TableIO`."""
+        selection = self._select(name, version(), committed)
+        return direct if selection is None else RemoteScan(selection, direct, self._is_staged)
+
+    def _is_staged(self, spark: SparkSession) -> bool:
+        return self.local_dir is not None and executors_are_local(spark)
+
+    def read_raw(self, name: str, version: int | None = None) -> DataFrame:
+        """See `TableIO`. Mounted files are opened here first, so that a dead mount blocks this thread and not a local task."""
+        if self.local_dir is not None and executors_are_local(self.spark):
+            paths = (f"{name}/{each}" for each in self._files.names(name) if each.endswith(".parquet"))
+            list(concurrently(lambda path: self._files.read(path, 0, 0), paths))
+        return super().read_raw(name, version)
+
+
+def _row_count(files: Sequence[DataFile]) -> int:
+    return sum(each.stats.get("numRecords") or 0 for each in files)
+
+
+def _irregular_rounds(ledger: CachedLedger) -> int:
+    is_ordinary = pc.is_in(ledger.rows["kind"], pa.array([str(RoundKind.OPENED), str(RoundKind.PLAYED)]))
+    return int(pc.sum(pc.invert(is_ordinary), min_count=0).as_py())

@@ -1,0 +1,40 @@
+"""Skip the files and row groups whose statistics show that no row matches a filter."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, TypeAlias, TypeVar
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+T = TypeVar("T")
+
+Bounds: TypeAlias = tuple[Any, Any, int | None]
+"""The lowest value of a column, the highest, and the number of nulls. None stands for unknown."""
+
+
+def guarantee(bounds: Mapping[pa.Field, Bounds]) -> pc.Expression:
+    """Return what holds for every row. Spark truncates the latest time of a file to milliseconds."""
+    result = pc.scalar(True)
+    for column, (low, high, nulls) in bounds.items():
+        if low is not None and high is not None and nulls == 0:
+            high = high + timedelta(milliseconds=1) if isinstance(high, datetime) else high
+            value = pc.field(column.name)
+            result &= value.is_valid() & (value >= pa.scalar(low, column.type)) & (value <= pa.scalar(high, column.type))
+    return result
+
+
+def candidates(
+    parts: Sequence[T], bounds: Callable[[T, pa.Field], Bounds], row_filter: pc.Expression, columns: pa.Schema
+) -> list[T]:
+    """Return the parts that may have a match. `columns` are those of the filter."""
+    import pyarrow.dataset as ds
+    import pyarrow.fs as fs
+
+    # Arrow evaluates guarantees only for the fragments of a dataset. These are never opened.
+    parquet, local = ds.ParquetFileFormat(), fs.LocalFileSystem()
+    guarantees = (guarantee({column: bounds(part, column) for column in columns}) for part in parts)
+    fragments = [parquet.make_fragment(str(index), local, each) for index, each in enumerate(guarantees)]
+    return [parts[int(each.path)] for each in ds.FileSystemDataset(fragments, columns, parquet, local).get_fragments(row_filter)]
