@@ -37,12 +37,13 @@ def item_name(file_name: bytes) -> str:
     >>> item_name("Büro 100%.txt".encode()), item_name(b"B\xfcro.txt")
     ('Büro 100%.txt', 'B%uDCFCro.txt')
     """
-    return _NEEDS_ESCAPE.sub(lambda match: f"%u{ord(match[0]):04X}", decoded(file_name))
+    name = decoded(file_name)
+    return name if name.isascii() and "%" not in name else _NEEDS_ESCAPE.sub(lambda match: f"%u{ord(match[0]):04X}", name)
 
 
 def unescape_item_name(name: str) -> str:
     """Return the `decoded` file name from which `item_name` made a name."""
-    return _ESCAPED.sub(lambda match: chr(int(match[1], 16)), name)
+    return _ESCAPED.sub(lambda match: chr(int(match[1], 16)), name) if "%" in name else name
 
 
 def file_names(name: str, identifier: str, *, is_directory: bool = False, is_loser: bool = False) -> Iterator[bytes]:

@@ -138,7 +138,8 @@ class Sync:
             (items), `expunged` (removed files) and `unkept` (files, directories and deletions that were left out).
 
         Raises:
-            UsageError: If a value is invalid, the store or folder is unknown, or the directory cannot be read.
+            UsageError: If a value is invalid, the store or folder is unknown, or the directory cannot be read. With `watch`,
+                a missing directory is waited for.
             OtherWriterError: If another sync of the same directory is running in this lake.
             RefusedError: If the marker is missing, older than the last sync or not writable, or the store is retired or belongs
                 to another host.
@@ -149,8 +150,10 @@ class Sync:
 
         context = self._context
         options = Options(direction, patterns(exclude), delete, delete, max_delete, dry_run, reset, watch, rounds)
-        root = Tree(directory, is_lake=context.tables.is_stored_at).directories[0].path
+        is_lake = context.tables.is_stored_at
+        is_awaited = watch and os.fspath(directory) and not os.path.exists(directory)  # its volume may not be mounted yet
+        root = os.fsencode(os.path.realpath(directory)) if is_awaited else Tree(directory, is_lake=is_lake).directories[0].path
         reports = Reports.of(left_out, progress, on_pass)
         return synchronize(
-            open_store(context, org, store, folder), lambda: DirectoryTarget(root, watches=watch), options, reports
+            open_store(context, org, store, folder), lambda: DirectoryTarget(root, options, is_lake), options, reports
         )

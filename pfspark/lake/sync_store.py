@@ -24,6 +24,8 @@ from pfspark.lake.submission.bulk import writable_org
 from pfspark.model.constants import NAME, PARENT, REMOVED, Action
 from pfspark.model.edit_rows import edit_row
 from pfspark.query.lookup import Lookup
+from pfspark.query.related_folders import RelatedFolders
+from pfspark.query.store_view import StoreView
 from pfspark.replication.round_result import RoundResult
 from pfspark.sync.store import Bodies, Store
 
@@ -33,7 +35,7 @@ def open_store(context: LakeContext, org: str | None, store: str, folder: str) -
     with context.pinned():
         org = writable_org(context, org, store)
         root = context.resolve_folder(org, store, folder)
-        if start_batch(context, org, store, [root]).view.path(root) is None:
+        if StoreView(RelatedFolders(context.current(), org, store).of_folders([root]), store).path(root) is None:
             raise UsageError(f"Folder {folder} is deleted at {store}. Choose another folder.")
     return _LakeStore(context, org, store, root, folder)
 

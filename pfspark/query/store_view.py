@@ -11,7 +11,7 @@ produce both.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -73,33 +73,38 @@ class StoreView:
     def __init__(self, hierarchy: HierarchyRows, store: str) -> None:
         """Build the view. Tables that `hierarchy` omits are treated as empty."""
         self.store = store
-        tables = defaultdict[str, list[dict[str, Any]]](list, {name: rows.to_pylist() for name, rows in hierarchy.items()})
+
+        def rows_of(table: str, *columns: str) -> Iterable[tuple[Any, ...]]:
+            """Convert only the needed columns. Times and nested values would take most of the time."""
+            rows = hierarchy.get(table)
+            return zip(*(rows[name].to_pylist() for name in columns), strict=True) if rows else ()
+
         properties: dict[str, dict[str, str]] = {}
-        for row in tables["folder_properties"]:
-            properties.setdefault(row["folder"], {})[row["property"]] = row["value"]
+        for each, name, value in rows_of("folder_properties", "folder", "property", "value"):
+            properties.setdefault(each, {})[name] = value
         self.folders = {
-            row["folder"]: Folder(
-                properties[row["folder"]].get(NAME, row["folder"]),
-                properties[row["folder"]].get(PARENT, ROOT),
-                row["dead"],
-                properties=properties_of(properties[row["folder"]]),
-                is_removed=properties[row["folder"]].get(REMOVED) == "true",
+            each: Folder(
+                properties[each].get(NAME, each),
+                properties[each].get(PARENT, ROOT),
+                is_dead,
+                properties=properties_of(properties[each]),
+                is_removed=properties[each].get(REMOVED) == "true",
             )
-            for row in tables["hierarchy"]
+            for each, is_dead in rows_of("hierarchy", "folder", "dead")
         }
         self._children: dict[str, dict[str, dict[str, Folder]]] = {}
         """The subfolders of each folder, by name and ID."""
         for each, folder in self.folders.items():
             self._put(each, folder)
-        for row in tables["replica_lists"]:
-            if row["listing"] == Listing.LISTED and row["folder"] in self.folders:
-                folder = self.folders[row["folder"]]
-                folder.listed.add(row["peer"])
-                folder.is_fallback |= properties[row["folder"]].get(REPLICA_PREFIX + row["peer"]) not in (None, Listing.LISTED)
-        for row in tables["replicas"]:
-            if row["standing"] == ReplicaStatus.ACTIVE and row["folder"] in self.folders:
-                self.folders[row["folder"]].is_open = True
-        dated = (row for row in tables["edits"] if row["at"] is not None)  # an undated edit will be refused
+        for each, peer, listing in rows_of("replica_lists", "folder", "peer", "listing"):
+            if listing == Listing.LISTED and each in self.folders:
+                self.folders[each].listed.add(peer)
+                self.folders[each].is_fallback |= properties[each].get(REPLICA_PREFIX + peer) not in (None, Listing.LISTED)
+        for each, status in rows_of("replicas", "folder", "standing"):
+            if status == ReplicaStatus.ACTIVE and each in self.folders:
+                self.folders[each].is_open = True
+        edits = hierarchy["edits"].to_pylist() if "edits" in hierarchy else []
+        dated = (row for row in edits if row["at"] is not None)  # an undated edit will be refused
         for row in sorted(dated, key=lambda row: (row["at"], row["place"] or 0, row["edit_id"])):
             if row["action"] in HIERARCHY_ACTIONS:
                 self._apply_pending(row)
@@ -138,7 +143,7 @@ class StoreView:
         depths, stack = {folder: 0}, [folder]
         while stack:
             parent = stack.pop()
-            children = {each for named in self._children.get(parent, {}).values() for each in named} - depths.keys()
+            children = {each for named in self._children.get(parent, {}).values() for each in named if each not in depths}
             depths |= dict.fromkeys(children, depths[parent] + 1)
             stack += children
         return depths

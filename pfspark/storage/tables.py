@@ -12,6 +12,7 @@ import logging
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 from pathlib import Path
 from typing import Any, cast
 
@@ -117,7 +118,11 @@ class Tables(TableIO):
 
     def is_stored_at(self, directory: bytes) -> bool:
         """Return whether the lake is this local directory, whose path must contain no links."""
-        return self.local_dir is not None and os.fsencode(os.path.realpath(self.local_dir)) == directory
+        return self._real_path == directory
+
+    @cached_property
+    def _real_path(self) -> bytes | None:
+        return None if self.local_dir is None else os.fsencode(os.path.realpath(self.local_dir))
 
     def contains(self, other: Tables) -> bool:
         """Return whether another lake has the same location or one inside it."""

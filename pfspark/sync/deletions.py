@@ -13,6 +13,7 @@ from pfspark.model.edit_rows import EditRow
 from pfspark.model.units import counted
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
+from pfspark.sync.activity import Event
 from pfspark.sync.decisions import Decision, ItemRef, SyncAction
 from pfspark.sync.mass_loss import apply_limit
 from pfspark.sync.sync_pass import SyncPass
@@ -57,6 +58,7 @@ class Deletions:
                 sync.forget(rows)
                 for row in rows:
                     sync.count(sync.active[row["pair"]].path, "deleted")
+                    sync.note(Event.DELETED, row)
         finally:
             if in_batch and not sync.options.dry_run:
                 store = sync.store
@@ -73,6 +75,7 @@ class Deletions:
             sync.forget(removed)
             for row in removed:
                 sync.count(sync.active[row["pair"]].path, "expunged")
+                sync.note(Event.REMOVED, row)
                 sync.count(sync.active[row["pair"]].path, "known", -1)
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
-from operator import itemgetter
 from typing import TypeVar
 
+import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
@@ -49,16 +49,16 @@ class MappingTable:
         self._tables, self._lookup, self._scope, self._is_dry_run = tables, lookup, scope, dry_run
         self._exists = table_creation.has_optional(tables, IMAP_MAPPING)
         columns, kinds = OPTIONAL_TABLES[IMAP_MAPPING].names, _PER_CONTAINER if self._exists else ()
-        rows = sorted(
-            lookup.records(lookup.history(IMAP_MAPPING, *columns, kind=kinds, **scope)), key=itemgetter("at", "deleted")
-        )
-        self._latest = {(row["kind"], row["id"]): row for row in rows}
-        self._last_write: datetime = rows[-1]["at"] if rows else MIN_TIME
+        rows = lookup.table(lookup.history(IMAP_MAPPING, *columns, kind=kinds, **scope))
+        self._history = rows.sort_by([("at", "ascending"), ("deleted", "ascending")])
+        self._last_write: datetime = pc.max(rows["at"]).as_py() or MIN_TIME
 
     def current(self, kind: type[R]) -> list[R]:
         """Return the records of a kind that does not describe entries, latest first, as of the start of the pass."""
-        rows = (row for row in self._latest.values() if row["kind"] == kind.KIND and not row["deleted"])
-        return [*map(kind.of, sorted(rows, key=itemgetter("at"), reverse=True))]
+        history = self._history.filter(pc.equal(self._history["kind"], str(kind.KIND)))
+        last_positions = {id: position for position, id in enumerate(history["id"].to_pylist())}
+        latest = history.take(pa.array(last_positions.values(), pa.int64()))
+        return kind.all_of(latest.filter(pc.invert(latest["deleted"].fill_null(False))).sort_by([("at", "descending")]))
 
     @cached_property
     def stored(self) -> Relation:

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from functools import cache
 from typing import Any, ClassVar, NamedTuple, Self
 
+import pyarrow as pa
+
 from pfspark.model.constants import MappingKind
+
+_ENCODER = json.JSONEncoder(default=str, check_circular=False)
 
 
 def _stored_as(column: str) -> Any:
@@ -22,7 +25,7 @@ def _stored_as(column: str) -> Any:
 
 def digest(*values: object) -> str:
     """Return a short hash of values, for use as an ID or to detect a change."""
-    return hashlib.sha256(json.dumps(values, default=str).encode()).hexdigest()[:32]
+    return hashlib.sha256(_ENCODER.encode(values).encode()).hexdigest()[:32]
 
 
 class Tombstone(NamedTuple):
@@ -51,9 +54,9 @@ class Record:
         return {each.name: each.metadata.get("column", each.name) for each in fields(cls)}
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> Self:
-        """Convert a stored row."""
-        return cls(**{name: row[column] for name, column in cls._columns().items()})
+    def all_of(cls, rows: pa.Table) -> list[Self]:
+        """Convert stored rows."""
+        return [cls(**row) for row in pa.table({name: rows[column] for name, column in cls._columns().items()}).to_pylist()]
 
     def row(self) -> dict[str, Any]:
         """Return the row to store."""

@@ -33,13 +33,19 @@ def synchronize(store: Store, open_target: Callable[[], Target], options: Option
         def run_pass(renew: Renew, reports: Reports, deferred: Deferred) -> SyncPass:
             with store.new_pass():
                 sync = SyncPass(store, target.endpoint, target.traits, options, reports, renew)
-                _run(sync, target, deferred)
+                try:
+                    _run(sync, target, deferred)
+                finally:
+                    if not options.dry_run:
+                        sync.activity.log(sync.counts, target.traits.entry_noun)
                 return sync
 
         lock = exclusive(store.tables, {"org": store.org, "store": store.name, "endpoint": target.lock_name})
         with nullcontext(lambda: None) if options.dry_run else lock as renew:
             if options.watch:
-                watch(store, target, partial(run_pass, renew), reports, renew, runs_rounds=options.rounds)
+                store.runner.exchange.reset()
+                with store.runner.exchange.continuously():
+                    watch(store, target, partial(run_pass, renew), reports, renew, runs_rounds=options.rounds)
             counts = run_pass(renew, reports, {}).result()
     reports.on_pass(counts)
     return counts

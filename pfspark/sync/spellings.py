@@ -39,6 +39,8 @@ class Spellings:
 
     def of(self, path: FolderPath) -> FolderPath:
         """Return a path as the target spells it."""
+        if path in self._exact or not self._names:
+            return path
         spelled: FolderPath = ()
         for name in path:
             is_exact = (*spelled, name) in self._exact

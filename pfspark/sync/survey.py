@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cache
 from typing import NamedTuple
 
 from pfspark.sync.records import PairRecord
@@ -81,7 +82,7 @@ class Survey:
     """
 
     def __init__(self, path: Callable[[str], FolderPath], delimiter: str) -> None:
-        self.path, self.delimiter = path, delimiter
+        self.path, self.delimiter = cache(path), delimiter
         self.skipped: set[FolderPath] = set()
         self.names: set[str] = set()
         self.containers: dict[str, Container] = {}

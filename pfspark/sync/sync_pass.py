@@ -19,6 +19,7 @@ from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
+from pfspark.sync.activity import Activity, Event
 from pfspark.sync.decisions import Decision, ItemRef, RecordKey, SyncAction
 from pfspark.sync.mapping import MappingTable
 from pfspark.sync.options import Options, Reports
@@ -38,6 +39,7 @@ class Traits(NamedTuple):
         counts_moves: Whether a move counts toward the limit on the deletions of a folder.
         deletes_containers: Whether `delete` includes `delete_folders`.
         removes_first: Whether removals precede writes, because they can free a name.
+        has_names: Whether the identity of an entry is a name that users know.
     """
 
     container_noun: str
@@ -46,6 +48,7 @@ class Traits(NamedTuple):
     counts_moves: bool
     deletes_containers: bool
     removes_first: bool
+    has_names: bool = False
 
 
 class SyncPass:
@@ -76,6 +79,7 @@ class SyncPass:
         self.skipped: dict[str, Pair] = {}
         self.counts = defaultdict[str, Counter[str]](Counter)
         self.submitted, self.has_edits = Counter[str](), False
+        self.activity = Activity()
         self._times: dict[str, datetime] = {}
 
     def select_root(self, name: str) -> None:
@@ -96,6 +100,11 @@ class SyncPass:
     def count(self, path: FolderPath, name: str, amount: int = 1) -> None:
         """Add to one of the `COUNTS` of a folder."""
         self.counts[self.label(path)][name] += amount
+
+    def note(self, event: Event, row: Decision) -> None:
+        """Add a change of an entry to the log."""
+        if self.traits.has_names:
+            self.activity.add(event, self.label((*self.active[row["pair"]].path, row["identity"])))
 
     def result(self) -> dict[str, dict[str, int]]:
         """Return the counts as the API does."""

@@ -10,6 +10,7 @@ from typing import NoReturn
 
 from pfspark.errors import OtherWriterError
 from pfspark.replication.round_result import RoundResult
+from pfspark.sync import activity
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.options import Reports
 from pfspark.sync.store import Store
@@ -33,6 +34,7 @@ def watch(store: Store, target: Target, run_pass: RunPass, reports: Reports, ren
     passes, runner = _Passes(store, target, run_pass, reports), store.runner
     has_news, is_unflushed, flushed_at = True, False, -math.inf
     runner.release_writer()
+    activity.logger.info("Watching %s for folder %s of store %s.", target.lock_name, store.root_path, store.name)
     while True:
         renew()
         is_unflushed |= passes.run_if_due(has_news)

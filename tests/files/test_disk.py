@@ -159,8 +159,7 @@ def test_inodes_that_an_smb_client_invents_are_ignored(file, monkeypatch, option
     assert table.stamp(status).split(":")[2] == str(status.st_ino if is_stable else 0)
 
 
-def test_events_continue_after_a_name_that_is_not_utf8(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(events, "SCAN_INTERVAL_S", 600)
+def test_events_continue_after_a_name_that_is_not_utf8(tmp_path, caplog):
     subscription = events.Events(bytes(tmp_path))
 
     def is_noticed(name):

@@ -16,7 +16,7 @@ from pfspark import cli
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
 from pfspark.sync import bodies
-from pfspark.sync.files import disk, events, target
+from pfspark.sync.files import disk, monitor
 from tests.support.file_sync import contents, put
 from tests.support.lakes import mounted
 from tests.support.syncs import Killed, items, lake_with_stores, sync
@@ -214,15 +214,15 @@ def test_absence_that_may_be_no_deletion_deletes_nothing(lake, tree, tmp_path, m
 def test_deletion_of_most_of_a_tree_is_limited_as_a_whole(lake, tree, tmp_path, monkeypatch):
     put(tree, {f"{directory}/{name}": "equal" for directory in range(16) for name in range(20)})
     sync(lake, tree)
-    listing = target.Listing
+    scan = monitor.Scanner.scan
 
     def list_after_an_unmount(*args):
         tree.rename(tmp_path / "unmounted")
         tree.mkdir()
-        return listing(*args)
+        return scan(*args)
 
     with monkeypatch.context() as patch, pytest.raises(RefusedError, match="vanished during the pass"):
-        patch.setattr(target, "Listing", list_after_an_unmount)
+        patch.setattr(monitor.Scanner, "scan", list_after_an_unmount)
         sync(lake, tree, delete=True, max_delete=1000)
     (tmp_path / "unmounted").rename(tree)
     for directory in range(15):
@@ -260,7 +260,7 @@ def test_idle_pass_needs_no_spark_and_reads_no_file(lake, tree, monkeypatch, cap
 
 
 def test_watch_follows_both_sides_and_releases_the_writer_lock(lake, tree, spark, monkeypatch):
-    monkeypatch.setattr(events, "SCAN_INTERVAL_S", 600)
+    monkeypatch.setattr(monitor, "SCAN_INTERVAL_S", 600)
     steps = iter(range(100))
 
     def on_pass(counts):

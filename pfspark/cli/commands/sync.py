@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import sys
+from contextlib import nullcontext
 from functools import partial
 from typing import Annotated
 
 import typer
 
-from pfspark.cli import options
+from pfspark.cli import options, service
 from pfspark.cli.commands.folders import PANEL
 from pfspark.cli.output import progress, screen
 from pfspark.errors import UsageError
@@ -44,9 +46,12 @@ def sync(
     For IMAP, set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds without --watch. Exits with code 1 if
     anything is left out.
     """
+    from pfspark.sync import activity
     from pfspark.sync.imap.endpoint import Endpoint
 
-    is_url = not os.path.isdir(target) and ("://" in target or "@" in target)  # which no message may repeat
+    is_logged = watch and not json and not sys.stdout.isatty()
+    is_directory = target.startswith(("/", "./", "../")) or os.path.isdir(target)
+    is_url = not is_directory and ("://" in target or "@" in target)  # which no message may repeat
     if is_url:
         Endpoint.parse(target)  # rejects an invalid URL before the lake is opened
     elif ca_file is not None or (delete_folders and not delete):
@@ -62,13 +67,21 @@ def sync(
             headings = ("skipped" if name == "unkept" else name for name in next(iter(shown.values())))
             screen.print_table(["folder", *headings], rows, "Dry run: nothing was changed" if dry_run else "")
 
-    with options.open_lake(lake, "synchronizing") as opened:
-        method = partial(opened.sync_imap, ca_file=ca_file, delete_folders=delete_folders) if is_url else opened.sync_files
-        folders = method(
-            target, store, folder, direction=direction, exclude=exclude or (), delete=delete, max_delete=max_delete,
-            dry_run=dry_run, org=org, reset=reset, watch=watch, rounds=not no_rounds, on_pass=show if watch else None,
-            progress=progress.update, left_out=lambda path, reason: screen.note(f"Not synchronized: {path} ({reason})"),
-        )  # fmt: skip
-    show(folders)
+    def synchronize() -> dict[str, dict[str, int]]:
+        with options.open_lake(lake, "synchronizing") as opened:
+            method = partial(opened.sync_imap, ca_file=ca_file, delete_folders=delete_folders) if is_url else opened.sync_files
+            return method(
+                target, store, folder, direction=direction, exclude=exclude or (), delete=delete, max_delete=max_delete,
+                dry_run=dry_run, org=org, reset=reset, watch=watch, rounds=not no_rounds,
+                on_pass=show if watch and not is_logged else None, progress=progress.update,
+                left_out=lambda path, reason: screen.note(f"Not synchronized: {path} ({reason})"),
+            )  # fmt: skip
+
+    if watch:
+        with service.logging_activity(activity.logger) if is_logged else nullcontext(), service.ending_on_sigterm():
+            service.wait_for_lake(options.require_lake(lake))
+            synchronize()
+        return
+    show(folders := synchronize())
     if any(counts["unkept"] for counts in folders.values()):
         raise typer.Exit(1)

@@ -6,9 +6,10 @@ import json as json_text
 import os
 import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import groupby, islice
 from typing import TYPE_CHECKING, Any
 
@@ -34,6 +35,23 @@ BLOCK_ROWS = 500  # rows per header, so that a long table starts printing at onc
 LONG_TABLE_ROWS = 50  # rows above which a table uses the faster layout
 MAX_LISTED_REFUSALS = 10
 
+_has_timestamps = False
+
+
+@contextmanager
+def timestamps() -> Iterator[None]:
+    """Start the output of `print_line` and `note` with the time, in all threads."""
+    global _has_timestamps
+    _has_timestamps = True
+    try:
+        yield
+    finally:
+        _has_timestamps = False
+
+
+def _timestamp() -> str:
+    return f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} " if _has_timestamps else ""
+
 
 def console(file: Any = None) -> Console:
     """Return a console for `file`, by default stdout, that never interprets text as markup."""
@@ -56,7 +74,7 @@ def text(*parts: formatting.Part) -> Text:
 
 def print_line(*parts: formatting.Part) -> None:
     """Print one line and flush it."""
-    _print(text(*parts), soft_wrap=True)
+    _print(text(_timestamp(), *parts), soft_wrap=True)
 
 
 def print_paragraph(content: str) -> None:
@@ -67,7 +85,7 @@ def print_paragraph(content: str) -> None:
 def note(*parts: formatting.Part) -> None:
     """Print a message on stderr, such as a confirmation or the next step."""
     with progress.paused(stdout=False):
-        console(sys.stderr).print(text(*parts), soft_wrap=True)
+        console(sys.stderr).print(text(_timestamp(), *parts), soft_wrap=True)
 
 
 def show(renderable: RenderableType) -> None:

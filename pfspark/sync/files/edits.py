@@ -16,6 +16,7 @@ from pfspark.model.constants import Action
 from pfspark.model.edit_rows import EditRow, edit_row, resolution_rows
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
+from pfspark.sync.activity import Event
 from pfspark.sync.decisions import KEY, Decision, ItemRef, Shown, SyncAction
 from pfspark.sync.deletions import deletion_edit
 from pfspark.sync.files import plan
@@ -76,6 +77,7 @@ class Edits:
         sync.submit(edits, [*bodies.values()])
         sync.forget(row for row, _ in batch)
         for row, _ in batch:
+            sync.note(Event.STORED, row)
             sync.count(sync.active[row["pair"]].path, "pulled")
 
     def _modification(self, row: plan.Save) -> list[EditRow]:

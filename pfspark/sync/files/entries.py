@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import cast
 
+from pfspark.documents.names import CONFLICT_PATTERN
 from pfspark.model.units import counted
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
+from pfspark.sync.activity import Event
 from pfspark.sync.bodies import UNREADABLE, with_bodies_in_any_order
 from pfspark.sync.decisions import Decision, ItemRef, SyncAction
 from pfspark.sync.files import plan
@@ -19,6 +22,8 @@ from pfspark.sync.files.disk import Content, Disk, Expected, StaleStampError
 from pfspark.sync.files.edits import BATCH_FILES, Edits
 from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.marker import Marker
+from pfspark.sync.files.monitor import Monitor
+from pfspark.sync.files.mounts import Mounts
 from pfspark.sync.files.originals import Originals
 from pfspark.sync.files.paths import file_name, upward
 from pfspark.sync.survey import Container, Pair
@@ -32,10 +37,11 @@ class Files(Entries):
     """See `Entries`."""
 
     def __init__(
-        self, sync: SyncPass, disk: Disk, listing: Listing, marker: Marker, originals: Originals, comparison: Comparison
-    ) -> None:
+        self, sync: SyncPass, disk: Disk, listing: Listing, marker: Marker, originals: Originals, comparison: Comparison,
+        monitor: Monitor,
+    ) -> None:  # fmt: skip
         self._sync, self._disk, self._listing, self._marker, self._originals = sync, disk, listing, marker, originals
-        self._comparison, self._edits = comparison, Edits(sync, comparison)
+        self._comparison, self._edits, self._monitor = comparison, Edits(sync, comparison), monitor
         self.decided, self.arrivals = comparison.decided, Relation.of((), decisions.ARRIVALS).node
         self._outdated: set[str] = set()
         """The pairs with files that only a push could update."""
@@ -69,7 +75,7 @@ class Files(Entries):
         file must not travel unless its post does.
         """
         sync, first = self._sync, self._listing
-        second = Listing(Disk(self._disk.root), sync.options.exclude, sync.store.tables.is_stored_at)
+        second = self._monitor.listing(Mounts(), is_full=True)
         self._marker.check()
         pairs = {pair.name or pair.record.name: pair for pair in sync.active.values() if pair.record}
         unmounted = first.mount_points - second.mount_points
@@ -130,6 +136,8 @@ class Files(Entries):
             pair = sync.active[row["pair"]]
             self._listing.stamps[pair.name or ""][row["identity"]] = row["stamp"]
             sync.count(pair.path, "pushed")
+            is_conflict = not row["is_present"] and re.search(CONFLICT_PATTERN, row["identity"])
+            sync.note(Event.CONFLICT if is_conflict else Event.WRITTEN, row)
         sync.record(written)
 
     def remove(self, decisions: Sequence[Decision]) -> Iterable[Decision]:
@@ -157,6 +165,7 @@ class Files(Entries):
                     )
                 raise
 
+        self._monitor.scanner.forget_directories({self._sync.active[row["pair"]].name or "" for row in rows})
         changed = change_files(self._sync, self._disk, rows, checked)
         self._sync.record(stale)
         return changed

@@ -1,19 +1,13 @@
-"""One walk of a directory tree. It reads no file and changes nothing."""
+"""The entries of a directory tree, as one pass sees them."""
 
 from __future__ import annotations
 
 import hashlib
-import os
 from collections import defaultdict
-from collections.abc import Callable, Sequence
-from itertools import groupby
+from collections.abc import Callable, Mapping
 
-from pfspark.documents.names import decoded, item_name
-from pfspark.documents.walking import Tree
-from pfspark.model.constants import MAX_BODY_BYTES
 from pfspark.sync.files import paths
-from pfspark.sync.files.disk import Disk
-from pfspark.sync.files.paths import ROOT, TEMPORARY
+from pfspark.sync.files.scanner import Scan
 from pfspark.sync.survey import Container
 
 
@@ -29,37 +23,19 @@ class Listing:
         with_leftovers: The directories in which a pass that was killed has left its temporary entry.
     """
 
-    def __init__(self, disk: Disk, patterns: Sequence[str], is_lake: Callable[[bytes], bool]) -> None:
-        self._root, self._patterns = disk.root, patterns
-        self.stamps = defaultdict[str, dict[str, str | None]](dict)
-        self.skipped = defaultdict[str, dict[str, str]](dict)
+    def __init__(self, scans: Mapping[str, Scan]) -> None:
+        readable = {name: scan for name, scan in scans.items() if scan.error is None}
+        self.directories = {*readable}
+        self.mount_points = {name for name, scan in readable.items() if scan.is_mount_point}
+        self.with_leftovers = {name for name, scan in readable.items() if scan.has_leftover}
+        self.stamps = defaultdict[str, dict[str, str | None]](dict, {name: {**scan.stamps} for name, scan in readable.items()})
+        self.skipped = defaultdict[str, dict[str, str]](dict, {name: {**scan.too_large} for name, scan in readable.items()})
         self.hidden: dict[str, str] = {}
-        tree = Tree(os.fsdecode(disk.root), is_lake=is_lake, is_excluded=self._is_excluded)
-        for index, files in groupby(tree.files(), lambda file: file.directory):
-            directory = self._name(tree.directories[index].path)
-            for file in files:
-                name = os.path.basename(file.path)
-                if file.size > MAX_BODY_BYTES:
-                    self.skipped[directory][item_name(name)] = f"larger than {MAX_BODY_BYTES // 2**20} MiB"
-                else:
-                    self.stamps[directory][item_name(name)] = disk.mounts.stamp(file.status)
-        for each in tree.skipped:
-            self.hide(self._name(each.path), each.reason)
-        self.with_leftovers = {self._name(os.path.dirname(each)) for each in tree.excluded if os.path.basename(each) == TEMPORARY}
-        self.directories: set[str] = set()
-        self.mount_points: set[str] = set()
-        for (parent, path), device in zip(tree.directories, tree.devices, strict=True):
-            self.directories.add(self._name(path))
-            if parent is not None and (device != tree.devices[parent] or path in disk.mounts.points):
-                self.mount_points.add(self._name(path))
-
-    def _name(self, path: bytes) -> str:
-        return ROOT + item_name(path[len(self._root.rstrip(b"/")) :]).rstrip("/")
-
-    def _is_excluded(self, path: bytes) -> bool:
-        if paths.is_system_name(decoded(os.path.basename(path))):
-            return True
-        return bool(self._patterns) and paths.is_excluded(paths.folder_path(self._name(path)), self._patterns)
+        for name, scan in scans.items():
+            if scan.error:
+                self.hide(name, f"unreadable: {scan.error}")
+            for entry, reason in scan.hidden.items():
+                self.hide(f"{name}/{entry}", reason)
 
     def hide(self, name: str, reason: str) -> None:
         """Note that the contents of an entry are unknown."""
@@ -68,6 +44,8 @@ class Listing:
 
     def why_hidden(self, directory: str) -> str | None:
         """Return the reason if a directory or one of its ancestors is `hidden`."""
+        if not self.hidden:
+            return None
         return next((self.hidden[each] for each in reversed(paths.upward(directory)) if each in self.hidden), None)
 
     def container(self, directory: str, first_new: int) -> Container:

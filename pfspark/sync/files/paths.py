@@ -39,6 +39,8 @@ def directory_name(folder_name: str) -> bytes:
 
 def folder_path(directory: str) -> FolderPath:
     """Return the path of the folder for a directory, as an import does, but reversing the escapes of `directory_name`."""
+    if "%" not in directory:
+        return tuple(map(escape_name, directory.split("/")[1:]))
     levels = (unescape_item_name(level) for level in directory.split("/")[1:])
     return tuple(escape_name(_RESERVED.sub(lambda found: chr(int(found[1] or found[2], 16)), level)) for level in levels)
 
@@ -51,7 +53,9 @@ def upward(directory: str) -> list[str]:
 
 def is_excluded(path: FolderPath, patterns: Sequence[str]) -> bool:
     """Return whether a default or given pattern matches a file or directory, or one of its ancestors."""
-    return any(is_system_name(name) or (patterns and matches(patterns, path[:depth])) for depth, name in enumerate(path, 1))
+    if any(map(is_system_name, path)):
+        return True
+    return bool(patterns) and any(matches(patterns, path[:depth]) for depth in range(1, len(path) + 1))
 
 
 def is_file_excluded(pair: Pair, name: bytes, patterns: Sequence[str]) -> bool:

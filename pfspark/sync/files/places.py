@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-from operator import itemgetter
 from typing import NamedTuple
 
 from pfspark.model.constants import MappingKind
@@ -47,8 +46,8 @@ class Places:
     def recall(self, **matches: Match) -> list[tuple[str, Place]]:
         """Load the recorded access of some removed files, and return their hashes and places."""
         sync, places = self._sync, []
-        rows = sync.lookup.records(sync.mapping.stored, kind=MappingKind.ACCESS, root=sync.root_key, **matches)
-        for record in map(AccessRecord.of, sorted(rows, key=itemgetter("at"))):
+        rows = sync.lookup.table(sync.mapping.stored, kind=MappingKind.ACCESS, root=sync.root_key, **matches)
+        for record in AccessRecord.all_of(rows.sort_by("at")):
             places.append((record.id, place := Place(record.directory, record.name)))
             for each, access in zip(with_ancestors(place), json.loads(record.access), strict=True):
                 if not self.exists(each):

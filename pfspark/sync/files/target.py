@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 
@@ -14,11 +14,12 @@ from pfspark.sync.files import paths
 from pfspark.sync.files.comparison import MATCHED, MATCHING, Comparison
 from pfspark.sync.files.disk import Disk, remove_temporary
 from pfspark.sync.files.entries import Files
-from pfspark.sync.files.events import Events
-from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.marker import Marker
+from pfspark.sync.files.monitor import Monitor
 from pfspark.sync.files.originals import Originals
+from pfspark.sync.files.scanner import Scanner
 from pfspark.sync.files.volumes import Volumes
+from pfspark.sync.options import Options
 from pfspark.sync.renames import renamed
 from pfspark.sync.survey import Container, FolderPath, Survey
 from pfspark.sync.sync_pass import SyncPass, Traits
@@ -30,33 +31,33 @@ logger = logging.getLogger(__name__)
 class DirectoryTarget(Target):
     """See `Target`. A renamed directory shows as the move of its files."""
 
-    traits = Traits("directory", "file", "hash", counts_moves=False, deletes_containers=True, removes_first=True)
+    traits = Traits("directory", "file", "hash", counts_moves=False, deletes_containers=True, removes_first=True, has_names=True)
     temporary_errors = (RefusedError, UsageError)
     endpoint = DIRECTORY_ENDPOINT
 
-    def __init__(self, root: bytes, *, watches: bool) -> None:
+    def __init__(self, root: bytes, options: Options, is_lake: Callable[[bytes], bool]) -> None:
         self._root, self.lock_name = root, root.decode(errors="backslashreplace")
-        self._events = Events(root) if watches else None
+        self._monitor = Monitor(root, Scanner(root, options.exclude, is_lake), watches=options.watch)
 
     def open(self, sync: SyncPass) -> Tree:
-        """Check the marker, and walk the tree."""
-        return _DirectoryTree(sync, Disk(self._root))
+        """Check the marker, and list the tree."""
+        disk = Disk(self._root)
+        self._monitor.prepare(disk.mounts)
+        return _DirectoryTree(sync, disk, self._monitor)
 
     def wait(self, seconds: float) -> bool:
         """Wait for an event, or until a scan is due."""
-        assert self._events is not None
-        return self._events.wait(seconds)
+        return self._monitor.wait(seconds)
 
     def close(self) -> None:
         """Stop listening for events."""
-        if self._events:
-            self._events.close()
+        self._monitor.close()
 
 
 class _DirectoryTree(Tree):
-    def __init__(self, sync: SyncPass, disk: Disk) -> None:
-        self._sync, self._disk, self._marker = sync, disk, Marker(sync, disk)
-        self._listing = Listing(disk, sync.options.exclude, sync.store.tables.is_stored_at)
+    def __init__(self, sync: SyncPass, disk: Disk, monitor: Monitor) -> None:
+        self._sync, self._disk, self._monitor, self._marker = sync, disk, monitor, Marker(sync, disk)
+        self._listing = monitor.listing(disk.mounts)
         self._marker.check()
         sync.select_root(self._marker.tree)
         self._volumes = Volumes(sync, self._listing)
@@ -93,14 +94,14 @@ class _DirectoryTree(Tree):
     def create(self, path: FolderPath) -> tuple[str, Container]:
         name = self._name(path)
         self._marker.begin_changes()
-        with _as_refusal():
+        with self._changing(name):
             self._disk.make_directory(name, self._originals.of_directory(path))
         return name, self._listing.container(name, MATCHED)
 
     def rename(self, name: str, path: FolderPath) -> str:
         new = self._name(path)
         self._marker.begin_changes()
-        with _as_refusal():
+        with self._changing(name, new):
             for depth in range(1, len(path)):
                 if not self.survey.shows(path[:depth]):
                     self.survey.add(self.create(path[:depth])[0])
@@ -110,19 +111,20 @@ class _DirectoryTree(Tree):
         return new
 
     def remove(self, name: str) -> None:
-        with _as_refusal():
+        with self._changing(name):
             self._disk.remove_directory(name)
 
     def fetch(self, unread: Collection[str]) -> Entries:
         if self._sync.options.reset:
             self._volumes.forget_missing()
+        self._monitor.scanner.forget_directories(pair.name for pair in self._sync.active.values() if pair.name)
         comparison = Comparison(self._sync, self._disk, self._listing, unread)
-        return Files(self._sync, self._disk, self._listing, self._marker, self._originals, comparison)
+        return Files(self._sync, self._disk, self._listing, self._marker, self._originals, comparison, self._monitor)
 
-
-@contextmanager
-def _as_refusal() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise TargetRefusedError(error.strerror) from error
+    @contextmanager
+    def _changing(self, *names: str) -> Iterator[None]:
+        self._monitor.scanner.forget_entries(names)
+        try:
+            yield
+        except OSError as error:
+            raise TargetRefusedError(error.strerror) from error

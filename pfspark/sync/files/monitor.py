@@ -1,0 +1,95 @@
+"""Decide what a pass scans: under `--watch`, the places of events, and the whole tree from time to time."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from pfspark.errors import RefusedError
+from pfspark.mail.files import open_regular
+from pfspark.spark.watchdog import Watched
+from pfspark.sync.files.events import Events
+from pfspark.sync.files.listing import Listing
+from pfspark.sync.files.mounts import Mounts
+from pfspark.sync.files.paths import MARKER, ROOT
+from pfspark.sync.files.scanner import Scanner
+
+T = TypeVar("T")
+
+SCAN_INTERVAL_S = 30.0
+"""The shortest time between scans of the whole tree. Network shares send no events for the changes of other machines."""
+PAUSE_PER_SCAN = 20
+"""The pause after such a scan, as a multiple of its duration."""
+RESPONSE_TIMEOUT_S = 15.0
+"""How long a watching sync waits for its directory. A hard mount of a dead server would block it, and its rounds, forever."""
+
+
+class Monitor:
+    """Produces the listings of one sync."""
+
+    def __init__(self, root: bytes, scanner: Scanner, *, watches: bool) -> None:
+        self._root, self.scanner, self._watches = root, scanner, watches
+        self._events: Events | None = None
+        self._volumes: object = None
+        self._blocked: Watched[Any] | None = None
+        self._full_scan_at = -math.inf
+
+    def prepare(self, mounts: Mounts) -> None:
+        """Check that the directory responds. Subscribe to its events again if it is on other volumes than before."""
+        if not self._watches:
+            return
+        below = self._root.rstrip(b"/") + b"/"
+        volumes = self._guarded(self._identify_root), {each for each in mounts.points if each.startswith(below)}
+        if volumes != self._volumes:
+            self.close()
+            self._events, self._volumes, self._full_scan_at = Events(self._root), volumes, -math.inf
+
+    def _identify_root(self) -> tuple[int, int]:
+        with suppress(OSError):  # unlike the status, this is not answered from a cache. `Marker` reports an error.
+            open_regular(os.path.join(self._root, MARKER)).close()
+        try:
+            status = os.stat(self._root)
+        except OSError as error:
+            self._volumes = None
+            raise RefusedError(
+                f"Cannot read the directory {os.fsdecode(self._root)!r}: {error.strerror}. Mount or create it."
+            ) from error
+        return status.st_dev, status.st_ino
+
+    def listing(self, mounts: Mounts, *, is_full: bool = False) -> Listing:
+        """List the tree. Unless `is_full` is set, the scans of directories without events may be reused."""
+        started = time.monotonic()
+        is_full |= started >= self._full_scan_at
+        self.scanner.forget_entries([ROOT] * is_full)
+        scans = self._guarded(lambda: self.scanner.scan(mounts))
+        if is_full:
+            ended = time.monotonic()
+            self._full_scan_at = ended + max(SCAN_INTERVAL_S, PAUSE_PER_SCAN * (ended - started))
+        return Listing(scans)
+
+    def _guarded(self, read: Callable[[], T]) -> T:
+        """Raise RefusedError if a read makes no progress. No other starts until it ends."""
+        if not self._watches:
+            return read()
+        if self._blocked is None or self._blocked.future.done():
+            if (watched := Watched(None, read)).wait(RESPONSE_TIMEOUT_S):
+                return watched.future.result()
+            self._blocked = watched
+        raise RefusedError(f"The directory {os.fsdecode(self._root)!r} does not respond. Check its server or disk.")
+
+    def wait(self, seconds: float) -> bool:
+        """Wait at most this long, and return whether there is something to scan."""
+        if self._events is None:
+            time.sleep(seconds)
+            return True
+        self.scanner.forget_entries(changed := self._events.wait(seconds))
+        return bool(changed) or time.monotonic() >= self._full_scan_at
+
+    def close(self) -> None:
+        """Stop listening for events."""
+        if self._events:
+            self._events.close()
