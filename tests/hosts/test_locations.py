@@ -5,6 +5,7 @@ import os
 import shlex
 import sys
 from contextlib import contextmanager, nullcontext
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from pfspark.spark.runtime.installation import jar_files
 from pfspark.spark.session import open_session
 from tests.support import s3
 from tests.support.hosts import TWO, Sites, declaration, named
+from tests.support.job_history import completed_stages
 from tests.support.lakes import failed_checks, read_only, registered
 from tests.support.peers import unchanged
 from tests.support.processes import kill, start_python
@@ -119,6 +121,12 @@ def replicate_with_s3(root):
     assert spark.conf.get("spark.hadoop.fs.s3a.endpoint").startswith("http://127.0.0.1:")  # otherwise the connector uses AWS
     with two_hosts(spark, Path(root), "s3a://mail/paris") as sites:
         exchange_mail(sites)
+        for host in TWO:  # the peer of one is on S3, and the other's own lake is
+            sites[host]._context.runner.release_writer()
+            is_idle = [sites[host].round(sites.now + timedelta(seconds=1)).round is None]
+            with completed_stages(spark) as stages:
+                is_idle.append(sites[host].round(sites.now + timedelta(seconds=2)).round is None)
+            assert (is_idle, stages) == ([True, True], [])
         print("exchanged", flush=True)
         sys.stdin.readline()
         os.environ[TIMEOUT_VARIABLE] = "5s"

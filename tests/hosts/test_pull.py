@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import random
 import shutil
 from dataclasses import replace
@@ -22,10 +21,11 @@ from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.spark.spill import materialize_in_files
 from pfspark.storage.ledger import FORMAT
+from pfspark.storage.remote.tables import open_peer
 from pfspark.storage.tables import Tables
 from tests.support.hosts import START, THREE, TWO, Sites, declaration, named
 from tests.support.lakes import assert_state_is_consistent, failed_checks, small_disk
-from tests.support.peers import replace_body, unchanged
+from tests.support.peers import blocking, hidden, replace_body, unchanged
 
 pytestmark = pytest.mark.integration
 
@@ -144,18 +144,10 @@ def test_unreachable_peer_is_a_warning_and_no_timeout_expires_meanwhile(two_host
 @pytest.mark.exhaustive
 def test_peer_that_does_not_respond_times_out(two_hosts, caplog, monkeypatch):
     sites = two_hosts
-    blocking = min((sites.path("paris") / "rounds").glob("*.parquet"))
-    blocking.unlink()
-    os.mkfifo(blocking)  # opening it blocks, as on a dead network mount
     monkeypatch.setenv("PFSPARK_PEER_TIMEOUT", "3s")
-    try:
-        sites.post("PFS1", "/Sales", "c")
-        with Lake.open(sites.path("redmond"), sites.spark) as lake:
-            assert lake.round(sites.now + timedelta(minutes=5)).counts["changes"] == 1
-    finally:
-        writer = os.open(blocking, os.O_RDWR)
-        blocking.unlink()
-        os.close(writer)
+    sites.post("PFS1", "/Sales", "c")
+    with blocking(new_file(sites, "paris", "rounds")), Lake.open(sites.path("redmond"), sites.spark) as lake:
+        assert lake.round(sites.now + timedelta(minutes=5)).counts["changes"] == 1
     assert any("Host paris is unreachable" in each and "did not respond within 3s" in each for each in caplog.messages)
 
 
@@ -243,11 +235,12 @@ def test_bulk_copy_takes_exactly_the_wanted_intact_bodies(spark, tmp_path, monke
     damaged, missing = row("damaged", "dam4ged"), row("missing")
     source = Tables.create(spark, tmp_path / "source")
     source.append("content", rows_of("content", [*good, *others, damaged]))
+    peer = open_peer(spark, source.where)
     monkeypatch.setenv("PFSPARK_CACHE_ROWS", "0")
     evaluator = Evaluator(spark)
     for name, failing in {"intact": [missing], "damaged": [missing, damaged]}.items():
         target = Tables.create(spark, tmp_path / name)
-        failed = copy_bodies(evaluator, source.snapshot(), target.snapshot(), Relation.of([*good, *failing], HASHES))
+        failed = copy_bodies(evaluator, peer.snapshot(), target.snapshot(), Relation.of([*good, *failing], HASHES))
         assert sorted(evaluator.collect(failed)["hash"].to_pylist()) == sorted(each["hash"] for each in failing)
         assert sorted(target.arrow("content")["body"].to_pylist()) == [each["body"] for each in good]
 
@@ -277,25 +270,26 @@ def test_single_lake_becomes_a_host_and_fills_a_second_site(spark, tmp_path):
 @pytest.mark.data_loss
 def test_peer_that_stalls_during_a_copy_keeps_its_cursor(unpulled, caplog, monkeypatch):
     sites = unpulled
-    blocking = new_file(sites, "redmond", "content")
-    intact = blocking.read_bytes()
-    blocking.unlink()
-    os.mkfifo(blocking)
-    try:
-        with monkeypatch.context() as patch:
-            patch.setenv("PFSPARK_PEER_TIMEOUT", "8s")
-            sites.post("PFS2", "/Sales", "local")
-            assert sites.step("paris") == 1
-            sites.step("paris")
-    finally:
-        writer = os.open(blocking, os.O_RDWR)
-        blocking.unlink()
-        blocking.write_bytes(intact)
-        os.close(writer)
+    with blocking(new_file(sites, "redmond", "content")), monkeypatch.context() as patch:
+        patch.setenv("PFSPARK_PEER_TIMEOUT", "8s")
+        sites.post("PFS2", "/Sales", "local")
+        assert sites.step("paris") == 1
+        sites.step("paris")
     first, second = (each for each in caplog.messages if "Host redmond is unreachable" in each)
     assert "made no progress for 8s" in first and "is still blocked" in second
     sites.step("paris")
     assert (sites.bodies("PFS2", "/Sales"), refusals(sites["paris"])) == (named("old", "c", "local"), [])
+
+
+@pytest.mark.data_loss
+def test_outdated_view_of_a_peer_refuses_nothing(unpulled, caplog):
+    sites, content = unpulled, unpulled.path("redmond") / "content"
+    for file in (max(content.glob("_delta_log/*.json")), new_file(sites, "redmond", "content")):
+        with hidden(file):
+            sites.step("paris")
+        assert f"{file.name} is missing or incomplete" in caplog.messages[-1]
+    sites.step("paris")
+    assert (sites.bodies("PFS2", "/Sales"), refusals(sites["paris"])) == (named("old", "c"), [])
 
 
 @pytest.mark.exhaustive

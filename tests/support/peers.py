@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import ctypes
 import hashlib
+import os
+import struct
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
+
+import pytest
 
 from pfspark.lake import Lake
 from pfspark.spark.conversion import rows_of
@@ -32,3 +38,42 @@ def unchanged(directory: Path) -> Iterator[None]:
     before = listing()
     yield
     assert listing() == before
+
+
+@contextmanager
+def opened_paths(root: Path) -> Iterator[set[Path]]:
+    """Yield a set that gets the files and directories below `root` that any process opens in the block. This needs Linux."""
+    if sys.platform != "linux":
+        pytest.skip("needs inotify")
+    libc, on_open, header, opened = ctypes.CDLL(None), 0x20, struct.Struct("iIII"), set()
+    directories = [root, *filter(Path.is_dir, root.rglob("*"))]
+    with open(libc.inotify_init1(os.O_NONBLOCK), "rb") as events:
+        watched = {libc.inotify_add_watch(events.fileno(), bytes(each), on_open): each for each in directories}
+        assert -1 not in watched
+        yield opened
+        while event := events.read(header.size):
+            watch, _, _, length = header.unpack(event)
+            opened.add(watched[watch] / events.read(length).rstrip(b"\0").decode())
+
+
+@contextmanager
+def blocking(file: Path) -> Iterator[None]:
+    """Make every attempt to open a file block, as on a dead mount. At the end, these attempts fail and the file returns."""
+    with hidden(file) if file.exists() else nullcontext():
+        os.mkfifo(file)
+        try:
+            yield
+        finally:
+            writer = os.open(file, os.O_RDWR)
+            file.unlink()
+            os.close(writer)
+
+
+@contextmanager
+def hidden(file: Path) -> Iterator[None]:
+    """Hide a file, as a mount with an outdated listing does."""
+    elsewhere = file.rename(file.with_name("_hidden"))
+    try:
+        yield
+    finally:
+        elsewhere.rename(file)

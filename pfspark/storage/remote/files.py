@@ -123,8 +123,8 @@ class HadoopFiles(LakeFiles):
         """See `LakeFiles`."""
         with self._accessing(directory) as path:
             paths = self._jvm.org.apache.hadoop.fs.FileUtil.stat2Paths(self._file_system.listStatus(path))
-            listed = self._jvm.java.util.Arrays.deepToString(paths)[1:-1]  # one call, instead of several for each entry
-            return [each.rpartition("/")[2] for each in listed.split(", ") if each]
+            listed = self._jvm.org.apache.commons.lang3.ArrayUtils.toString(paths)[1:-1]  # saves calls for each entry
+            return [each.rpartition("/")[2] for each in listed.split(",") if each]
         return []
 
     def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]:
