@@ -10,12 +10,15 @@ import os
 import random
 import shutil
 import subprocess
+from functools import partial
+from statistics import median
 
 import pytest
 
 from tests.bench.test_queries import timed
+from tests.support.file_sync import put
 from tests.support.processes import pfspark
-from tests.support.syncs import lake_with_stores, sync
+from tests.support.syncs import exchange, lake_with_stores, sync
 
 FILES, FILES_PER_DIRECTORY = 20_000, 100
 
@@ -83,3 +86,24 @@ def test_sync_of_two_directories(spark, tmp_path, pytestconfig):
             f"{name}: {seconds['pfspark'][name]:.2f} s, {seconds['pfspark'][name] / baseline:.1f} times Unison's {baseline:.2f} s"
         )
     print(f"The pass that pulls the changed file: {passes[-2]:.2f} s. An idle command for one directory: {by_command:.2f} s")
+
+
+def test_idle_pass_over_a_large_share(spark, tmp_path):
+    """The baseline is a walk that calls `lstat` on each entry."""
+    root = tmp_path / "share"
+    for number in range(10_000):
+        put(
+            root / f"department {number // 100}/project {number}",
+            {f"document {each}.txt": f"{number} {each}" for each in range(10)},
+        )
+
+    def walk():
+        for parent, directories, files in os.walk(root):
+            for name in (*directories, *files):
+                os.lstat(os.path.join(parent, name))
+
+    with lake_with_stores(tmp_path / "lake", spark, "A") as lake:
+        assert exchange(lake, {"A": root}) == [{"known": 100_000}]
+        idle = partial(lake.sync_files, root, "A", "/Shared", direction="both", delete=True)
+        seconds, baseline = map(median, zip(*((timed(idle)[0], timed(walk)[0]) for _ in range(3)), strict=True))
+    print(f"\nIdle pass: {seconds:.1f} s, {seconds / baseline:.1f} times a walk's {baseline:.2f} s")
