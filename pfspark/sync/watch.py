@@ -96,7 +96,7 @@ class _Passes:
         if self._failures:
             logger.warning("The sync works again.")
         self._failures, self._notices = 0, notices
-        if self._deferred:
+        if self._deferred or notices:
             self._retry_at = min(self._retry_at, time.monotonic() + RETRY_INTERVAL_S)
         self._reports.on_pass(sync.result())
         return sync.has_edits

@@ -58,10 +58,24 @@ def test_partial_scan_equals_a_full_one(tmp_path, renames, events):
 def test_slow_scan_is_followed_by_a_longer_pause(watching, monkeypatch):
     monkeypatch.setattr(monitor, "SCAN_INTERVAL_S", 0)
     monkeypatch.setattr(watching.scanner, "scan", lambda mounts: time.sleep(0.3) or {})
-    watching.listing(Mounts(), is_full=True)
+    watching.second_listing()
     assert not watching.wait(0)
     monkeypatch.setattr(monitor, "PAUSE_PER_SCAN", 0)
-    watching.listing(Mounts(), is_full=True)
+    watching.second_listing()
+    assert watching.wait(0)
+
+
+def test_periodic_scan_asks_for_a_pass_only_after_a_change(watching, tmp_path, monkeypatch):
+    monkeypatch.setattr(monitor, "SCAN_INTERVAL_S", 0)
+    monkeypatch.setattr(monitor, "PAUSE_PER_SCAN", 0)
+    watching.close()  # like a network share, it now sends no events
+    watching.second_listing()
+    watching.listing(Mounts())
+    assert not watching.wait(0)
+    put(tmp_path, {"b/x/2": "changed"})
+    assert watching.wait(0)
+    watching.listing(Mounts())
+    watching.scanner.forget_directories(["./c"])  # the pass has written a file, which a user has deleted at once
     assert watching.wait(0)
 
 

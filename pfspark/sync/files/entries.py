@@ -23,7 +23,6 @@ from pfspark.sync.files.edits import BATCH_FILES, Edits
 from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.marker import Marker
 from pfspark.sync.files.monitor import Monitor
-from pfspark.sync.files.mounts import Mounts
 from pfspark.sync.files.originals import Originals
 from pfspark.sync.files.paths import file_name, upward
 from pfspark.sync.survey import Container, Pair
@@ -75,7 +74,7 @@ class Files(Entries):
         file must not travel unless its post does.
         """
         sync, first = self._sync, self._listing
-        second = self._monitor.listing(Mounts(), is_full=True)
+        second = self._monitor.second_listing()
         self._marker.check()
         pairs = {pair.name or pair.record.name: pair for pair in sync.active.values() if pair.record}
         unmounted = first.mount_points - second.mount_points

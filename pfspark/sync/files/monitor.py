@@ -9,14 +9,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from pfspark.errors import RefusedError
+from pfspark.errors import RefusedError, UsageError
 from pfspark.mail.files import open_regular
 from pfspark.spark.watchdog import Watched
 from pfspark.sync.files.events import Events
 from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.mounts import Mounts
 from pfspark.sync.files.paths import MARKER, ROOT
-from pfspark.sync.files.scanner import Scanner
+from pfspark.sync.files.scanner import Scan, Scanner
 
 T = TypeVar("T")
 
@@ -37,6 +37,8 @@ class Monitor:
         self._volumes: object = None
         self._blocked: Watched[Any] | None = None
         self._full_scan_at = -math.inf
+        self._compared: dict[str, Scan] | None = None
+        """The scans that the last pass has compared with the lake."""
 
     def prepare(self, mounts: Mounts) -> None:
         """Check that the directory responds. Subscribe to its events again if it is on other volumes than before."""
@@ -60,16 +62,24 @@ class Monitor:
             ) from error
         return status.st_dev, status.st_ino
 
-    def listing(self, mounts: Mounts, *, is_full: bool = False) -> Listing:
-        """List the tree. Unless `is_full` is set, the scans of directories without events may be reused."""
+    def listing(self, mounts: Mounts) -> Listing:
+        """List the tree for a pass. The scans of directories without events may be reused."""
+        self._compared = self._scan(mounts, is_full=time.monotonic() >= self._full_scan_at)
+        return Listing(self._compared)
+
+    def second_listing(self) -> Listing:
+        """List the whole tree again during a pass."""
+        self._compared = None
+        return Listing(self._scan(Mounts(), is_full=True))
+
+    def _scan(self, mounts: Mounts, *, is_full: bool) -> dict[str, Scan]:
         started = time.monotonic()
-        is_full |= started >= self._full_scan_at
         self.scanner.forget_entries([ROOT] * is_full)
         scans = self._guarded(lambda: self.scanner.scan(mounts))
         if is_full:
             ended = time.monotonic()
             self._full_scan_at = ended + max(SCAN_INTERVAL_S, PAUSE_PER_SCAN * (ended - started))
-        return Listing(scans)
+        return scans
 
     def _guarded(self, read: Callable[[], T]) -> T:
         """Raise RefusedError if a read makes no progress. No other starts until it ends."""
@@ -82,12 +92,21 @@ class Monitor:
         raise RefusedError(f"The directory {os.fsdecode(self._root)!r} does not respond. Check its server or disk.")
 
     def wait(self, seconds: float) -> bool:
-        """Wait at most this long, and return whether there is something to scan."""
+        """Wait at most this long, and return whether the tree may have changed."""
         if self._events is None:
             time.sleep(seconds)
             return True
         self.scanner.forget_entries(changed := self._events.wait(seconds))
-        return bool(changed) or time.monotonic() >= self._full_scan_at
+        return bool(changed) or (time.monotonic() >= self._full_scan_at and self._has_changed())
+
+    def _has_changed(self) -> bool:
+        """Scan the whole tree. That is cheaper than an idle pass, which takes Spark jobs unless the lake is local."""
+        compared = None if self.scanner.is_outdated else self._compared
+        try:
+            self.prepare(mounts := Mounts())
+            return self._scan(mounts, is_full=True) != compared
+        except (RefusedError, UsageError):  # the pass meets the error again, and reports it
+            return True
 
     def close(self) -> None:
         """Stop listening for events."""

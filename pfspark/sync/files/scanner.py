@@ -62,6 +62,11 @@ class Scanner:
         """Scan these directories again, without their subtrees."""
         self._changed_directories.update(names)
 
+    @property
+    def is_outdated(self) -> bool:
+        """Whether anything was said to have changed since the last scan."""
+        return bool(self._changed_directories)
+
     def scan(self, mounts: Mounts) -> dict[str, Scan]:
         """Return the scan of each directory. Raises `UsageError` if the root cannot be listed."""
         known, entries, directories = self._scans, self._changed_entries, self._changed_directories
