@@ -43,8 +43,8 @@ def test_event_rescans_only_its_directory(watching, tmp_path):
 
 @pytest.mark.parametrize(
     ("renames", "events"),
-    [([("a", "old"), ("b", "a")], ["./a", "./old", "./b"]), ([("a/x", "c/x")], ["./c/3"])],
-    ids=["replaced directory", "move without an event"],
+    [([("a", "old"), ("b", "a")], ["./a", "./old", "./b"]), ([("a/x", "c/x")], ["./c/3"]), ([("a/x/1", "c/1")], ["./c/3"])],
+    ids=["replaced directory", "directory moved without an event", "file moved without an event"],
 )
 def test_partial_scan_equals_a_full_one(tmp_path, renames, events):
     put(tmp_path, {"a/x/1": "1", "b/x/2": "2", "c/3": "3"})

@@ -87,7 +87,7 @@ class Files(Entries):
             Unsaved(directory, name, stamp)
             for directory, stamps in second.stamps.items()
             for name, stamp in stamps.items()
-            if name not in first.stamps[directory]
+            if first.stamps[directory].get(name) != stamp
         )
         ids = {name: pair.id for name, pair in pairs.items()}
         rows = (each._asdict() | {"pair": ids.get(each.directory)} for each in (*self._comparison.unsaved, *appeared))
@@ -164,7 +164,7 @@ class Files(Entries):
                     )
                 raise
 
-        self._monitor.scanner.forget_directories({self._sync.active[row["pair"]].name or "" for row in rows})
+        self._monitor.scanner.forget_entries(f"{self._sync.active[row['pair']].name}/{row['identity']}" for row in rows)
         changed = change_files(self._sync, self._disk, rows, checked)
         self._sync.record(stale)
         return changed

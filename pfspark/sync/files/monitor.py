@@ -36,6 +36,8 @@ class Monitor:
         self._events: Events | None = None
         self._volumes: object = None
         self._blocked: Watched[Any] | None = None
+        self._timeouts = 0
+        """The timeouts since the last quick scan. Each doubles the limit, because the directory may only be slow."""
         self._full_scan_at = -math.inf
         self._compared: dict[str, Scan] | None = None
         """The scans that the last pass has compared with the lake."""
@@ -79,6 +81,7 @@ class Monitor:
         if is_full:
             ended = time.monotonic()
             self._full_scan_at = ended + max(SCAN_INTERVAL_S, PAUSE_PER_SCAN * (ended - started))
+            self._timeouts = 0 if ended - started < RESPONSE_TIMEOUT_S else self._timeouts
         return scans
 
     def _guarded(self, read: Callable[[], T]) -> T:
@@ -86,9 +89,9 @@ class Monitor:
         if not self._watches:
             return read()
         if self._blocked is None or self._blocked.future.done():
-            if (watched := Watched(None, read)).wait(RESPONSE_TIMEOUT_S):
+            if (watched := Watched(None, read)).wait(RESPONSE_TIMEOUT_S * 2**self._timeouts):
                 return watched.future.result()
-            self._blocked = watched
+            self._blocked, self._timeouts = watched, self._timeouts + 1
         raise RefusedError(f"The directory {os.fsdecode(self._root)!r} does not respond. Check its server or disk.")
 
     def wait(self, seconds: float) -> bool:

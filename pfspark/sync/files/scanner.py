@@ -38,6 +38,11 @@ class Scan:
     has_leftover: bool = False
     error: str | None = None
 
+    @property
+    def names(self) -> set[str]:
+        """The files and directories."""
+        return {*self.stamps, *self.subdirectories}
+
 
 class Scanner:
     """The scans of one tree.
@@ -80,11 +85,11 @@ class Scanner:
             scan = earlier = None if is_changed else known.get(name)
             if scan is None or scan.error or name in directories:
                 scan = self._scan_directory(name, path, mounts, is_mount_point)
+                if earlier and any(f"{name}/{each}" not in entries for each in scan.names - earlier.names):
+                    return self.scan(mounts)  # an entry may have moved here, which must show at both places in one pass
             scans[name] = scan
             for entry, entry_device in scan.subdirectories.items():
                 child, child_path = f"{name}/{entry}", os.path.join(path, paths.file_name(entry))
-                if earlier and entry not in earlier.subdirectories and child not in entries:
-                    return self.scan(mounts)  # it may have moved here, and a move must show at both places in one pass
                 is_volume = entry_device != device or child_path in mounts.points
                 pending.append((child, child_path, entry_device, is_volume, is_changed or child in entries))
         if scans[ROOT].error:
