@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, TypeAlias, TypeVar
 
@@ -20,9 +21,10 @@ def guarantee(bounds: Mapping[pa.Field, Bounds]) -> pc.Expression:
     result = pc.scalar(True)
     for column, (low, high, nulls) in bounds.items():
         if low is not None and high is not None and nulls == 0:
-            high = high + timedelta(milliseconds=1) if isinstance(high, datetime) else high
-            value = pc.field(column.name)
-            result &= value.is_valid() & (value >= pa.scalar(low, column.type)) & (value <= pa.scalar(high, column.type))
+            with suppress(OverflowError, TypeError, ValueError):  # a bound that does not fit its column guarantees nothing
+                high = high + timedelta(milliseconds=1) if isinstance(high, datetime) else high
+                value = pc.field(column.name)
+                result &= value.is_valid() & (value >= pa.scalar(low, column.type)) & (value <= pa.scalar(high, column.type))
     return result
 
 

@@ -182,7 +182,7 @@ class TableIO(WithAliases):
             return None
         try:
             version = self._polled_logs.setdefault(name, FollowedLog(self.url_files, name)).latest()
-        except SPARK_ERRORS as error:
+        except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Querying table %s, because its log cannot be followed: %s", name, short_cause(error))
             return None
         # Some log stores publish a commit file after the write has returned.

@@ -1,5 +1,8 @@
 """What a continuous run opens at its peers, as the kernel sees it, and how it goes on without one that hangs."""
 
+import errno
+import os
+import threading
 import time
 from datetime import timedelta
 
@@ -7,6 +10,7 @@ import pytest
 
 from pfspark.replication.hosts import exchange
 from pfspark.storage.delta_log import commit_name, latest_version
+from pfspark.storage.remote.files import MountedFiles
 from tests.support.hosts import named
 from tests.support.job_history import completed_stages
 from tests.support.peers import blocking, opened_paths
@@ -81,3 +85,27 @@ def test_peer_that_hangs_holds_up_no_other_and_is_logged_once(three_hosts_templa
         assert any(poll(sites, "tokyo") or time.sleep(1) for _ in range(30))
         assert sites.bodies("PFS3", "/Sales") == named("old", "from redmond", "from paris")
     assert [each.split(" at ")[0] for each in caplog.messages] == ["Host paris is unreachable", "Host paris is reachable again."]
+
+
+def test_read_that_hangs_and_then_fails_is_an_outage(two_hosts, caplog):
+    runner, ledger = two_hosts["paris"]._context.runner, two_hosts.path("redmond") / "rounds"
+
+    def read():
+        with runner.exchange.continuously():
+            return runner.exchange.peers(runner.head())[0]
+
+    def fail_late(*args):
+        released.wait()
+        raise OSError(errno.EIO, os.strerror(errno.EIO), ledger)
+
+    released = threading.Event()
+    assert read().error is None
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(MountedFiles, "status", fail_late)
+        assert read().is_postponed
+    released.set()
+    assert any(read().error is None or time.sleep(0.1) for _ in range(100))
+    assert [each.split(" at ")[0] for each in caplog.messages] == [
+        "Host redmond is unreachable",
+        "Host redmond is reachable again.",
+    ]

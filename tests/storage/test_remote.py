@@ -1,5 +1,6 @@
 """The log and the data files of a remote table give the same rows as delta-rs, with few requests."""
 
+import itertools
 import os
 import random
 import shutil
@@ -100,14 +101,43 @@ def test_table_with_other_features_is_left_to_spark(tmp_path, options):
     assert not follow(tmp_path).latest().is_plain
 
 
-def test_missing_file_counts_as_damage_only_once_it_is_old(tmp_path, monkeypatch):
+def test_damaged_commit_before_others_is_reported_until_a_checkpoint_covers_it(tmp_path):
     append(tmp_path, row(0))
-    with hidden(next(tmp_path.glob("content/*.parquet"))):
-        with pytest.raises(IncompleteViewError):
-            selection(tmp_path).fetch(pc.scalar(True), ["body"])
-        monkeypatch.setattr(parquet, "VISIBILITY_DELAY", timedelta(0))
-        with pytest.raises(DamageError):
-            selection(tmp_path).fetch(pc.scalar(True), ["body"])
+    (log := follow(tmp_path)).latest()
+    append(tmp_path, row(1))
+    append(tmp_path, row(2))
+    deltalake.DeltaTable(tmp_path / "content").create_checkpoint()
+    (tmp_path / "content" / commit_name(1)).write_bytes(b"")
+    with pytest.raises(IncompleteViewError):
+        log.latest()
+    assert len(log.latest().files) == 3
+
+
+def test_incomplete_checkpoint_is_replaced_by_its_commits(tmp_path):
+    append(tmp_path, row(0))
+    deltalake.DeltaTable(tmp_path / "content").create_checkpoint()
+    os.truncate(next(tmp_path.rglob("*.checkpoint.parquet")), 100)
+    assert (version := follow(tmp_path).latest()).is_plain and len(version.files) == 1
+
+
+def test_missing_file_is_not_taken_for_damage(tmp_path):
+    append(tmp_path, row(0))
+    with hidden(next(tmp_path.glob("content/*.parquet"))), pytest.raises(IncompleteViewError):
+        selection(tmp_path).fetch(pc.scalar(True), ["body"])
+
+
+@pytest.mark.exhaustive
+def test_flipped_bit_in_a_footer_is_harmless_or_reported_as_damage(tmp_path):
+    append(tmp_path, row(0, 40_000), row(1, 40_000))
+    intact, reported = (file := next(tmp_path.glob("content/*.parquet"))).read_bytes(), 0
+    for position, bit in itertools.product(range(-int.from_bytes(intact[-8:-4], "little") - 8, 0), (2, 128)):
+        (flipped := bytearray(intact))[position] ^= bit
+        file.write_bytes(flipped)
+        try:
+            selection(tmp_path).fetch((pc.field("hash") == row(1)["hash"]) & (pc.field("at") >= START), [*row(1)])
+        except DamageError:
+            reported += 1
+    assert reported
 
 
 @pytest.mark.parametrize("column", ["hash", "at"])

@@ -165,7 +165,7 @@ class PeerReader:
         results = []
         for peer, (attempt, seconds) in zip(peers, attempts, strict=True):
             future = attempt.future
-            if not self._poller(peer).wait(attempt, seconds):
+            if not self._poller(peer).wait(attempt, seconds, is_continuous=is_continuous):
                 may_respond = is_continuous and attempt.idle_s() < timeout.total_seconds()
                 cause = f"it did not respond within {show_duration(timeout)} ({TIMEOUT_VARIABLE})"
                 results.append(postponed(peer) if may_respond else unreachable(peer, cause))

@@ -61,6 +61,9 @@ class Poller:
         self._directories: dict[bool, tuple[object, TablesByName]] = {}
         self._overdue: Watched[PeerLedger] | None = None
         self._patience_s = FIRST_PATIENCE_S
+        """The wait of a continuous run for a Spark query. It follows the duration of the last poll."""
+        self._request_patience_s = FIRST_PATIENCE_S
+        """Its wait for a request. It doubles with each late result, so that a very slow peer is read too."""
 
     def start(self, cursor_round: int, *, is_gone: bool, is_continuous: bool) -> tuple[Watched[PeerLedger], float]:
         """Return an attempt, and the seconds for which to wait without progress. A late result is dropped, as it may be old."""
@@ -68,14 +71,20 @@ class Poller:
         if earlier is not None and not earlier.future.done():
             return earlier, 0
         has_failed = is_gone if earlier is None else earlier.future.exception() is not None
+        if earlier is not None and is_continuous:
+            if has_failed:  # the error has not been reported yet
+                return earlier, RETRY_TIMEOUT_S
+            self._request_patience_s *= 2
         limits = [peer_timeout().total_seconds(), *[RETRY_TIMEOUT_S] * has_failed, *[self._patience_s] * is_continuous]
         return Watched(None, partial(self._read, cursor_round, is_continuous)), min(limits)
 
-    def wait(self, attempt: Watched[PeerLedger], seconds: float) -> bool:
+    def wait(self, attempt: Watched[PeerLedger], seconds: float, *, is_continuous: bool) -> bool:
         """Wait for the result of `start`, and return whether it is there."""
-        is_done = seconds > 0 and attempt.follow(seconds)
-        self._overdue = None if is_done else attempt
-        return is_done
+        if seconds > 0 and attempt.follow(seconds, self._request_patience_s if is_continuous else seconds):
+            self._request_patience_s = PATIENCE_S
+            return True
+        self._overdue = attempt
+        return False
 
     def _read(self, cursor_round: int, is_continuous: bool) -> PeerLedger:
         started = time.monotonic()

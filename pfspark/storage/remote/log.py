@@ -12,7 +12,7 @@ import logging
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 from urllib.parse import unquote
 
 import pyarrow as pa
@@ -30,7 +30,7 @@ MAX_REPLAYED = 200
 """The number of new commits above which it is cheaper to start from a checkpoint."""
 _CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\.(?:[\w.-]+\.)?(?:parquet|json)")
 _CHECKPOINT_COLUMNS = [
-    "add.path", "add.size", "add.modificationTime", "add.stats", "protocol.minReaderVersion", "metaData.partitionColumns",
+    "add.path", "add.size", "add.stats", "protocol.minReaderVersion", "metaData.partitionColumns",
 ]  # fmt: skip
 
 
@@ -42,11 +42,10 @@ class IncompleteViewError(LakeError):
 
 
 class DataFile(NamedTuple):
-    """A Parquet file, with its path in the lake, the time of its creation in milliseconds, and Delta's statistics."""
+    """A Parquet file, with its path in the lake and Delta's statistics."""
 
     path: str
     size: int
-    written_ms: int
     stats: Mapping[str, Any]
 
 
@@ -69,6 +68,8 @@ class TableVersion:
 
 
 class _Commit(NamedTuple):
+    """A commit file. It has no `actions` if it is missing or incomplete."""
+
     number: int
     status: Status | None
     actions: Mapping[str, list[Any]]
@@ -127,14 +128,14 @@ class FollowedLog:
         status = self._files.status(path)
         return status, self._files.read(path, 0, status.size) if status else b""
 
-    def _commit(self, number: int) -> _Commit | None:
+    def _commit(self, number: int) -> _Commit:
         status, text = self._read(self._commit_path(number))
-        return None if (actions := parse_commit(text)) is None else _Commit(number, status, actions)
+        return _Commit(number, status, parse_commit(text) or {})
 
     def _required(self, after: int, last: int) -> Iterator[_Commit]:
-        for number, commit in enumerate(concurrently(self._commit, range(after + 1, last + 1)), after + 1):
-            if commit is None:
-                raise IncompleteViewError(self._commit_path(number))
+        for commit in concurrently(self._commit, range(after + 1, last + 1)):
+            if not commit.actions:
+                self._fail_at(commit.number)
             yield commit
 
     def _following(self, last: int) -> Iterator[_Commit]:
@@ -142,10 +143,17 @@ class FollowedLog:
         window = 1
         while True:
             for commit in concurrently(self._commit, range(last + 1, last + 1 + window)):
-                if commit is None:
+                if commit.actions:
+                    yield commit
+                elif commit.status and self._files.status(self._commit_path(commit.number + 1)):
+                    self._fail_at(commit.number)  # only the last commit can be unfinished
+                else:
                     return
-                yield commit
             last, window = last + window, min(2 * window, CONCURRENT_REQUESTS)
+
+    def _fail_at(self, number: int) -> NoReturn:
+        self._versions = {}  # the next attempt starts from a checkpoint, which may be past this commit
+        raise IncompleteViewError(self._commit_path(number))
 
     def _replay(self, base: TableVersion, commits: Iterable[_Commit]) -> TableVersion:
         version, files = base, dict(base.files)
@@ -162,7 +170,7 @@ class FollowedLog:
         except ValueError as error:
             logger.info("Ignoring the statistics of %s: %r", added["path"], error)
             stats = {}
-        return DataFile(f"{self._table}/{added['path']}", added["size"], added.get("modificationTime") or 0, stats)
+        return DataFile(f"{self._table}/{added['path']}", added["size"], stats)
 
     def _checkpoint(self, up_to: int | None) -> TableVersion:
         """Return the version from which to replay commits. The log is listed only if its pointer to a checkpoint is of no use."""
@@ -172,12 +180,14 @@ class FollowedLog:
             return TableVersion()
         if pointer and (up_to is None or int(pointer[1]) <= up_to) and (version := self._read_checkpoint(int(pointer[1]))):
             return version
-        listed = (int(match[1]) for match in map(_CHECKPOINT.fullmatch, self._files.names(log)) if match)
-        if (number := max((each for each in listed if up_to is None or each <= up_to), default=None)) is None:
-            return TableVersion()
-        if version := self._read_checkpoint(number):
-            return version
-        return TableVersion(number, self._files.status(self._commit_path(number)), is_plain=False)  # such as one in several parts
+        names = {*self._files.names(log)}
+        listed = {int(match[1]) for match in map(_CHECKPOINT.fullmatch, names) if match}
+        for number in sorted((each for each in listed if up_to is None or each <= up_to), reverse=True):
+            if f"{number:020}.checkpoint.parquet" not in names:  # it has several parts, or a newer format
+                return TableVersion(number, self._files.status(self._commit_path(number)), is_plain=False)
+            if version := self._read_checkpoint(number):
+                return version
+        return TableVersion()
 
     def _read_checkpoint(self, number: int) -> TableVersion | None:
         import pyarrow.parquet as pq

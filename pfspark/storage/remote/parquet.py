@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import mmap
-import time
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from itertools import chain
 from threading import Lock
@@ -32,8 +31,6 @@ PART_BYTES = 2 << 20
 """A longer range is read in concurrent parts. One reader of a mount is limited by the round trips, not by the bandwidth."""
 MAX_CACHED_RANGE = 1 << 20
 READ_AHEAD_BYTES = 2 * limits.MAX_BYTES
-VISIBILITY_DELAY = timedelta(minutes=15)
-"""How long after its creation a missing or short file counts as not visible yet. After that, it counts as damaged."""
 
 
 class RowGroup(NamedTuple):
@@ -102,6 +99,7 @@ class ParquetReader:
             tail = self._range(file, file.size - length, file.size)
         with self._parsing(file):
             footer = pq.read_metadata(pa.BufferReader(tail))
+            _validate(footer, file.size)
         return [RowGroup(file, footer, number) for number in range(footer.num_row_groups)]
 
     def _decode(self, group: RowGroup, schema: pa.Schema) -> pa.Table:
@@ -113,7 +111,7 @@ class ParquetReader:
         if file.size <= TAIL_BYTES:
             copy = self._range(file, 0, file.size)
         else:
-            ranges, copy = _ranges(group.chunks(schema.names)), mmap.mmap(-1, file.size, flags=mmap.MAP_PRIVATE)
+            ranges, copy = _ranges(group.chunks(schema.names)), _zeros(file.size)
             if not all(0 <= start <= end <= file.size for start, end in ranges):
                 raise self._damage(file)
             for (start, end), content in zip(ranges, concurrently(lambda each: self._range(file, *each), ranges), strict=True):
@@ -131,8 +129,7 @@ class ParquetReader:
                 self._ranges.move_to_end(key)
                 return self._ranges[key]
         if len(content := self._files.read(file.path, start, end)) < end - start:
-            is_new = abs(time.time() - file.written_ms / 1000) < VISIBILITY_DELAY.total_seconds()
-            raise IncompleteViewError(file.path) if is_new else self._damage(file)
+            raise IncompleteViewError(file.path)
         with self._lock:
             if len(content) <= MAX_CACHED_RANGE and key not in self._ranges:
                 self._ranges[key] = content
@@ -156,6 +153,32 @@ class ParquetReader:
             self._ranges, self._cached_bytes = OrderedDict(), 0
         table, _, name = file.path.partition("/")
         return damage_error(table, self._files.root, name)
+
+
+def _zeros(size: int) -> mmap.mmap:
+    """Return a buffer that takes memory only where it is written."""
+    return mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)
+
+
+def _validate(footer: pq.FileMetaData, size: int) -> None:
+    """Raise an error for a footer that is inconsistent. Arrow's accessors of a column would abort the process instead.
+
+    A buffered read makes the same checks safely, before it finds that its source is closed.
+    """
+    import pyarrow.parquet as pq
+
+    with pa.BufferReader(_zeros(size)) as source:
+        file = pq.ParquetFile(source, metadata=footer, pre_buffer=True)
+    try:
+        file.read(use_threads=False)
+    except (OSError, pa.ArrowInvalid) as error:
+        if "closed" not in str(error):
+            raise
+    declared = [(each.path, each.physical_type) for each in map(footer.schema.column, range(footer.num_columns))]
+    for group in map(footer.row_group, range(footer.num_row_groups)):
+        chunks = map(group.column, range(group.num_columns))
+        if group.num_columns != len(declared) or [(each.path_in_schema, each.physical_type) for each in chunks] != declared:
+            raise ValueError("a row group does not match the schema")
 
 
 def _ranges(chunks: Sequence[pq.ColumnChunkMetaData]) -> list[tuple[int, int]]:

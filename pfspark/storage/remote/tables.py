@@ -15,6 +15,7 @@ from pfspark.model.constants import RoundKind
 from pfspark.spark.conversion import Session, arrow_schema_of
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.file_systems import executors_are_local
+from pfspark.spark.watchdog import awaiting_response
 from pfspark.storage import delta_rs, locations
 from pfspark.storage.delta_log import LOG
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, AsOf, CachedLedger
@@ -31,7 +32,8 @@ from pfspark.storage.tables import Tables
 def open_peer(spark: Session, where: str) -> Tables:
     """Return the tables of another lake. Raise `LakeError` for a directory that holds no lake."""
     if locations.is_absolute_directory(where):
-        Tables.require_lake(where)
+        with awaiting_response():
+            Tables.require_lake(where)
     tables = Tables(spark, where)
     files = tables.url_files if tables.local_dir is None else MountedFiles(tables.where)
     return tables if files is None else RemoteTables(spark, where, files)
