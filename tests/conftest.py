@@ -151,9 +151,10 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FromBot
 @pytest.fixture(scope="session")
 def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
     """A session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
-    memory = os.environ.get("PFSPARK_MEMORY") or "5g"
+    # The plans can take 3.6 GB. With an old generation that is barely larger, a long run spends its time collecting garbage.
+    memory = os.environ.get("PFSPARK_MEMORY") or "6g"
     # The plans fill the old generation, and a heap or metaspace that starts small is collected in full whenever it grows.
-    options = f"{session.JIT_OPTIONS} {HUGE_PAGES} -Xms{memory} -XX:NewRatio=3 -XX:MetaspaceSize=1g"
+    options = f"{session.JIT_OPTIONS} {HUGE_PAGES} -Xms{memory} -XX:NewRatio=4 -XX:MetaspaceSize=1g"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(session, "JIT_OPTIONS", options)
         started = session.open_session(lasting=True, memory=memory)
