@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
+from pfspark import aliases
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError, NewerFormatError, NoLakeError, UsageError
 from pfspark.model.units import show_duration
@@ -19,6 +21,9 @@ from pfspark.storage.failures import is_process_failure, short_cause
 from pfspark.storage.ledger import FORMAT
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
+
+if not TYPE_CHECKING:
+    __getattr__ = partial(aliases.renamed, __name__)
 
 
 @dataclass(frozen=True)

@@ -43,11 +43,19 @@ def has_hadoop_access(spark: SparkSession) -> bool:
     return getattr(spark, "_jsc", None) is not None and "DATABRICKS_RUNTIME_VERSION" not in os.environ
 
 
-def jvm_of(spark: SparkSession) -> Any:
-    """Return the Java classes of a session that `has_hadoop_access`."""
-    return spark._jvm
+class HadoopApi:
+    """The file API of a session that `has_hadoop_access`. `path` converts a URL to a Hadoop path."""
 
+    def __init__(self, spark: SparkSession) -> None:
+        jvm: Any = spark._jvm
+        self._session, self._apache = spark._jsparkSession, jvm.org.apache
+        self.path = self._apache.hadoop.fs.Path
 
-def hadoop_configuration(spark: SparkSession) -> Any:
-    """Return the Hadoop settings of a session that `has_hadoop_access`, including those that were set after its start."""
-    return spark._jsparkSession.sessionState().newHadoopConf()
+    def file_system(self, url: str) -> Any:
+        """Return the file system of a URL, with the session's settings, including those that were set after its start."""
+        return self.path(url).getFileSystem(self._session.sessionState().newHadoopConf())
+
+    def names(self, statuses: Any) -> list[str]:
+        """Return the names in the listing of a directory, without a call to the JVM for each. They must contain no comma."""
+        listed = self._apache.commons.lang3.ArrayUtils.toString(self._apache.hadoop.fs.FileUtil.stat2Paths(statuses))
+        return [each.rpartition("/")[2] for each in listed[1:-1].split(",") if each]

@@ -100,8 +100,7 @@ class HadoopFiles(LakeFiles):
 
     def __init__(self, root: str, spark: SparkSession) -> None:
         super().__init__(root)
-        self._spark, self._jvm = spark, file_systems.jvm_of(spark)
-        self._path_class = self._jvm.org.apache.hadoop.fs.Path
+        self._hadoop = file_systems.HadoopApi(spark)
 
     @classmethod
     def of(cls, root: str, spark: SparkSession) -> HadoopFiles | None:
@@ -110,7 +109,7 @@ class HadoopFiles(LakeFiles):
 
     @cached_property
     def _file_system(self) -> Any:
-        return self._path_class(self.root).getFileSystem(file_systems.hadoop_configuration(self._spark))
+        return self._hadoop.file_system(self.root)
 
     def status(self, path: str) -> Status | None:
         """See `LakeFiles`."""
@@ -122,9 +121,7 @@ class HadoopFiles(LakeFiles):
     def names(self, directory: str) -> list[str]:
         """See `LakeFiles`."""
         with self._accessing(directory) as path:
-            paths = self._jvm.org.apache.hadoop.fs.FileUtil.stat2Paths(self._file_system.listStatus(path))
-            listed = self._jvm.org.apache.commons.lang3.ArrayUtils.toString(paths)[1:-1]  # saves calls for each entry
-            return [each.rpartition("/")[2] for each in listed.split(",") if each]
+            return self._hadoop.names(self._file_system.listStatus(path))
         return []
 
     def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]:
@@ -139,7 +136,7 @@ class HadoopFiles(LakeFiles):
         """Yield the Hadoop path, and end the block if the file does not exist or is too short."""
         try:
             with awaiting_response():
-                yield self._path_class(f"{self.root}/{path}")
+                yield self._hadoop.path(f"{self.root}/{path}")
         except Py4JJavaError as error:
             if not error.java_exception.getClass().getName().endswith(("FileNotFoundException", "EOFException")):
                 raise
