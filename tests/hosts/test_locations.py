@@ -122,11 +122,12 @@ def replicate_with_s3(root):
     with two_hosts(spark, Path(root), "s3a://mail/paris") as sites:
         exchange_mail(sites)
         for host in TWO:  # the peer of one is on S3, and the other's own lake is
+            sites[host].round(sites.now + timedelta(seconds=1))  # for what has become due since its last step
             sites[host]._context.runner.release_writer()
-            is_idle = [sites[host].round(sites.now + timedelta(seconds=1)).round is None]
+            assert sites[host].round(sites.now + timedelta(seconds=2)).round is None, host
             with completed_stages(spark) as stages:
-                is_idle.append(sites[host].round(sites.now + timedelta(seconds=2)).round is None)
-            assert (is_idle, stages) == ([True, True], [])
+                assert sites[host].round(sites.now + timedelta(seconds=3)).round is None, host
+            assert not stages, (host, stages)
         print("exchanged", flush=True)
         sys.stdin.readline()
         os.environ[TIMEOUT_VARIABLE] = "5s"
