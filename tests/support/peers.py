@@ -8,7 +8,7 @@ import os
 import struct
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -59,7 +59,7 @@ def opened_paths(root: Path) -> Iterator[set[Path]]:
 @contextmanager
 def blocking(file: Path) -> Iterator[None]:
     """Make every attempt to open a file block, as on a dead mount. At the end, these attempts fail and the file returns."""
-    with hidden(file) if file.exists() else nullcontext():
+    with hidden(file):
         os.mkfifo(file)
         try:
             yield

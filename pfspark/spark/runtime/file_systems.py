@@ -7,6 +7,8 @@ import os
 import re
 from typing import TYPE_CHECKING, Any
 
+from pfspark.spark.runtime.external_session import is_classic
+
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
@@ -40,7 +42,7 @@ def executors_are_local(spark: SparkSession) -> bool:
 
 def has_hadoop_access(spark: SparkSession) -> bool:
     """Return whether the driver can open a URL. Connect has no JVM, and Unity Catalog lends credentials only to queries."""
-    return getattr(spark, "_jsc", None) is not None and "DATABRICKS_RUNTIME_VERSION" not in os.environ
+    return is_classic(spark) and "DATABRICKS_RUNTIME_VERSION" not in os.environ
 
 
 class HadoopApi:

@@ -159,7 +159,7 @@ class RemoteTables(Tables):
 
     def read_raw(self, name: str, version: int | None = None) -> DataFrame:
         """See `TableIO`. Mounted files are opened here first, so that a dead mount blocks this thread and not a local task."""
-        if self.local_dir is not None and executors_are_local(self.spark):
+        if self._is_staged(self.spark):
             paths = (f"{name}/{each}" for each in self._files.names(name) if each.endswith(".parquet"))
             list(concurrently(lambda path: self._files.read(path, 0, 0), paths))
         return super().read_raw(name, version)
