@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -38,7 +37,7 @@ from tests.support.lake_fixtures import (
     two_hosts,
     two_hosts_template,
 )
-from tests.support.processes import HUGE_PAGES
+from tests.support.processes import HUGE_PAGES, TEST_HEAP
 from tests.support.scheduling import FromBothEnds, position
 from tests.support.selection import COLLECTED, RequiredGuards, is_selected
 from tests.support.shared_run import scenario_records, scenario_rows, scenario_run, scoped_records, scoped_run
@@ -151,13 +150,11 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FromBot
 @pytest.fixture(scope="session")
 def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
     """A session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
-    # The plans can take 3.6 GB. With an old generation that is barely larger, a long run spends its time collecting garbage.
-    memory = os.environ.get("PFSPARK_MEMORY") or "6g"
     # The plans fill the old generation, and a heap or metaspace that starts small is collected in full whenever it grows.
-    options = f"{session.JIT_OPTIONS} {HUGE_PAGES} -Xms{memory} -XX:NewRatio=4 -XX:MetaspaceSize=1g"
+    options = f"{session.JIT_OPTIONS} {HUGE_PAGES} -Xms{TEST_HEAP} -XX:NewRatio=4 -XX:MetaspaceSize=1g"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(session, "JIT_OPTIONS", options)
-        started = session.open_session(lasting=True, memory=memory)
+        started = session.open_session(lasting=True, memory=TEST_HEAP)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
         small.enable_plan_cache(started)  # so that no test counts the jobs of the self-check

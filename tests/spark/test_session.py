@@ -32,7 +32,7 @@ from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
 from pfspark.spark.small import child_session
 from pfspark.spark.spill import FILE_MATERIALIZER
 from pfspark.spark.threads import inheriting_thread_pool
-from tests.support.processes import DELTA, environment, kill, python, start_python, with_delta
+from tests.support.processes import DELTA, TEST_HEAP, environment, kill, python, start_python, with_delta
 
 pytestmark = pytest.mark.integration
 
@@ -57,7 +57,7 @@ def test_session_is_tuned_and_bound_to_loopback(spark: SparkSession) -> None:
         "spark.databricks.delta.snapshotPartitions": "1",
         "spark.driver.bindAddress": "127.0.0.1",
         "spark.driver.host": "127.0.0.1",
-        "spark.driver.memory": "5g",
+        "spark.driver.memory": TEST_HEAP,
         "spark.sql.adaptive.enabled": "false",
         "spark.sql.codegen.cache.maxEntries": "5000",
         "spark.sql.session.timeZone": "UTC",
