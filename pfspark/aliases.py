@@ -256,6 +256,7 @@ ALIASES: dict[str, str] = {
     "lake.edit_validation": "query.store_view",
     "lake.edit_validation:check": "lake.edits:validate_edit",
     "lake.edit_validation:validate": "query.store_view:StoreView.validate",
+    "lake.items:missing_body": "lake.item_body:missing_body",
     "lake.fitting": "lake.type_checks",
     "lake.foresight": "lake.whatif",
     "lake.host_planning": "lake.configuration.host_planning",
@@ -316,6 +317,7 @@ ALIASES: dict[str, str] = {
         for owner, names in _RENAMED_FIELDS.items()
         for name in names
     },
+    "maintenance.compaction:needed_bodies": "maintenance.purging:needed_bodies",
     "model.schemas:STORED_AS": "aliases:STORED_AS",
     "model.table:Column.says": ".description",
     "model.table:Table.row": ".row_description",

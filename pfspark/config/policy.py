@@ -183,7 +183,7 @@ class Options(ConfigModel):
         description="Conflict handling: 0 keeps losing versions and notifies, 1 discards them, 2 keeps them silently"
     )
     age_limit: Age = Field(description="Age at which items expire, unless the folder sets its own limit")
-    deleted_item_retention: Wait = Field(description="Retention period for the bodies of deleted items")
+    deleted_item_retention: Wait = Field(description="Retention period for the bodies of deleted items and earlier versions")
     edit_memory: Duration = Field(description="Period during which a resubmitted edit is detected as a duplicate")
     maintenance_at: TimeOfDay = Field(description="Time of nightly maintenance, in UTC")
 

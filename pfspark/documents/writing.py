@@ -22,7 +22,7 @@ class Document(NamedTuple):
     identifier: str
     is_loser: bool
     mtime_ns: int
-    body: bytes
+    body: bytes | Iterable[bytes]
     is_executable: bool = False
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Container, Generator, Iterator
+from collections.abc import Callable, Container, Generator, Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from itertools import groupby
@@ -18,11 +18,12 @@ from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import SUFFIX_PATTERN
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
-from pfspark.lake.items import missing_body
+from pfspark.lake.item_body import missing_body
 from pfspark.lake.queries import query_items
 from pfspark.model import paths
 from pfspark.model.constants import ROOT, Action, ReplicaStatus
 from pfspark.query import folder_refs
+from pfspark.query.block_stream import stream_blocks
 from pfspark.query.bodies import CORRUPT
 from pfspark.query.body_stream import stream_bodies
 from pfspark.query.documents import id_order, is_mail
@@ -173,7 +174,7 @@ class _Source:
         items = lookup.where(Relation.lazy(live), *_VERSION_COLUMNS, "conflict", "losers", folder=selected)
         self._items = items.frame(live.sparkSession).withColumn("is_loser", F.lit(False))
         self._changes = lookup.where("changes", org=org, folder=selected)
-        self._content = context.tables.read("content", round_or_time(as_of), org)
+        self._evaluator, self._content = lookup.evaluator, context.tables.snapshot(round_or_time(as_of), org).relation("content")
         self._at_host = context.hosts(org) is not None
 
     def messages(self) -> Generator[tuple[str, Message]]:
@@ -182,6 +183,9 @@ class _Source:
         from pfspark.mail.writing import Message
 
         for row, body in self._with_bodies(self._items, id_order("item"), exports_losers=False):
+            if not isinstance(body, bytes):
+                self._report(row, "it is a large file, not mail", ". Export it with `--form files`")
+                continue
             envelope = _property(row, mail.ENVELOPE)  # the separator lines of an item that came from an mbox
             separators = None if envelope is None else envelope.encode("latin-1", "replace")
             delivery = Delivery.of({name: _property(row, name) for name in PROPERTIES})
@@ -217,17 +221,21 @@ class _Source:
             name = row["item"] if row["name"] is None else row["name"]
             yield Document(row["folder"], name, identifier, row["is_loser"], mtime, body, _property(row, EXECUTABLE) == "true")
 
-    def _with_bodies(self, versions: DataFrame, order: list[Column], *, exports_losers: bool) -> Iterator[tuple[Row, bytes]]:
-        """Yield the versions that have a body and report the others. Raise LakeError if a body is missing or damaged."""
-        with closing(stream_bodies(versions, self._content, [F.col("folder"), *order])) as rows:
+    def _with_bodies(
+        self, versions: DataFrame, order: list[Column], *, exports_losers: bool
+    ) -> Iterator[tuple[Row, bytes | Iterable[bytes]]]:
+        """Yield the versions that have a body or blocks, and report the others. Raise LakeError if one is missing or damaged."""
+        with closing(stream_bodies(versions, self._content.frame(self._evaluator.spark), [F.col("folder"), *order])) as rows:
             for row, body, is_intact in rows:
-                item, version = row["item"], row["version"]
+                item, version, digest = row["item"], row["version"], row["hash"]
                 if row["conflict"] and not exports_losers:
                     self._report(row, f"conflicting versions other than the winner, {version}")
-                if body is None and row["is_loser"]:
+                if body is None and digest and (blocks := stream_blocks(self._evaluator, self._content, digest, item)):
+                    yield row, blocks
+                elif body is None and row["is_loser"]:
                     cause = ", which may not have been transferred from its host" if self._at_host else ""
                     self._report(row, f"this lake lacks the body of the conflicting version {version}", cause)
-                elif row["hash"] is None:
+                elif digest is None:
                     self._report(row, "it has no body")
                 elif body is None:
                     raise missing_body(item, at_host=self._at_host)

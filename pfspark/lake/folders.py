@@ -17,6 +17,7 @@ from pfspark.config.files.properties import encode_properties
 from pfspark.config.files.values import path_segment
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying, name_warnings
+from pfspark.lake.block_writer import require_blocks
 from pfspark.lake.configuration.planning import unique_folder
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.edit_writer import append_edits
@@ -29,7 +30,7 @@ from pfspark.query import deleted_folders, folder_refs, refused_posts, store_sta
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.item_lookup import SUGGESTED_NAMES
 from pfspark.replication.loading import scan
-from pfspark.rules import items
+from pfspark.rules import blocks, items
 from pfspark.rules import state as state_rules
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.evaluator import Evaluator
@@ -193,7 +194,8 @@ class Folders:
         context = self._context
         org = context.resolve_org(org, store)
         target, source_round = _find_deleted(context, org, folder) if as_of is None else (folder, round_or_time(as_of))
-        content = context.tables.read("content", source_round, org).unionByName(context.tables.read("content"))
+        current = context.tables.read("content")
+        content = context.tables.read("content", source_round, org).unionByName(current)
         versions, path = _recoverable_items(context, org, target, source_round, content, include_later=as_of is None)
         rows = copying.recovery_edits(
             versions,
@@ -205,14 +207,19 @@ class Folders:
         edits = evaluator.spooled(chain([creation], rows), schema_of("edits"))
         edits_with_bodies = edits.frame(evaluator.spark).where("hash is not null")
         bodies = content.join(edits_with_bodies.select("hash"), "hash", "left_semi").dropDuplicates(["hash"])
-        missing = edits_with_bodies.join(bodies.select("hash"), "hash", "left_anti")
+        missing = edits_with_bodies.join(blocks.complete_bodies(content), "hash", "left_anti")
         [(missing_count, example)] = missing.agg(F.count("hash"), F.min_by(F.coalesce("name", "edit_id"), "place")).collect()
         if missing_count:
             raise LakeError(
                 f"Cannot recover {folder}: maintenance removed the bodies of {missing_count} of its items, "
                 f"such as {example!r}. Nothing was recovered. Select an earlier round with as_of (--as-of)."
             )
-        append_edits(context, edits, bodies=bodies.withColumn("at", F.lit(datetime.now(UTC))))
+        purged = blocks.blocks_of(edits_with_bodies, content=content).join(current.select("hash"), "hash", "left_anti")
+        bodies = bodies.unionByName(content.join(purged, "hash", "left_semi").dropDuplicates(["hash"]))
+        append_edits(
+            context, edits, bodies=bodies.withColumn("at", F.lit(datetime.now(UTC))),
+            precondition=lambda: require_blocks(context, edits),
+        )  # fmt: skip
         return str(creation["edit_id"])
 
 
@@ -258,7 +265,7 @@ def _refused_versions(
     snapshot = context.tables.snapshot()
     edits = evaluator.matching(refused_posts.refused_edits(evaluator, snapshot, scan(snapshot, "receipts")), keys)
     versions = evaluator.run(refused_posts.as_versions(edits.node, changes=changes.node))
-    available = evaluator.run(deleted_folders.with_bodies(versions.node, content=Relation.lazy(content.select("hash")).node))
+    available = evaluator.run(deleted_folders.with_bodies(versions.node, content=Relation.lazy(content).node))
     if missing := versions.estimated_rows - available.estimated_rows:
         logger.warning(
             "The copy lacks %s whose body maintenance has removed. Run `pfspark log edits --refused` to list refused edits.",

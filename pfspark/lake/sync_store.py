@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
 
@@ -12,6 +12,7 @@ import pyarrow as pa
 from pyspark.sql import DataFrame
 
 from pfspark.errors import UsageError
+from pfspark.lake.block_writer import store_blocks
 from pfspark.lake.context import LakeContext
 from pfspark.lake.deletion_warnings import warn_about_lost_posts
 from pfspark.lake.edit_writer import append_edits
@@ -21,13 +22,18 @@ from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.recent_checks import reusing_checks
 from pfspark.lake.submission import duplicates
 from pfspark.lake.submission.bulk import writable_org
+from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import NAME, PARENT, REMOVED, Action
 from pfspark.model.edit_rows import edit_row
 from pfspark.query.lookup import Lookup
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
 from pfspark.replication.round_result import RoundResult
+from pfspark.spark import limits
 from pfspark.sync.store import Bodies, Store
+
+COMMIT_BYTES = limits.MAX_BYTES
+"""How much of a large file a sync holds in memory, and commits at once."""
 
 
 def open_store(context: LakeContext, org: str | None, store: str, folder: str) -> Store:
@@ -67,6 +73,9 @@ class _LakeStore:
 
     def submit(self, edits: pa.Table, bodies: Bodies | None) -> None:
         append_edits(self._context, edits, bodies=bodies)
+
+    def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
+        store_blocks(self._context, body, load, commit_bytes=COMMIT_BYTES)
 
     def create_folders(self, parent: str, paths: Sequence[tuple[str, ...]]) -> None:
         ensure_folders(self._context, self.org, self.name, parent, paths, None)

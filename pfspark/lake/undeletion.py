@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pyspark.sql import DataFrame
 
 from pfspark.errors import BeforeFirstRoundError, RefusedError, UsageError
+from pfspark.lake.block_writer import require_blocks
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import resolve_item
@@ -20,9 +21,10 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import pending, store_state
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.lookup import Contains, Lookup
-from pfspark.replication.hosts.bodies import content_of
+from pfspark.replication.hosts.bodies import HASHES, content_of
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import items
+from pfspark.rules.blocks import blocks_of
 from pfspark.spark.relation import Relation
 
 logger = logging.getLogger(__name__)
@@ -112,6 +114,9 @@ class Undeletion:
         request = Relation.of([values], deleted_items.REQUEST).node
         stored = evaluator.matching(content_of(lookup.snapshot), evaluator.run(deleted_items.hashes(restored.node)))
         bodies = evaluator.run(deleted_items.intact_bodies(stored.node, request=request))
+        blocks = evaluator.run(blocks_of(bodies.node, content=bodies.node))
+        stored_blocks = evaluator.matching(content_of(lookup.snapshot), blocks.select(HASHES))
+        bodies = evaluator.run(deleted_items.with_intact_blocks(bodies.node, blocks=blocks.node, content=stored_blocks.node))
         checked = evaluator.run(deleted_items.with_body_problems(restored.node, bodies=bodies.node))
         [totals] = evaluator.collect(deleted_items.totals(checked.node)).to_pylist()
         for record in _records(lookup, org, checked) if per_item or totals["unkept"] else ():
@@ -120,7 +125,10 @@ class Undeletion:
             (per_item or _warn_if_unkept)(record)
         if totals["undeleted"] and not dry_run:
             edits = evaluator.run(deleted_items.as_edits(checked.node, request=request))
-            append_edits(context, edits, bodies=None if bodies.is_empty else bodies, largest_body=totals["largest"])
+            append_edits(
+                context, edits, bodies=None if bodies.is_empty else bodies, largest_body=totals["largest"],
+                precondition=lambda: None if blocks.is_empty else require_blocks(context, bodies),
+            )  # fmt: skip
         return {name: totals[name] for name in ("undeleted", "unkept")}
 
 

@@ -6,7 +6,7 @@ import errno
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -43,10 +43,10 @@ def staged(target: str | os.PathLike[str]) -> Iterator[Path]:
         rollback.pop_all()
 
 
-def write_private(path: Path, content: bytes, *, is_executable: bool = False) -> None:
+def write_private(path: Path, content: bytes | Iterable[bytes], *, is_executable: bool = False) -> None:
     """Create a file that only its owner can read."""
     with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o700 if is_executable else 0o600)) as file:
-        file.write(content)
+        file.writelines([content] if isinstance(content, bytes) else content)
 
 
 @contextmanager

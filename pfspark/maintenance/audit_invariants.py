@@ -15,7 +15,7 @@ from pfspark.replication.loading import load_state, scan
 from pfspark.replication.restore_history import undone
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations
 from pfspark.replication.state_rebuild import accepted_messages, creation_rounds, without_undone
-from pfspark.rules import history_invariants, invariants, items, state
+from pfspark.rules import blocks, history_invariants, invariants, items, state
 from pfspark.rules.transfer import INTACT
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.conversion import schema_of
@@ -95,10 +95,10 @@ def corrupt_bodies(content: DataFrame) -> DataFrame:
 
 @rule("org string, store string, folder string, object string, origin string, cn bigint, hash string")
 def missing_bodies(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, content: DataFrame) -> DataFrame:
-    """Return the visible versions and conflict losers whose body is not in `content` (I18)."""
+    """Return the visible versions and conflict losers whose body, or a block of it, is not in `content` (I18)."""
     applied = state.contents_of(state_table, replicas=items.open_to_readers(replicas))
     visible = items.versions(items.held_versions(changes, applied=applied)).where("not dominated and hash is not null")
-    missing = visible.where(F.col("action") != Action.DELETE).join(content.select("hash"), "hash", "left_anti")
+    missing = visible.where(F.col("action") != Action.DELETE).join(blocks.complete_bodies(content), "hash", "left_anti")
     return missing.select("org", "store", "folder", "object", "origin", "cn", "hash")
 
 

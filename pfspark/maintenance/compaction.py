@@ -8,28 +8,28 @@ rounds (`rules.aging`, `rules.removal`).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
+from typing import TYPE_CHECKING
 
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark import cnset
+from pfspark import aliases, cnset
 from pfspark.errors import LakeError
-from pfspark.maintenance import mapping_rows, retention
-from pfspark.maintenance.hosts.outbox import unpulled_bodies
+from pfspark.maintenance import mapping_rows
 from pfspark.maintenance.integrity import stored_rounds
+from pfspark.maintenance.purging import purge_bodies
 from pfspark.model.constants import Outcome, RoundKind
 from pfspark.model.keys import CNSET_KEY, FOLDER_KEY, PEER_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.schemas import IMAP_MAPPING, STATE_TABLES, TABLES
 from pfspark.replication.directory import newest
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.bodies import content_of
 from pfspark.replication.loading import scan
 from pfspark.replication.restore_history import last_restores
-from pfspark.replication.state_rebuild import backfill_array, creation_rounds, pending_edits, pending_tasks, per_store_rows
+from pfspark.replication.state_rebuild import backfill_array, creation_rounds, pending_tasks, per_store_rows
 from pfspark.rules import transitions
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
@@ -40,8 +40,6 @@ from pfspark.storage.failures import is_write_conflict
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import MAX_ROWS_PER_FILE, TableIO
-
-SECOND = timedelta(seconds=1)
 
 BODY_GRACE = timedelta(days=1)
 """The minimum age of a body to delete. A body is written before its edit, so a newer one may not be referenced yet."""
@@ -62,7 +60,7 @@ def maintain(head: Head, now: datetime | None, progress: Progress) -> tuple[dict
     compacted = _compacted_history(snapshot, evaluator) | _compacted_state(snapshot, evaluator, row_counts)
     digests = rewrite(snapshot, evaluator, compacted, progress)
     progress("bodies")
-    bodies = _delete_bodies(head, now or started, started - BODY_GRACE)
+    bodies = purge_bodies(head, now or started, started - BODY_GRACE, progress)
     optional = table_creation.optional_tables(tables)
     mapped = _compact_mapping(snapshot, evaluator, progress) if IMAP_MAPPING in optional else 0
     if snapshot.first_round > 1:  # a former backup, which no longer needs the versions that its `copied` row pins
@@ -172,42 +170,6 @@ def _compacted_state(snapshot: Snapshot, evaluator: Evaluator, sizes: Mapping[st
     }
 
 
-def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
-    """Return the queries whose `hash` columns name the bodies that the lake must keep."""
-    state = head.state
-    latest = replace(head.snapshot, user_table_versions={})  # includes the edits that were submitted during maintenance
-    defaults = (
-        {
-            "org": org,
-            "now": max(now, head.last_round_at.get(org, row["start"])),
-            "retention_s": policy.deleted_item_retention // SECOND,
-        }
-        for org, (row, policy) in head.policies.items()
-    )
-    policies, changes, replicas = Relation.of(defaults, retention.POLICIES).node, state.node("changes"), state.node("replicas")
-    folders = retention.folder_retention(state.node("folder_properties"), replicas=replicas, policies=policies)
-    edits, receipts = scan(latest, "edits").node, scan(latest, "receipts").node
-    return (
-        retention.retained(changes, policies=policies, folders=folders),
-        retention.recoverable(edits, receipts=receipts, policies=policies, folders=folders),
-        retention.in_use(changes, state_table=state.node("state"), replicas=replicas),
-        pending_edits(edits, receipts=receipts),
-        unpulled_bodies(head),
-    )
-
-
-def _delete_bodies(head: Head, now: datetime, written_before: datetime) -> int:
-    """Delete the bodies that are no longer needed, and return their number."""
-    state, tables, needed = head.state, head.snapshot.tables, needed_bodies(head, now)
-    # Materialized first, because the deletion blocks all writers that append bodies.
-    unneeded = state.evaluator.run(retention.hashes_except(content_of(head.snapshot).node, others=needed))
-    if unneeded.is_empty:
-        return 0
-    return tables.delete_matching(
-        "content", unneeded.frame(state.spark), f"content.at < TIMESTAMP '{written_before.isoformat()}'"
-    )
-
-
 def _compact_mapping(snapshot: Snapshot, evaluator: Evaluator, progress: Progress) -> int:
     """Delete the obsolete rows of the IMAP mapping, and return their number."""
     progress(f"removing obsolete rows from {IMAP_MAPPING}")
@@ -226,3 +188,7 @@ def _compact_files(tables: TableIO, names: Collection[str], rewritten: Collectio
         # OPTIMIZE would merge the sorted files of a rewritten table.
         if not tables.optimize_and_vacuum(name, optimize=name not in rewritten):
             progress(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
+
+
+if not TYPE_CHECKING:
+    __getattr__ = partial(aliases.renamed, __name__)

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from pyspark.sql import DataFrame
+from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark.model.constants import LIVE
+from pfspark.model.constants import LIVE, Action
 from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY
 from pfspark.query import refused_posts
-from pfspark.rules import items, state
+from pfspark.rules import blocks, items, state
 from pfspark.spark.dag import rule
 
 PROPERTY = "deleted_item_retention"
 """The folder property that overrides the policy, in seconds."""
 
-POLICIES = "org string, now timestamp, retention_s bigint"
-"""The time and the default retention of each organization with a valid configuration."""
+POLICIES = "org string, now timestamp, retention_s bigint, history_s bigint"
+"""The time and the default retention of each organization with a valid configuration, and the lake's retained history."""
 
 FOREVER = 2**63 - 1
 
@@ -40,26 +40,62 @@ def folder_retention(folder_properties: DataFrame, *, replicas: DataFrame, polic
 
 @rule("hash string")
 def retained(changes: DataFrame, *, policies: DataFrame, folders: DataFrame) -> DataFrame:
-    """Return the body hashes of all versions of each item that changed within its retention period.
+    """Return the body hashes of the versions that are within their retention period.
 
-    An organization without a policy keeps everything.
+    For a version that another one supersedes, the period is at least the retained history, and starts when this lake got the
+    first successor. For any other, such as the last version of a deleted item, it starts with the item's last change.
     """
-    with_retention = changes.join(policies, "org", "left").join(folders, list(FOLDER_KEY), "left")
-    recent = with_retention.where(
-        "now is null or (unix_micros(now) - unix_micros(at)) / 1000000 <= coalesce(folder_retention_s, retention_s)"
+    versions = changes.select(*OBJECT_KEY, "origin", "cn", "hash", F.max("at").over(Window.partitionBy(*OBJECT_KEY)).alias("at"))
+    successors = changes.where(F.col("action") != Action.DELETE).select(
+        *OBJECT_KEY, F.inline("predecessors"), F.col("at").alias("superseded_at")
     )
-    return changes.join(recent.select(*OBJECT_KEY), list(OBJECT_KEY), "left_semi").select("hash")
+    # A successor names only the highest number of each origin, and supersedes the lower ones too.
+    from_highest = Window.partitionBy(*OBJECT_KEY, "origin").orderBy(F.desc("cn"))
+    dated = versions.unionByName(successors, allowMissingColumns=True).withColumn(
+        "superseded_at", F.min("superseded_at").over(from_highest)
+    )
+    is_kept = F.when(F.col("superseded_at").isNull(), _is_within("at", F.col("retention_s"))).otherwise(
+        _is_within("superseded_at", F.greatest("retention_s", "history_s"))
+    )
+    return _with_retention(dated.where("hash is not null"), policies, folders).where(is_kept).select("hash")
 
 
+@rule("hash string")
 def recoverable(edits: DataFrame, *, receipts: DataFrame, policies: DataFrame, folders: DataFrame) -> DataFrame:
     """Return the body hashes of the edits that a folder's deletion refused within its retention period, for `folder recover`."""
-    return retained(_as_changes(refused_posts.refusals(receipts), edits=edits), policies=policies, folders=folders)
+    refused = refused_posts.refusals(receipts).select(*EDIT_KEY, "folder", "at")
+    bodies = refused.join(edits.where("hash is not null").select(*EDIT_KEY, "hash"), list(EDIT_KEY))
+    return _with_retention(bodies, policies, folders).where(_is_within("at", F.col("retention_s"))).select("hash")
 
 
-@rule("org string, folder string, object string, at timestamp, hash string")
-def _as_changes(refusals: DataFrame, *, edits: DataFrame) -> DataFrame:
-    bodies = edits.where("hash is not null").select(*EDIT_KEY, "hash")
-    return refusals.join(bodies, list(EDIT_KEY)).select(*FOLDER_KEY, F.col("edit_id").alias("object"), "at", "hash")
+def _with_retention(rows: DataFrame, policies: DataFrame, folders: DataFrame) -> DataFrame:
+    joined = rows.join(policies, "org", "left").join(folders, list(FOLDER_KEY), "left")
+    return joined.withColumn("retention_s", F.coalesce("folder_retention_s", "retention_s"))
+
+
+def _is_within(start: str, seconds: Column) -> Column:
+    """An organization without a policy keeps everything."""
+    return F.col("now").isNull() | ((F.unix_micros("now") - F.unix_micros(start)) / 1_000_000 <= seconds)
+
+
+LIMITS = "written_before timestamp, resumable_since timestamp"
+"""The system times from which any row of `content` is kept, and from which an unfinished transfer is."""
+
+
+@rule("hash string", needs=("lists",))
+def spared_lists(lists: DataFrame, *, content: DataFrame, changes: DataFrame, ledger: DataFrame, limits: DataFrame) -> DataFrame:
+    """Return the block lists that are kept although no version needs them: new ones, and those of unfinished transfers.
+
+    An import or pull stores the list first. It is unfinished until it has all blocks and a later round has a change for it.
+    """
+    stored = lists.groupBy("hash").agg(F.max("at").alias("stored_at"))
+    rounds = changes.join(stored, "hash", "left_semi").select("hash", "round").join(ledger.select("round", "ended"), "round")
+    changed = rounds.groupBy("hash").agg(F.max("ended").alias("changed_at"))
+    finished = changed.join(blocks.complete_bodies(content), "hash", "left_semi")
+    rows = stored.join(finished, "hash", "left").crossJoin(F.broadcast(limits))
+    is_unfinished = F.expr("changed_at is null or changed_at < stored_at")
+    is_resumable = is_unfinished & (F.col("stored_at") >= F.col("resumable_since"))
+    return rows.where(is_resumable | F.expr("stored_at is null or stored_at >= written_before")).select("hash")
 
 
 @rule("hash string")

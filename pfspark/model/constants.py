@@ -197,13 +197,22 @@ class Reason(StrEnum):
     """The sender's copy of a body does not match its hash or cannot be read."""
     MISSING_BODY = "missing_body"
     """The sender's lake no longer has a body, and no later version of the item hides it."""
+    NO_SPACE = "no_space"
+    """A large body does not fit on the disk of the recipient's lake."""
     MISSING_CHANGE = "missing_change"
     """The sender's lake has no row for a change number in the message."""
     ROLLED_BACK = "rolled_back"
     """The message was in flight when changes were withdrawn after a rollback."""
 
 
-TRANSFER_REFUSALS = (Reason.WRONG_HOST, Reason.NO_REPLICA_HERE, Reason.DAMAGED_BODY, Reason.MISSING_BODY, Reason.MISSING_CHANGE)
+TRANSFER_REFUSALS = (
+    Reason.WRONG_HOST,
+    Reason.NO_REPLICA_HERE,
+    Reason.DAMAGED_BODY,
+    Reason.MISSING_BODY,
+    Reason.MISSING_CHANGE,
+    Reason.NO_SPACE,
+)
 """The reasons for which a host refuses a message while pulling it. They are stored in the recipient's `lost` field."""
 VERIFICATION_FAILURES = tuple(reason for reason in TRANSFER_REFUSALS if reason != Reason.NO_REPLICA_HERE)
 """The refusals that point to a problem in the lake from which the message was pulled."""

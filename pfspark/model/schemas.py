@@ -19,6 +19,7 @@ from pfspark.model.constants import PRIORITIES, Action, Flag, MappingKind, Outco
 from pfspark.model.keys import EDIT_KEY, TASK_KEY
 from pfspark.model.state_schemas import REPLACEMENT_KEYS, VIEWS
 from pfspark.model.table import (
+    BLOCK_LIST,
     CHANGE_COUNTS,
     MESSAGE_TYPES,
     PREDECESSOR,
@@ -116,14 +117,15 @@ has_default_time | boolean | true for an edit by name whose submitter gave no ti
         ),
         Table(
             "content",
-            "an item body, addressed by its SHA-256; duplicate rows are allowed",
+            "an item body, a block of a large one or the list of its blocks, addressed by SHA-256; duplicate rows are allowed",
             ("hash",),
-            columns("""
-hash | string | SHA-256 of the body
-body | binary | raw bytes of the body
+            columns(f"""
+hash | string | SHA-256 of the body or block
+body | binary | raw bytes; null for a block list
 envelope | binary | mbox `From ` line, if the body was imported from an mbox file
-size | bigint | body size in bytes
+size | bigint | size of `body` in bytes; 0 for a block list
 at | timestamp | when the body was added
+blocks | {BLOCK_LIST} | for a block list, the hashes of the blocks in order, their total size and a checksum of the list
 """),
             "the client that submits the edit",
         ),
@@ -283,6 +285,7 @@ facts | map<string,string> | digest of this round's rows in each table, or of al
 ADDED_COLUMNS = {
     "rounds": ("facts",),
     "receipts": ("counts",),
+    "content": ("blocks",),
     "organizations": ("host", "hosts", "rejoined"),
     "edits": ("batch_id", "query_id", "base", "has_default_time"),
     "deferred_edits": ("base", "has_default_time"),

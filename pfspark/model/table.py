@@ -16,6 +16,7 @@ PROPERTY = f"struct<name:string,value:string,stamp:{STAMP}>"
 STATUS_RANGE = "struct<about:string,entry:string,origin:string,cn_min:bigint,cn_max:bigint>"
 PREDECESSOR = "struct<origin:string,cn:bigint>"
 RECIPIENT = "struct<store:string,due:timestamp,lost:string>"
+BLOCK_LIST = "struct<hashes:array<string>,size:bigint,checksum:string>"
 CHANGE_COUNTS = "struct<carried:bigint,new:bigint>"
 MESSAGE_TYPES = (
     "0x2 (hierarchy), 0x4 (content), 0x8 (backfill request), 0x10 (status), 0x20 (status request), "

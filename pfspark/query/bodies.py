@@ -9,6 +9,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.errors import LakeError
+from pfspark.model.blocks import INTACT_LIST
 from pfspark.spark import limits
 from pfspark.storage.failures import error_text
 from pfspark.storage.snapshot import Snapshot
@@ -22,7 +23,9 @@ _RAISED = re.compile(r"Cannot read .+ at .+?\. The body of \S+ (?:is missing|doe
 
 
 def with_bodies(items: DataFrame, snapshot: Snapshot, *, at_host: bool, hashes: DataFrame | None = None) -> DataFrame:
-    """Add `body` to items. It is null only for a deleted item and for one without a hash, such as those of a scenario.
+    """Add `body` and `blocks` to items. `blocks` has the hashes of the blocks of a large body, and is otherwise null.
+
+    `body` is null only for such a body, for a deleted item and for one without a hash, such as those of a scenario.
 
     `content` may have several rows for a hash, and any intact one will do. If there is none, the action that reads `body` fails
     with an error that `as_body_error` recognizes. Rows with the same hash are adjacent, and filters on the columns of `items` are
@@ -38,20 +41,23 @@ def with_bodies(items: DataFrame, snapshot: Snapshot, *, at_host: bool, hashes: 
     if "content" not in snapshot.user_table_versions:
         versions = {**snapshot.user_table_versions, "content": snapshot.tables.version("content")}
         snapshot = replace(snapshot, user_table_versions=versions)
-    content = snapshot.read("content").select("hash", "body")
+    content = snapshot.read("content").select("hash", "body", "size", "blocks")
     if hashes is not None and hashes.limit(limits.MAX_ROWS).count() < limits.MAX_ROWS:
         content = content.join(F.broadcast(hashes.select("hash")), "hash", "left_semi")
     # Repartitioning first saves the sort of a partial aggregation, which would rarely find a duplicate.
     intact = F.first(F.when(F.sha2("body", 256) == F.col("hash"), F.col("body")), ignorenulls=True)
-    stored = content.repartition("hash").groupBy("hash").agg(intact.alias("body")).withColumn("is_stored", F.lit(True))
+    listed = F.first(F.when(F.expr(INTACT_LIST), F.col("blocks.hashes")), ignorenulls=True)
+    by_hash = content.repartition("hash").groupBy("hash")
+    stored = by_hash.agg(intact.alias("body"), listed.alias("blocks")).withColumn("is_stored", F.lit(True))
     body = (
-        F.when(F.col("deleted") | F.col("hash").isNull(), F.lit(None).cast("binary"))
+        F.when(F.col("deleted") | F.col("hash").isNull() | F.col("blocks").isNotNull(), F.lit(None).cast("binary"))
         .when(F.col("body").isNotNull(), F.col("body"))
         .when(F.col("is_stored"), _failure(CORRUPT))
         .otherwise(_failure(MISSING + (NOT_TRANSFERRED if at_host else "")))
     )
     # Without the hint, Spark would broadcast bodies through the driver if their compressed files are small.
-    return items.join(stored.hint("merge"), "hash", "left").select(*items.columns, body.alias("body"))
+    joined = items.join(stored.hint("merge"), "hash", "left")
+    return joined.select(*items.columns, body.alias("body"), F.when(~F.col("deleted"), F.col("blocks")).alias("blocks"))
 
 
 def _failure(message: str) -> Column:

@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import NAME, Action
 from pfspark.model.keys import CHANGE_KEY
-from pfspark.rules import items
+from pfspark.rules import blocks, items
 from pfspark.spark.dag import rule
 
 
@@ -39,7 +39,7 @@ def merge_versions(versions: DataFrame, changes: DataFrame, *, after: DataFrame)
 @rule(like="versions")
 def with_bodies(versions: DataFrame, *, content: DataFrame) -> DataFrame:
     """Drop the versions that have a body which is not in `content`."""
-    return versions.join(content, "hash", "left_semi").unionByName(versions.where("hash is null"))
+    return versions.join(blocks.complete_bodies(content), "hash", "left_semi").unionByName(versions.where("hash is null"))
 
 
 @rule("versions_held", adds="position int")

@@ -105,6 +105,13 @@ def intact_bodies(content: DataFrame, *, request: DataFrame) -> DataFrame:
     return ranked.where("rank = 1").drop("at").crossJoin(F.broadcast(request.select(F.col("written").alias("at"))))
 
 
+@rule(amends="bodies", needs=("bodies", "blocks"))
+def with_intact_blocks(bodies: DataFrame, *, blocks: DataFrame, content: DataFrame) -> DataFrame:
+    """Drop the block lists of which one of the `blocks` has no intact row in `content`."""
+    lacking = blocks.join(content.where(INTACT).select("hash"), "hash", "left_anti")
+    return bodies.join(lacking.select(F.col("whole").alias("hash")), "hash", "left_anti")
+
+
 @rule(like="restored")
 def with_body_problems(restored: DataFrame, *, bodies: DataFrame) -> DataFrame:
     """Give a `problem` to the items whose body is not among the `bodies`."""

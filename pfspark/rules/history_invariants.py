@@ -84,7 +84,7 @@ def edit_mismatches(changes: DataFrame, *, edits: DataFrame) -> DataFrame:
 
 def size_mismatches(changes: DataFrame, *, content: DataFrame) -> DataFrame:
     """Return the changes whose `size` differs from the size of their body."""
-    bodies = content.select("hash", F.col("size").alias("bytes")).distinct()
+    bodies = content.select("hash", F.coalesce("blocks.size", "size").alias("bytes")).distinct()
     recorded = changes.where("hash is not null").select(*CHANGE_KEY, "hash", "size")
     return recorded.join(bodies, "hash").where("size != bytes")
 

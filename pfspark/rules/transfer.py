@@ -10,6 +10,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
+from pfspark.model.blocks import INTACT_LIST
 from pfspark.model.constants import (
     CHANGE_MESSAGE_TYPES,
     HIERARCHY,
@@ -38,8 +39,10 @@ from pfspark.model.table import RANGE
 from pfspark.spark.dag import rule
 
 HASHES = "hash string"
-INTACT = "sha2(body, 256) = hash AND octet_length(body) = size"
+INTACT_BODY = "sha2(body, 256) = hash AND octet_length(body) = size"
 """The SQL condition for a row of `content` whose body matches its hash and size."""
+INTACT = f"CASE WHEN blocks IS NULL THEN coalesce({INTACT_BODY}, false) ELSE {INTACT_LIST} END"
+"""The SQL condition for an undamaged row of `content`, which may also be a block list."""
 
 
 @rule(like="messages")

@@ -45,6 +45,8 @@ PARALLEL_READ_FILES, THREADS = 16, min(os.cpu_count() or 2, 8)
 """File count from which files are read concurrently, and the number of threads used."""
 TARGET_FILE_SIZE = 2**22
 """Target file size of `compact`. Larger files are left alone, so each row is rewritten only a few times."""
+OWN_ROW_GROUP_BYTES = 2**20
+"""The average size from which each body gets a row group, so that a peer can read one block without its neighbours."""
 FILTERED_ROW_GROUP_ROWS = 1 << 17
 """Rows per row group of a compacted file with Bloom filters, whose size must be chosen in advance."""
 DEFAULT_CHECKPOINT_INTERVAL = 10
@@ -116,9 +118,12 @@ def _append(table_dir: Path, table: DeltaTable, rows: pa.Table, properties: Comm
 
 def _append_properties(table_dir: Path, rows: pa.Table) -> WriterProperties | None:
     """Add Bloom filters, and split a large append into row groups that Spark can decode. delta-rs limits only their row count."""
-    from deltalake import WriterProperties
+    from deltalake import ColumnProperties, WriterProperties
 
     size = rows.get_total_buffer_size()
+    if "body" in rows.column_names and size >= rows.num_rows * OWN_ROW_GROUP_BYTES > 0:
+        plain = ColumnProperties(dictionary_enabled=False, statistics_enabled="NONE")
+        return WriterProperties(max_row_group_size=1, compression="SNAPPY", column_properties={"body": plain})
     group_rows = max(1, rows.num_rows * limits.MAX_BYTES // size) if size > limits.MAX_BYTES else None
     columns = bloom_filters.column_properties(table_dir.name, group_rows or rows.num_rows)
     if group_rows is None and columns is None:

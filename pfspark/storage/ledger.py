@@ -23,13 +23,13 @@ from pfspark.spark.conversion import arrow_schema_of
 from pfspark.storage import delta_rs
 from pfspark.storage.fallback import attempt
 
-FORMAT = 6
+FORMAT = 7
 """Current storage format. A lake with a higher one was written by a newer pfspark.
 
 Format 1 has no digests of history rows, format 2 no receipt counts (`schemas.ADDED_COLUMNS`), and format 3 no state tables
 (`schemas.STATE_TABLES`). Format 4 has other row digests (`sha256_digests`). Format 5 has no bases of edits, upserts and
-undeletions. These two need no migration round: a table gains its columns with its next write, and the first committed round
-upgrades the lake.
+undeletions, and format 6 no blocks (`model.blocks`). These three need no migration round: a table gains its columns with its
+next write, and the first committed round upgrades the lake.
 """
 LEDGER = "rounds"
 MAX_CACHED_ROUNDS = limits.MAX_ROWS

@@ -66,16 +66,21 @@ def write_repair_commit(table: Path, version: int, removed: Iterable[str] = ()) 
     durability.flush([path.parent])
 
 
+def parse_interval(text: str) -> timedelta | None:
+    """Parse the value of a retention property, such as `interval 30 days`. Return None if it has no known unit."""
+    spans = [timedelta(**{f"{unit.lower()}s": int(count)}) for count, unit in _INTERVAL.findall(text)]
+    return sum(spans, timedelta()) if spans else None
+
+
 def remove_expired(table: Path, retention: str, pinned: int) -> None:
     """Delete the log files that neither the `pinned` version nor time travel within the `retention` interval needs.
 
     Delta's own cleanup ignores pinned versions, and may rely on a checkpoint that is not on disk yet.
     """
-    spans = [timedelta(**{f"{unit.lower()}s": int(count)}) for count, unit in _INTERVAL.findall(retention)]
-    if not spans:
+    if (span := parse_interval(retention)) is None:
         logger.info("Keeping the whole log of %s, because its retention %r has no known unit", table, retention)
         return
-    log, cutoff = Log(table), time.time() - sum(spans, timedelta()).total_seconds()
+    log, cutoff = Log(table), time.time() - span.total_seconds()
     recent = (version for version in sorted(log.commits) if (table / commit_name(version)).stat().st_mtime > cutoff)
     checkpoint = log.checkpoint_before(min(pinned, next(recent, pinned + 1) - 1))
     if (parts := log.checkpoints.get(checkpoint)) and all(map(is_complete_parquet, parts)):

@@ -16,7 +16,7 @@ from pfspark.errors import LakeError
 from pfspark.model.schemas import ADDED_COLUMNS, OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark.conversion import arrow_schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import delta_log, delta_rs, delta_rs_cache, durability, quoting, sidecar_files, torn_commits
+from pfspark.storage import delta_log, delta_rs, delta_rs_cache, durability, log_files, quoting, sidecar_files, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, damage_error, is_missing, read_error, write_error
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.ledger import LEDGER
@@ -28,6 +28,8 @@ logger = logging.getLogger(__name__)
 RETENTION = ("delta.logRetentionDuration", "delta.deletedFileRetentionDuration")
 """The table properties that limit time travel."""
 UNLIMITED = dict.fromkeys(RETENTION, "interval 5200 weeks")
+DELTA_LOG_RETENTION = timedelta(days=30)
+"""Delta's default."""
 
 
 def create(tables: TableIO, name: str, history: timedelta) -> bool:
@@ -54,6 +56,12 @@ def reset_retention(tables: TableIO, name: str) -> None:
     """Undo `retain_versions`, so that maintenance frees the files that it replaces."""
     if UNLIMITED.items() <= tables.properties(name).items():
         tables.set_properties(name, _retention(tables))
+
+
+def retained_history(tables: TableIO) -> timedelta:
+    """Return how long a lake keeps its past rounds. A setting that cannot be parsed counts as unlimited."""
+    intervals = [log_files.parse_interval(each) for each in _retention(tables).values()]
+    return max((timedelta.max if each is None else each for each in intervals), default=DELTA_LOG_RETENTION)
 
 
 def _retention(tables: TableIO) -> dict[str, str]:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
 from pfspark.model.output_schemas import JsonRecord
+from pfspark.query.block_stream import UnreadableBodyError, stream_blocks
 from pfspark.query.body_stream import stream_bodies
+from pfspark.replication.hosts.bodies import offered_content
 from pfspark.spark import limits
 from pfspark.spark.evaluator import PAGE_ROWS
 from pfspark.spark.relation import Relation
@@ -48,6 +51,22 @@ def with_bodies_in_any_order(sync: SyncPass, rows: Relation, order: Sequence[str
                 return
         rows = sync.lookup.where(rows, hash=[*waiting])
     yield from with_bodies(sync, rows, order)
+
+
+def blocks_of_body(sync: SyncPass, digest: str) -> Iterator[bytes] | None:
+    """Return the blocks of a large body, or None if it has no list. The iterator raises OSError if the body is not intact."""
+
+    def read(blocks: Generator[bytes]) -> Iterator[bytes]:
+        try:
+            with closing(blocks):
+                for block in blocks:
+                    sync.renew()
+                    yield block
+        except UnreadableBodyError as error:
+            raise OSError(errno.EIO, UNREADABLE) from error
+
+    stream = stream_blocks(sync.evaluator, offered_content(sync.store.runner.last_snapshot()), digest, digest)
+    return stream and read(stream)
 
 
 def _fit_in_memory(rows: Relation) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
 from typing import Any, Protocol, TypeAlias
@@ -10,6 +10,7 @@ from typing import Any, Protocol, TypeAlias
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
+from pfspark.model.blocks import Block, BlockList
 from pfspark.query.lookup import Lookup
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
@@ -55,6 +56,9 @@ class Store(Protocol):
 
     def submit(self, edits: pa.Table, bodies: Bodies | None) -> None:
         """Append item edits and their bodies."""
+
+    def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
+        """Store a large file for an edit that follows. Raise OSError with the cause if that is impossible for this file."""
 
     def create_folders(self, parent: str, paths: Sequence[tuple[str, ...]]) -> None:
         """Create folders and their ancestors. The paths are relative, and their names are not escaped."""

@@ -19,6 +19,7 @@ from pfspark.spark.runtime.tuning import BULK_SETTINGS
 from pfspark.storage.delta_log import Log
 from pfspark.storage.tables import Tables
 from tests.support import imap_server, reads
+from tests.support.blocks import noise
 from tests.support.connect_features import BODY, DELETED_LATER, HIDDEN, INCONSISTENT, KEPT, PURGED_BODY, UNUSED, mapping_ids
 from tests.support.connect_story import FEATURES, INTERVAL, play
 
@@ -250,6 +251,12 @@ def test_maintenance_purges_the_body_of_a_deleted_item(maintenance):
     purged = maintenance.bodies_before - maintenance.bodies
     assert PURGED_BODY in purged and BODY in maintenance.bodies
     assert maintenance.removed["content"] >= len(purged)
+
+
+@pytest.mark.data_loss
+@pytest.mark.usefixtures("maintenance")
+def test_maintenance_purges_only_the_blocks_that_no_file_needs(large_files):
+    assert (large_files.before, large_files.after, large_files.body) == ("abcd", "abc", noise("abc"))
 
 
 @pytest.mark.usefixtures("replication", "versions")  # they write enough files for a compaction

@@ -11,7 +11,7 @@ import pytest
 from pfspark.documents import reading
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import Lake
-from pfspark.model.constants import MAX_BODY_BYTES
+from pfspark.model.blocks import MAX_FILE_BYTES
 from pfspark.spark import limits
 from tests.support.documents import MTIME, contents, write_files
 from tests.support.hosts import START
@@ -85,10 +85,10 @@ def test_delete_removes_only_the_items_of_files_that_are_gone(sales, tmp_path, r
     (source / "link").unlink()
     for name in ("link", "linked"):
         (source / name).symlink_to("nowhere")
-    os.truncate(source / "large", MAX_BODY_BYTES + 1)
+    os.truncate(source / "large", MAX_FILE_BYTES + 1)
     write_files(source, {"changed": b"2"})
     command = ("import", str(source), "--as", "files", "--store", "PFS1", "--folder", "/Sales", "--lake", str(tmp_path / "lake"))
-    output = run(*command, "--now", AT, "--delete", "--json", code=1, stderr="large (larger than 64 MiB)")
+    output = run(*command, "--now", AT, "--delete", "--json", code=1, stderr="large (larger than 64 GiB)")
     assert json.loads(output) == {
         "kind": "import",
         "posted": 0,

@@ -12,6 +12,7 @@ import pytest
 from pfspark.errors import RefusedError
 from pfspark.sync.activity import MAX_LINES, Activity, Event
 from pfspark.sync.files import monitor
+from pfspark.sync.files.disk import Disk, GrowingError
 from pfspark.sync.files.mounts import Mounts
 from pfspark.sync.files.scanner import Scanner
 from tests.support.file_sync import put
@@ -88,6 +89,21 @@ def test_directory_that_hangs_blocks_only_one_thread(watching, monkeypatch):
             watching.listing(Mounts())
     released.set()
     assert len(calls) == 1
+
+
+@pytest.mark.data_loss
+def test_growing_file_is_read_only_once_it_has_settled(tmp_path, monkeypatch):
+    file, sleep = tmp_path / "copy", time.sleep
+    file.write_bytes(b"part")
+
+    def read():
+        disk = Disk(bytes(tmp_path), settle_s=5)
+        return disk.read(".", "copy", disk.mounts.stamp(file.stat()))[0].body
+
+    with monkeypatch.context() as patch, pytest.raises(GrowingError):
+        patch.setattr(time, "sleep", lambda seconds: sleep(seconds) or (seconds > 0.05 and file.write_bytes(b"whole file")))
+        read()
+    assert read() == b"whole file"
 
 
 def test_large_pass_is_summarized_but_names_its_conflicts(caplog):

@@ -13,7 +13,7 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake, deletion_warnings
-from pfspark.maintenance import compaction
+from pfspark.maintenance import compaction, purging
 from pfspark.query import lost_posts
 from pfspark.spark.conversion import input_schema
 from pfspark.spark.evaluator import Evaluator
@@ -109,7 +109,7 @@ def test_warnings_cover_modifications_and_subfolders_but_not_seen_items(
 
         head = paris._context.runner.head()
         for days, is_kept in ((13, True), (15, False)):
-            needed = compaction.needed_bodies(head, sites.now + timedelta(days=days))
+            needed = purging.needed_bodies(head, sites.now + timedelta(days=days))
             hashes = {each for query in needed for each in head.state.evaluator.collect(query)["hash"].to_pylist()}
             bodies = {row["body"] for row in paris._context.tables.arrow("content").to_pylist() if row["hash"] in hashes}
             refused = {b"pending", b"second memo", b"deep"}

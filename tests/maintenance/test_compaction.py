@@ -229,6 +229,38 @@ def test_folder_retention_overrides_policy(spark: SparkSession) -> None:
     assert {*kept} == {f"{org} {folder} {age}" for (org, folder), days in expected.items() for age in range(days + 1)}
 
 
+@pytest.mark.data_loss
+@pytest.mark.parametrize(("retention_days", "kept_weeks"), [(14, 5), (40, 6)])
+def test_superseded_version_is_kept_from_its_first_successor(spark: SparkSession, retention_days: int, kept_weeks: int) -> None:
+    """The retained history is 30 days. Each hash names the item and how many weeks ago its version was saved."""
+    now, day_s = datetime(2026, 6, 1, tzinfo=UTC), 86400
+
+    def change(item, weeks, origin, cn, action="modify", **predecessors):
+        return {
+            "org": "o", "folder": "f", "object": item, "origin": origin, "cn": cn, "action": action,
+            "hash": None if action == "delete" else f"{item} {weeks}", "at": now - timedelta(weeks=weeks),
+            "predecessors": [{"origin": origin, "cn": cn} for origin, cn in predecessors.items()],
+        }  # fmt: skip
+
+    changes = [
+        *(change("weekly", weeks, "A", 20 - weeks, A=19 - weeks) for weeks in range(10)),
+        change("dormant", 50, "A", 1), change("dormant", 4, "B", 1, A=1),
+        change("skipped", 50, "A", 2), change("skipped", 40, "B", 2, A=3), change("skipped", 0, "B", 3, A=3, B=2),
+        change("loser", 50, "A", 4), change("loser", 0, "B", 4),
+        change("deleted", 50, "A", 5), change("deleted", 1, "A", 6, "delete", A=5),
+        change("expired", 50, "A", 7), change("expired", 6, "A", 8, "delete", A=7),
+    ]  # fmt: skip
+    policy = {"org": "o", "now": now, "retention_s": retention_days * day_s, "history_s": 30 * day_s}
+    retained = retention.retained(
+        Relation.of(changes, input_schema("changes")).node, policies=Relation.of([policy], retention.POLICIES).node,
+        folders=Relation.of([], "org string, folder string, folder_retention_s bigint").node,
+    )  # fmt: skip
+    assert {*Evaluator(spark).collect(retained)["hash"].to_pylist()} == {
+        *(f"weekly {weeks}" for weeks in range(kept_weeks + 1)),
+        "dormant 50", "dormant 4", "skipped 40", "skipped 0", "loser 50", "loser 0", "deleted 50",
+    }  # fmt: skip
+
+
 def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     root = golden_lake(4, tmp_path)
     (root / "_base").mkdir()

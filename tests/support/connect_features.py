@@ -27,6 +27,7 @@ from pfspark.spark.watchdog import Watched
 from pfspark.storage import table_creation
 from pfspark.storage.failures import as_damage_error
 from tests.support import imap_server, reads
+from tests.support.blocks import noise, small_blocks, stored_blocks
 from tests.support.connect_story import INTERVAL, After, feature, logged
 from tests.support.documents import contents, write_files
 from tests.support.syncs import mail, subjects
@@ -152,6 +153,20 @@ def documents(story, seen):
     lake.export_files("PFS1", "/Documents", exported, recursive=True)
     seen.source, seen.exported, seen.posted_at = contents(source), contents(exported), at
     seen.reimported = nonzero(lake.import_files(exported, "PFS1", "/Documents", delete=True))
+
+
+@feature({"/Films": ONE})
+def large_files(story, seen):
+    """Import two files that share blocks, delete one, and read the other after `maintenance`."""
+    lake, at = story.lake, story.now - timedelta(minutes=1)
+    source = write_files(story.directory / "films", {"kept": noise("abc"), "purged": noise("abd")})
+    with small_blocks():
+        lake.import_files(source, "PFS1", "/Films", at=at)
+    yield After.ROUND_1
+    lake.delete("PFS1", "/Films", "purged", at=story.now)
+    seen.before = stored_blocks(lake, "abcd")
+    yield After.MAINTENANCE
+    seen.after, seen.body = stored_blocks(lake, "abcd"), lake.read("PFS1", "/Films", "kept")
 
 
 @feature({reads.FOLDER: ONE})
@@ -380,12 +395,13 @@ def imap_sync(story, seen):
 
 @feature({"/Files": ONE})
 def directory_sync(story, seen):
-    """Pull one directory and push it to another. Then do the same with an edit and a deletion."""
+    """Pull one directory and push it to another. Then do the same with an edit, which is stored in blocks, and a deletion."""
     source = write_files(story.directory / "shared", {"Büro/a.txt": b"a", "b": b"b", "c": b"c"})
     (target := story.directory / "other share").mkdir()
 
     def sync(root):
-        return story.lake.sync_files(root, "PFS1", "/Files", direction="both", delete=True)
+        with small_blocks():
+            return story.lake.sync_files(root, "PFS1", "/Files", direction="both", delete=True)
 
     def second_sync(done, total):
         try:
@@ -398,7 +414,7 @@ def directory_sync(story, seen):
     story.lake.sync_files(source, "PFS1", "/Files", progress=second_sync)
     yield After.ROUND_1
     sync(target)
-    write_files(target, {"b": b"edited"})
+    write_files(target, {"b": noise("xyz")})
     (target / "c").unlink()
     sync(target)
     yield After.ROUND_2

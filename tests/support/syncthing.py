@@ -20,7 +20,7 @@ CONFIGURATION = """<configuration version="36">
 
 @contextmanager
 def syncthing_pair(root, link):
-    """Yield the two directories. The delay of ten seconds for events is Syncthing's default."""
+    """Yield the two directories. `link` may be None. The delay of ten seconds for events is Syncthing's default."""
     homes, ids, address = [root / "first", root / "second"], [], "dynamic"
     env = {"HOME": str(root), "PATH": os.environ["PATH"], "STNOUPGRADE": "1"}
     for home in homes:
@@ -40,5 +40,5 @@ def syncthing_pair(root, link):
             process = stack.enter_context(subprocess.Popen(command, env=env, stdout=log, stderr=log))
             stack.callback(process.terminate)
             wait_for_port(values["port"], process)
-            address = f"tcp://127.0.0.1:{stack.enter_context(link.relayed(values['port']))}"
+            address = f"tcp://127.0.0.1:{stack.enter_context(link.relayed(values['port'])) if link else values['port']}"
         yield [home / "share" for home in homes]

@@ -139,10 +139,11 @@ def cat(
 
     A file or pipe receives the exact bytes. A terminal receives only printable text.
     """
+    from pfspark.lake.item_body import read_body
+
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
-        body = opened.read(store, folder, item, org=org, as_of=when)
-    screen.print_body(body)
+        screen.print_body(read_body(opened._context, store, folder, item, org=org, as_of=when))
 
 
 @commands.command(rich_help_panel=PANEL)

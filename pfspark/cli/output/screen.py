@@ -105,18 +105,21 @@ def print_json(record: JsonRecord) -> None:
         print(json_text.dumps(record), flush=True)
 
 
-def print_body(data: bytes) -> None:
+def print_body(body: bytes | Iterable[bytes]) -> None:
     """Write bytes to stdout unchanged. A terminal gets only printable text, because a body can contain escape sequences."""
-    if not sys.stdout.isatty():
+    is_exact = True
+    for data in [body] if isinstance(body, bytes) else body:
+        if sys.stdout.isatty():
+            data = data.replace(b"\r\n", b"\n").removesuffix(b"\n")
+            safe = re.sub(r"[^\t\n]+", lambda run: terminal_safe(run[0]), data.decode(errors="replace"))
+            print(safe, flush=True)
+            is_exact &= safe.encode() == data
+            continue
         remaining = memoryview(data)
         while remaining:  # an unbuffered stream may accept only a part
             remaining = remaining[sys.stdout.buffer.write(remaining) :]
         sys.stdout.buffer.flush()
-        return
-    data = data.replace(b"\r\n", b"\n").removesuffix(b"\n")
-    safe = re.sub(r"[^\t\n]+", lambda run: terminal_safe(run[0]), data.decode(errors="replace"))
-    print(safe, flush=True)
-    if safe.encode() != data:
+    if not is_exact:
         note(("Some bytes cannot be shown in a terminal. Redirect the output to a file to get the exact bytes.", "yellow"))
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import os
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -19,16 +20,20 @@ from pfspark.documents import EXECUTABLE, MTIME, reading
 from pfspark.documents.folders import match_folders
 from pfspark.documents.walking import Tree
 from pfspark.errors import UsageError
+from pfspark.lake.block_writer import store_blocks
 from pfspark.lake.context import LakeContext
 from pfspark.lake.edits import check_edit, start_batch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.submission import submit
+from pfspark.model import blocks
+from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import MAX_BODY_BYTES, Action
 from pfspark.model.paths import escape_name
 from pfspark.model.units import TICK
 from pfspark.query.documents import DIRECTORIES, ITEMS, Status, compare, current_items
+from pfspark.replication.hosts.bodies import COMMIT_BYTES
 from pfspark.spark import limits
-from pfspark.spark.conversion import struct
+from pfspark.spark.conversion import schema_of, struct
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.tuning import max_tasks
@@ -39,6 +44,8 @@ logger = logging.getLogger(__name__)
 
 TASK_FILES = 5_000
 """The number of files for one task, unless they exceed `limits.MAX_BYTES`."""
+BLOCK_TASKS = 4
+"""The number of tasks that read the blocks of one commit."""
 
 
 class DocumentImport:
@@ -54,7 +61,8 @@ class DocumentImport:
         check_edit(context, post, folder)
         self._evaluator = context.current().evaluator
         listed = self._evaluator.spooled(_entries(tree), reading.LISTED)
-        hashed = self._read(listed, reading.hash_files, reading.HASHED, returns_bodies=False)
+        hash_files = partial(reading.hash_files, layout=blocks.LAYOUT)
+        self._hashed = hashed = self._read(listed, hash_files, reading.HASHED, returns_bodies=False)
 
         self._view = start_batch(context, org, store, [root]).view
         subfolders = defaultdict(list)
@@ -106,7 +114,10 @@ class DocumentImport:
     def submit(self, at: datetime | None, *, delete: bool) -> None:
         """Read the new and changed files, create their folders, and submit the edits."""
         evaluator, edited = self._evaluator, self._with_status(Status.NEW, Status.CHANGED)
-        loaded = self._read(edited, reading.load_files, reading.LOADED, returns_bodies=True)
+        large = evaluator.run(_large_files(edited.node, hashed=self._hashed.node))
+        small = evaluator.run(_except_files(edited.node, others=large.node))
+        loaded = self._read(small, partial(reading.load_files, layout=blocks.LAYOUT), reading.LOADED, returns_bodies=True)
+        loaded = loaded.union(evaluator.spooled(map(self._store_large_file, evaluator.records(large, ["path"])), reading.LOADED))
         new_files = self._counts[Status.NEW]
         self._report_problems(loaded)  # files that became unreadable after they were hashed
         if delete and self._counts[Status.MISSING] and self._counts[Status.NEW] < new_files:
@@ -117,7 +128,21 @@ class DocumentImport:
         if not (loaded.is_empty and missing.is_empty):
             clock = Relation.of([{"now": at or datetime.now(UTC)}], "now timestamp")
             edits = evaluator.plan(_edits(loaded.node, missing.node, folders=folders.node, clock=clock.node))
-            submit(self._context, edits.frame(evaluator.spark), self._store, org=self._org, at=at)
+            submit(self._context, edits.frame(evaluator.spark), self._store, org=self._org, at=at, names_stored_bodies=True)
+
+    def _store_large_file(self, row: dict[str, Any]) -> dict[str, Any]:
+        """Store the blocks of a file from the executors. Return its `reading.LOADED` row, which may have a `problem`."""
+
+        def load(page: Sequence[Block]) -> DataFrame:
+            shared = {"path": row["path"], "at": datetime.now(UTC)}
+            places = Relation.of((each._asdict() | shared for each in page), reading.BLOCKS).frame(self._evaluator.spark)
+            return places.repartition(BLOCK_TASKS).mapInArrow(reading.load_blocks, schema_of("content"))
+
+        try:
+            store_blocks(self._context, BlockList(row["hash"], row["size"], row["blocks"]), load, commit_bytes=COMMIT_BYTES)
+        except OSError as error:
+            return row | {"problem": error.strerror}
+        return row
 
     def _create_folders(self, at: datetime | None) -> Iterator[tuple[int, str]]:
         """Create the missing folders, and yield the folder of each directory."""
@@ -190,8 +215,18 @@ def _entries(tree: Tree) -> Iterator[Mapping[str, Any]]:
 
 @rule("files bigint, bytes bigint, largest bigint")
 def _sizes(files: DataFrame) -> DataFrame:
-    size = F.when(F.col("size") <= MAX_BODY_BYTES, F.col("size")).otherwise(0)
+    size = F.least("size", F.lit(MAX_BODY_BYTES))  # a larger file is read in blocks
     return files.agg(F.count("*").alias("files"), F.sum(size).alias("bytes"), F.max(size).alias("largest"))
+
+
+@rule(like="edited", adds="hash string, blocks array<string>, mtime string, is_executable boolean")
+def _large_files(edited: DataFrame, *, hashed: DataFrame) -> DataFrame:
+    return edited.join(hashed.where("blocks is not null").select("path", "hash", "blocks", "mtime", "is_executable"), "path")
+
+
+@rule(amends="files", needs=("files", "others"))
+def _except_files(files: DataFrame, *, others: DataFrame) -> DataFrame:
+    return files.join(others, "path", "left_anti")
 
 
 @rule("directory int, status string, files bigint")
@@ -209,7 +244,10 @@ def _problems(files: DataFrame) -> DataFrame:
     return files.where("problem is not null").withColumn("is_accessible", F.expr("is_inaccessible is not true"))
 
 
-@rule("action string, folder string, item string, name string, body binary, properties map<string,string>, at timestamp")
+@rule(
+    "action string, folder string, item string, name string, body binary, hash string, size bigint, "
+    "properties map<string,string>, at timestamp"
+)
 def _edits(files: DataFrame, missing: DataFrame, *, folders: DataFrame, clock: DataFrame) -> DataFrame:
     """Return the rows for `submit`. A new version keeps the name and the other properties of its item."""
     is_new = F.col("item").isNull()
@@ -219,8 +257,8 @@ def _edits(files: DataFrame, missing: DataFrame, *, folders: DataFrame, clock: D
     of_file = F.map_filter(F.create_map(F.lit(MTIME), "mtime", F.lit(EXECUTABLE), executable), lambda _, value: value.isNotNull())
     written = files.where("problem is null").join(F.broadcast(folders.select("directory", "folder")), "directory")
     written = written.select(
-        F.when(is_new, Action.POST).otherwise(Action.MODIFY).alias("action"), "folder", "item", "body", "pending_at",
-        F.when(is_new, F.col("name")).alias("name"),
+        F.when(is_new, Action.POST).otherwise(Action.MODIFY).alias("action"), "folder", "item", "body", "hash", "size",
+        F.when(is_new, F.col("name")).alias("name"), "pending_at",
         F.map_concat(others, of_file).alias("properties"),
     )  # fmt: skip
     deletions = missing.select(F.lit(str(Action.DELETE)).alias("action"), "folder", "item", "pending_at")

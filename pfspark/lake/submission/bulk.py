@@ -21,6 +21,7 @@ from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.submission import columns, duplicates, validation
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.schemas import TABLES
+from pfspark.model.table import BLOCK_LIST
 from pfspark.model.units import MAX_AHEAD, counted
 from pfspark.rules.edit_refs import is_by_name
 from pfspark.spark.dag import rule
@@ -69,9 +70,9 @@ class Batch(NamedTuple):
 
 def submit(
     context: LakeContext, df: DataFrame, store: str, folder: str | None = None, *,
-    batch_id: str | None = None, org: str | None = None, at: When = None,
+    batch_id: str | None = None, org: str | None = None, at: When = None, names_stored_bodies: bool = False,
 ) -> SubmitResult:  # fmt: skip
-    """Submit the rows of a DataFrame; see `Lake.submit`."""
+    """Submit the rows of a DataFrame; see `Lake.submit`, and `columns.staged` for `names_stored_bodies`."""
     if batch_id == "":
         raise UsageError("The batch_id is empty. Name the batch, or omit the argument.")
 
@@ -82,7 +83,8 @@ def submit(
                 "submit new data, use a new batch_id.", batch_id, counted(different, "row"),
             )  # fmt: skip
 
-    return submit_rows(context, stage(context, df, store, folder, org=org, at=at), Batch(batch_id, None, warn))
+    rows = stage(context, df, store, folder, org=org, at=at, names_stored_bodies=names_stored_bodies)
+    return submit_rows(context, rows, Batch(batch_id, None, warn))
 
 
 class Staged(NamedTuple):
@@ -105,13 +107,17 @@ class Staged(NamedTuple):
         return hashlib.sha256(f"{self.total}:{sum(int(each['hash_sum']) for each in self.partitions)}".encode()).hexdigest()
 
 
-def stage(context: LakeContext, df: DataFrame, store: str, folder: str | None, *, org: str | None, at: When) -> Staged:
+def stage(
+    context: LakeContext, df: DataFrame, store: str, folder: str | None, *,
+    org: str | None, at: When, names_stored_bodies: bool = False,
+) -> Staged:  # fmt: skip
     """Evaluate a DataFrame once."""
     with context.pinned():
         org, when, evaluator = writable_org(context, org, store), context.checked_time(at), context.current().evaluator
     _check_frame(context, df)
     latest = MAX_TIME if context.allow_ahead else datetime.now(UTC) + MAX_AHEAD
-    rows = evaluator.run(Relation.lazy(columns.staged(df, folder=folder, latest=latest)).node)
+    staged = columns.staged(df, folder=folder, latest=latest, names_stored_bodies=names_stored_bodies)
+    rows = evaluator.run(Relation.lazy(staged).node)
     return Staged(org, store, when, rows, evaluator.collect(_partitions(rows.node)).sort_by("partition").to_pylist())
 
 
@@ -250,6 +256,6 @@ def _chosen(bodies: DataFrame, *, needed: DataFrame) -> DataFrame:
 @rule(TABLES["content"].ddl, inline=True)
 def _as_content(bodies: DataFrame, *, written: DataFrame) -> DataFrame:
     envelope = F.col("envelope") if "envelope" in bodies.columns else F.lit(None).cast("binary")
-    return bodies.crossJoin(F.broadcast(written)).select(
-        "hash", "body", envelope.alias("envelope"), "size", F.col("written").alias("at")
-    )
+    new = bodies.where("body is not null").crossJoin(F.broadcast(written))  # the others are stored already
+    no_blocks = F.lit(None).cast(BLOCK_LIST).alias("blocks")
+    return new.select("hash", "body", envelope.alias("envelope"), "size", F.col("written").alias("at"), no_blocks)

@@ -33,11 +33,12 @@ EXAMPLES = 3
 EXAMPLE_CHARS = 60
 
 
-def staged(df: DataFrame, *, folder: str | None, latest: datetime) -> DataFrame:
+def staged(df: DataFrame, *, folder: str | None, latest: datetime, names_stored_bodies: bool = False) -> DataFrame:
     """Return the rows with all columns of `TYPES`, the `hash` and `size` of the body, and the first `problem` of each.
 
     `row` is unique and ascends in the order of the input. The result is not deterministic, so it must be materialized. `folder`
-    is the default folder, and `latest` the latest valid time.
+    is the default folder, and `latest` the latest valid time. If the input `names_stored_bodies`, it also has the columns `hash`
+    and `size`, which stand for a body that is already in `content` if a row has no `body`.
 
     Raises:
         UsageError: If a column is unknown, repeated or of a wrong type.
@@ -47,7 +48,8 @@ def staged(df: DataFrame, *, folder: str | None, latest: datetime) -> DataFrame:
     given: dict[str, Column] = {}
     for index, field in enumerate(df.schema):
         name, column, kind = field.name.lower(), F.col(f"c{index}"), field.dataType.simpleString()
-        if problem := _column_problem(field.name, kind, given):
+        is_stored_body = names_stored_bodies and name in ("hash", "size")
+        if not is_stored_body and (problem := _column_problem(field.name, kind, given)):
             raise _column_error(numbered.select(column.cast("string")), problem)
         given[name] = column
 
@@ -63,13 +65,15 @@ def staged(df: DataFrame, *, folder: str | None, latest: datetime) -> DataFrame:
         F.coalesce(value("folder"), F.lit(folder)).alias("folder"),
         action.alias("action"),
         F.when(action != Action.DELETE, value("body")).alias("body"),
+        given.get("hash", F.lit(None).cast("string")).alias("stored_hash"),
+        given.get("size", F.lit(None).cast("bigint")).alias("stored_size"),
     )
     size = F.octet_length("body").cast("bigint")
     body = F.when(size <= MAX_BODY_BYTES, F.col("body"))
     return typed.select(
         "row", "folder", "action", "item", "base", "name", "properties", F.nullif("edit_id", F.lit("")).alias("edit_id"),
-        intake.valid_time("at").alias("at"), body.alias("body"), F.sha2(body, 256).alias("hash"),
-        F.coalesce(size, F.lit(0)).alias("size"), _problem(size, latest).alias("problem"),
+        intake.valid_time("at").alias("at"), body.alias("body"), F.coalesce(F.sha2(body, 256), "stored_hash").alias("hash"),
+        F.coalesce(size, "stored_size", F.lit(0)).alias("size"), _problem(size, latest).alias("problem"),
     )  # fmt: skip
 
 
@@ -101,6 +105,7 @@ def described(rows: int, problem: str, examples: list[str]) -> str:
 def _problem(size: Column, latest: datetime) -> Column:
     action, is_post, has_item = F.col("action"), F.col("action") == Action.POST, F.col("item").isNotNull()
     is_upsert, has_name = action == Action.UPSERT, F.col("name").isNotNull()
+    lacks_body = size.isNull() & F.col("stored_hash").isNull() & (action != Action.DELETE)
     texts = ("name", "edit_id", "folder", "item", "base")
     all_text = F.concat_ws(" ", *texts, F.map_keys("properties"), F.map_values("properties"))
     return (
@@ -117,7 +122,7 @@ def _problem(size: Column, latest: datetime) -> Column:
         .when(
             F.col("base").isNotNull() & ~has_item, "a `base`, but no `item`. Modify or delete the item by its ID, or drop `base`."
         )
-        .when(size.isNull() & (action != Action.DELETE), "no `body`. Supply one, which may be empty, or filter out such rows.")
+        .when(lacks_body, "no `body`. Supply one, which may be empty, or filter out such rows.")
         .when(size > MAX_BODY_BYTES, f"a body of more than {MAX_BODY_BYTES >> 20} MiB. Split it into several items.")
         .when(
             F.col("has_time") & intake.valid_time("at").isNull(),

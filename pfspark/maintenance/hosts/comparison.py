@@ -19,9 +19,10 @@ from pfspark.query import store_state
 from pfspark.query.folder_names import FolderNames
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.access import PeerError, committed_state, read_peer
-from pfspark.replication.hosts.bodies import HASHES, offered_content
+from pfspark.replication.hosts.bodies import offered_content
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.state import organizations
+from pfspark.replication.stored_blocks import LISTS
 from pfspark.rules.dataframe_ops import in_ranges, union_all
 from pfspark.rules.rollback import with_fingerprint
 from pfspark.spark.dag import rule
@@ -74,7 +75,7 @@ def _differences(head: Head, peer: Peer) -> Relation:
     blocks = evaluator.run(_differing_blocks(our_changes, their_changes)).node
     bodyless = missing_bodies(
         theirs.node("changes"), state_table=theirs.node("state"), replicas=theirs.node("replicas"),
-        content=offered_content(peer.snapshot).select(HASHES).fetched().node,
+        content=offered_content(peer.snapshot).select(LISTS).fetched().node,
     )  # fmt: skip
     rows = _differing_rows(in_ranges(our_changes, blocks), in_ranges(their_changes, blocks))
     return evaluator.run(union_all(rows, _without_body(bodyless, changes=their_changes)))

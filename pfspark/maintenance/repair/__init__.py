@@ -29,10 +29,11 @@ from pfspark.maintenance.audit_invariants import (
     corrupt_bodies,
     missing_bodies,
 )
-from pfspark.maintenance.compaction import needed_bodies, rewrite
+from pfspark.maintenance.compaction import rewrite
 from pfspark.maintenance.hosts.bodies import fetch
 from pfspark.maintenance.hosts.copies import PeerSource
 from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tables
+from pfspark.maintenance.purging import needed_bodies
 from pfspark.maintenance.repair import damaged_files, optional_tables
 from pfspark.maintenance.repair.remedy import Remedy, repair_command
 from pfspark.maintenance.retention import hashes_except
@@ -43,14 +44,15 @@ from pfspark.query.reader import SnapshotReader
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.bodies import content_of
 from pfspark.replication.loading import load_state, scan
-from pfspark.rules import invariants, transfer
+from pfspark.replication.stored_blocks import hashes_of
+from pfspark.rules import blocks, invariants, transfer
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.rules.transfer import INTACT
+from pfspark.rules.transfer import INTACT, INTACT_BODY
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import content_files, table_repair
+from pfspark.storage import content_files, table_creation, table_repair
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, short_cause
 from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.quoting import in_list
@@ -160,11 +162,19 @@ def _first_missing_bodies(*inputs: DataFrame) -> DataFrame:
     return missing.select("hash").distinct().orderBy("hash").limit(MAX_BODIES)
 
 
+@rule("hash string")
+def _with_lists(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
+    """Select the bodies that lack only blocks. An interrupted `maintain` can leave those in the history of any lake."""
+    return hashes.join(blocks.lists(content), "hash", "left_semi")
+
+
 def _missing_bodies(inputs: AuditInputs) -> Iterator[Remedy]:
+    sources = "table history or from a peer" if inputs.is_host else "table history"
+    description = f"The body of a visible version is missing. Recover it from {sources}, if a copy exists."
+    missing = _first_missing_bodies(*map(inputs.node, BODIES_PRESENT.inputs))
     if not inputs.is_host:
-        return
-    description = "The body of a visible version is missing. Recover it from table history or from a peer, if a copy exists."
-    for row in inputs.evaluator.records(_first_missing_bodies(*map(inputs.node, BODIES_PRESENT.inputs)), ["hash"]):
+        missing = _with_lists(missing, content=inputs.node("content"))
+    for row in inputs.evaluator.records(missing, ["hash"]):
         yield Remedy(FETCH_BODY, row["hash"], description, _repair_command(inputs.snapshot))
 
 
@@ -223,11 +233,12 @@ def apply(head: Head, remedies: Collection[Remedy], read_peers: PeerSource) -> d
     for name in modified:
         tables.restore_version(name, snapshot.row.versions[name])
     # Copies are appended first, so that an interruption leaves a duplicate instead of no body.
-    _append_intact_copies(
-        snapshot, evaluator, Relation.of(({"hash": each} for each in (*bodies, *missing)), "hash string"), read_peers
-    )
+    _append_intact_copies(snapshot, evaluator, hashes_of(bodies), read_peers)
+    for absent in _absent_rows(snapshot, evaluator, hashes_of({*missing} - {*bodies})):
+        _append_intact_copies(snapshot, evaluator, absent, read_peers)
     if bodies:
-        tables.delete("content", f"{in_list('hash', bodies)} AND NOT ({INTACT})")
+        intact = INTACT if "blocks" in table_creation.existing_columns(tables, "content") else f"coalesce({INTACT_BODY}, false)"
+        tables.delete("content", f"{in_list('hash', bodies)} AND NOT ({intact})")
     history = load_state(snapshot, evaluator.materializer, from_history=True)
     rebuilt = {name: history.table(name).materialized() for name in STATE_TABLES if name in inconsistent}
     # The rebuilt rows need the number of a committed round, and round 1 is always committed.
@@ -250,13 +261,12 @@ def remove_content_files(head: Head, names: Collection[str]) -> None:
 def refill_content(head: Head, read_peers: PeerSource) -> None:
     """After `content` has lost files or commits, append the needed bodies from its unused files, and then from peers."""
     snapshot, tables, evaluator = head.snapshot, head.snapshot.tables, head.state.evaluator
-    needed = evaluator.run(_absent_hashes(*needed_bodies(head, datetime.now(UTC)), content=content_of(snapshot).node))
-    if needed.is_empty:
-        return
-    unused = table_repair.unused_rows(tables, "content")
-    if not (intact := evaluator.run(_intact_bodies(unused.node, hashes=needed.node))).is_empty:
-        tables.append("content", evaluator.writable(intact))
-    fetch(evaluator, snapshot, evaluator.run(hashes_except(needed.node, others=(intact.node,))), read_peers())
+    needed = evaluator.run(_all_hashes(*needed_bodies(head, datetime.now(UTC))))
+    for absent in _absent_rows(snapshot, evaluator, needed):
+        unused = table_repair.unused_rows(tables, "content")
+        if not (intact := evaluator.run(_intact_bodies(unused.node, hashes=absent.node))).is_empty:
+            tables.append("content", evaluator.writable(intact))
+        fetch(evaluator, snapshot, evaluator.run(hashes_except(absent.node, others=(intact.node,))), read_peers())
 
 
 def recover_bodies(backup: SnapshotReader, current: Snapshot, store: str, at: datetime, read_peers: PeerSource) -> None:
@@ -271,14 +281,24 @@ def recover_bodies(backup: SnapshotReader, current: Snapshot, store: str, at: da
         replicas=store_state.node("replicas"),
         content=scan(current, "content").node,
     )
-    _append_intact_copies(
-        current, store_state.evaluator, store_state.evaluator.run(hashes_except(missing, others=())), read_peers, at
-    )
+    evaluator = store_state.evaluator
+    for absent in _absent_rows(current, evaluator, evaluator.run(_all_hashes(missing))):
+        _append_intact_copies(current, evaluator, absent, read_peers, at)
 
 
 @rule("hash string")
-def _absent_hashes(*needed: DataFrame, content: DataFrame) -> DataFrame:
-    return hashes_except(union_all(*(each.select("hash") for each in needed)).where("hash is not null"), others=(content,))
+def _all_hashes(*needed: DataFrame) -> DataFrame:
+    return union_all(*(each.select("hash") for each in needed)).where("hash is not null").distinct()
+
+
+def _absent_rows(snapshot: Snapshot, evaluator: Evaluator, bodies: Relation) -> Iterator[Relation]:
+    """Yield the hashes of the bodies that `content` lacks, and then, once the caller has recovered them, of the absent blocks."""
+    if bodies.is_empty:
+        return
+    if not (absent := evaluator.run(hashes_except(bodies.node, others=(content_of(snapshot).node,)))).is_empty:
+        yield absent
+    if not (absent := evaluator.run(_all_hashes(blocks.absent_blocks(bodies.node, content=content_of(snapshot).node)))).is_empty:
+        yield absent
 
 
 def _append_intact_copies(
@@ -289,9 +309,8 @@ def _append_intact_copies(
         return
     for row in evaluator.records(_content_versions(scan(snapshot, LEDGER).node), ["age"]):
         try:
-            intact = evaluator.run(
-                _intact_bodies(Relation.lazy(snapshot.tables.read_raw("content", row["version"])).node, hashes=missing.node)
-            )
+            candidates = evaluator.matching(Relation.lazy(snapshot.tables.read_raw("content", row["version"])), missing)
+            intact = evaluator.run(_intact_bodies(candidates.node, hashes=missing.node))
         except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Ending the search for bodies, because version %d of `content` is unavailable: %r", row["version"], error)
             break

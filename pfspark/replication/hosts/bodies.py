@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
@@ -27,6 +27,9 @@ SIZED_LOCATIONS = struct("hash string, at timestamp, size bigint")
 
 FETCHED_BYTES = 8 << 20
 """The most bytes of bodies that pass through the driver if it can read them itself."""
+
+COMMIT_BYTES = 256 << 20
+"""The most bytes of a few large bodies that share a commit. An interrupted pull transfers at most this much again."""
 
 Period = tuple[datetime | None, datetime | None]
 
@@ -73,7 +76,7 @@ def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes
     if total.is_empty:
         return evaluator.run(transfer.not_offered(availability.node))
     [span] = evaluator.collect(total).to_pylist()
-    candidates = _added_between(content, span["first"], span["last"])
+    candidates = added_between(content, span["first"], span["last"])
     if dry_run:
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
     surplus = evaluator.run(transfer.surplus_hashes(availability.node, total=total.node))
@@ -98,11 +101,11 @@ def copy_from_period(
     Neither lake's older files are read. A body is skipped if the target has stored it since, as an interrupted pull does. If the
     target has had it for longer, it gets a second row, like a body that is posted twice.
     """
-    candidates, own = _added_between(offered_content(source), *period), content_of(target)
+    candidates, own = added_between(offered_content(source), *period), content_of(target)
     locations = _locate(evaluator, candidates, hashes)
     if not locations.num_rows:
         return hashes
-    recent = own if own.is_cached else _added_between(own, pc.min(locations["at"]).as_py(), MAX_TIME)
+    recent = own if own.is_cached else added_between(own, pc.min(locations["at"]).as_py(), MAX_TIME)
     stored = evaluator.matching(recent.select(HASHES), hashes).fetched()
     lacking = evaluator.run(transfer.absent_bodies(hashes.node, present=stored.node))
     return _copy_located(evaluator, candidates, locations, target, lacking, dry_run=dry_run)
@@ -119,14 +122,28 @@ def _copy_located(
     """Copy a few bodies, and return the other hashes. Bodies that fit on the driver are appended faster from there."""
     if hashes.is_empty or not locations.num_rows:
         return hashes
-    candidates = _added_between(content, *pc.min_max(locations["at"]).as_py().values())
+    candidates = added_between(content, *pc.min_max(locations["at"]).as_py().values())
     max_bytes = FETCHED_BYTES if content.can_fetch else limits.FETCH_BYTES
     if dry_run or pc.sum(locations["size"], min_count=0).as_py() <= max_bytes:
         return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
-    values = evaluator.collect(hashes)["hash"].to_pylist()
-    batches = candidates.where(lambda column: column("hash").isin(values)).batches(evaluator.spark)
-    copied = _verify_and_append(evaluator, (each.node for each in batches), target)
+    wanted = locations.filter(pc.is_in(locations["hash"], evaluator.collect(hashes)["hash"].combine_chunks()))
+    batches = (batch.node for part in _parts(content, wanted) for batch in part.batches(evaluator.spark))
+    copied = _verify_and_append(evaluator, batches, target)
     return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
+
+
+def _parts(content: Relation, locations: pa.Table) -> Iterator[Relation]:
+    """Yield the rows at these locations, in the order of their storage and in parts of about `COMMIT_BYTES`."""
+
+    def part(rows: pa.Table) -> Relation:
+        in_period = added_between(content, *pc.min_max(rows["at"]).as_py().values())
+        return in_period.where(lambda column: column("hash").isin(rows["hash"].unique().to_pylist()))
+
+    ordered, first, total = locations.sort_by("at"), 0, 0
+    for end, size in enumerate(ordered["size"].fill_null(0).to_pylist(), 1):
+        if (total := total + size) >= COMMIT_BYTES or end == ordered.num_rows:
+            yield part(ordered[first:end])
+            first, total = end, 0
 
 
 def _copy_materialized(
@@ -142,19 +159,20 @@ def _copy_materialized(
 
 def _verify_and_append(evaluator: Evaluator, batches: Iterable[DataFrame], target: Snapshot) -> Relation:
     """Verify and append bodies in a single pass, with a commit for each batch. Return a scan of the written hashes."""
-    now = datetime.now(UTC)
+    times = []  # each batch has its own, by which a reader can skip the files of the others
     with labels.labelled(evaluator.spark, f"{labels.prefix()}: append: content"):
         for bodies in batches:
-            target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, now))))
-    return Relation.lazy(content_of(target).frame(evaluator.spark).where(F.col("at") == F.lit(now)).select("hash"))
+            times.append(datetime.now(UTC))
+            target.tables.append("content", evaluator.frame(evaluator.plan(_verified(bodies, times[-1]))))
+    return Relation.lazy(content_of(target).frame(evaluator.spark).where(F.col("at").isin(times)).select("hash"))
 
 
 def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
     return transfer.verified_bodies(bodies, clock=Relation.of([{"now": now}], "now timestamp").node)
 
 
-def _added_between(content: Relation, first: datetime | None, last: datetime | None) -> Relation:
-    """Hashes are random, so they cannot exclude files, but the times at which the bodies were added can."""
+def added_between(content: Relation, first: datetime | None, last: datetime | None) -> Relation:
+    """Select bodies by the time at which they were added. That can exclude files, which their random hashes cannot."""
 
     def condition(column: Columns) -> Any:
         at = column("at")

@@ -10,17 +10,28 @@ from functools import partial
 
 from pyspark.sql import DataFrame
 
+from pfspark.model import blocks
 from pfspark.model.constants import MAX_TIME, Entry, Flag, MessageType, Reason
 from pfspark.replication.hosts.access import PeerError, is_local_failure, read_peer
-from pfspark.replication.hosts.bodies import HASHES, Period, copy_bodies, copy_from_period, lacking_hashes, stored_hashes
+from pfspark.replication.hosts.bodies import (
+    HASHES,
+    Period,
+    copy_bodies,
+    copy_from_period,
+    lacking_hashes,
+    offered_content,
+    stored_hashes,
+)
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
+from pfspark.replication.stored_blocks import hashes_of, in_pages, lacking_blocks, listed_blocks
 from pfspark.replication.tree_rebuild import of_hierarchy
 from pfspark.rules import receiving, sending, transfer
 from pfspark.rules import state as state_rules
+from pfspark.rules.blocks import large_bodies
 from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges, union_all
 from pfspark.spark.conversion import schema_of, struct
 from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
@@ -28,6 +39,7 @@ from pfspark.spark.pushdown import narrowed
 from pfspark.spark.relation import Relation
 from pfspark.spark.watchdog import report_progress
 from pfspark.storage import cursors
+from pfspark.storage.disk_space import shortage_in_lake
 from pfspark.storage.failures import as_damage_error, is_inaccessible
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
@@ -72,7 +84,7 @@ class Puller:
     def __init__(
         self, snapshot: Snapshot, state: ReplicationState, org: str, hosts: Hosts, now: datetime, *, dry_run: bool
     ) -> None:
-        """`snapshot` and `state` are this lake's. A dry run verifies bodies without writing them."""
+        """`snapshot` and `state` are this lake's. A dry run verifies bodies without writing them, and reads no blocks."""
         self._snapshot, self._state, self._evaluator, self._dry_run = snapshot, state, state.evaluator, dry_run
         self._org, self._hosts, self._clocks = org, hosts, times({org: now}).node
         self._local = store_keys({org: hosts.stores_of(hosts.local)}).node
@@ -112,7 +124,9 @@ class Puller:
         is_bulk = rows["new"].rows is None and rows["new"].estimated_rows > PUSHED_KEYS  # then a later shuffle removes repeats
         hashes = evaluator.plan(transfer.referenced_hashes(changes)) if is_bulk else evaluator.run(transfer.body_hashes(changes))
         # The bodies of known changes are usually stored already, however recently the peer added them.
-        failed = self._copy_bodies(offer, hashes, sources, needed if rows["known"].is_empty else None)
+        new = needed if rows["known"].is_empty else None
+        failed = self._copy_bodies(offer, hashes, sources, new)
+        failed = union_all(failed, self._copy_large_bodies(offer, changes, sources, new).node)
         without_replica = transfer.outside_replicas(offer.wanted.node, needed=needed.node)
         checked = transfer.split_refused(
             transfer.refuse_without_replica(offer.messages.node, without_replica=without_replica),
@@ -167,6 +181,27 @@ class Puller:
             for peer in sources:
                 failed = self._copy_if_readable(peer, failed)
         return transfer.failure_reasons(failed.select(HASHES).node, offered=offered.node)
+
+    def _copy_large_bodies(self, offer: Offer, changes: DataFrame, sources: Sequence[Peer], new: Relation | None) -> Relation:
+        """Copy the blocks of the lists that `_copy_bodies` has stored. Return the incomplete bodies, each with the reason."""
+        large = (
+            () if self._dry_run else self._evaluator.records(large_bodies(changes, threshold=blocks.LAYOUT.threshold), ["hash"])
+        )
+        results = ({"hash": row["hash"], "reason": self._copy_blocks(offer, row["hash"], sources, new)} for row in large)
+        return Relation.of((each for each in results if each["reason"]), f"{transfer.HASHES}, reason string")
+
+    def _copy_blocks(self, offer: Offer, digest: str, sources: Sequence[Peer], new: Relation | None) -> str | None:
+        """Copy the blocks of one body that this lake lacks. Return the reason if any is still missing."""
+        evaluator = self._evaluator
+        listed = listed_blocks(evaluator, offered_content(self._snapshot), digest)
+        if not listed:  # without a list, the body is one row or has failed already
+            return None if listed is None else str(Reason.DAMAGED_BODY)
+        lacking = lacking_blocks(evaluator, self._snapshot, listed)
+        if shortage := shortage_in_lake(self._snapshot.tables, len(lacking) * blocks.LAYOUT.block_bytes):
+            logger.warning("Refusing a file from host %s, because %s. Backfill will request it again.", offer.peer.host, shortage)
+            return str(Reason.NO_SPACE)
+        failures = (self._copy_bodies(offer, hashes_of(page), sources, new) for page in in_pages(lacking))
+        return min((reason for each in failures for reason in evaluator.collect(each)["reason"].to_pylist()), default=None)
 
     def _copy_recent(self, offer: Offer, hashes: Relation, ranges: Relation) -> Relation:
         """Copy the bodies that the peer stored together with the changes in `ranges`. Return the other hashes."""

@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from pfspark.documents.names import file_names, item_name, unescape_item_name
+from pfspark.model.blocks import BlockList
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import pending_items, store_state
 from pfspark.rules import items
@@ -24,6 +25,10 @@ from pfspark.sync.sync_pass import SyncPass
 
 MATCHING, MATCHED = 0, 1
 """The values of `Pair.first_new` during the first pull of a tree and after it."""
+
+
+Read = tuple[Content[bytes | BlockList], str]
+"""The content and hash of a file."""
 
 
 class Unsaved(NamedTuple):
@@ -48,6 +53,8 @@ class Comparison:
 
     def __init__(self, sync: SyncPass, disk: Disk, listing: Listing, unread: Collection[str]) -> None:
         self._sync, self._disk, self._listing, evaluator = sync, disk, listing, sync.evaluator
+        self._large: dict[tuple[str, str], Read] = {}
+        """The large files that were hashed, by pair and name. Their blocks are verified as they are stored."""
         self.unsaved = [Unsaved(each, name, stamp) for each in unread for name, stamp in listing.stamps[each].items()]
         listed = evaluator.spooled((row for pair in sync.active.values() for row in self._listed(pair, unread)), plan.LISTING)
         self.versions = self._read_versions()
@@ -137,16 +144,25 @@ class Comparison:
             yield row | {"hash": content and content[1]}
             self._sync.reports.progress(done, files.estimated_rows)
 
-    def read(self, pair_id: str, name: str, stamp: str, digest: str | None = None) -> tuple[Content, str] | None:
-        """Return the result of `Disk.read`, or report its error."""
-        sync, pair = self._sync, self._sync.active[pair_id]
-        sync.renew()
+    def read(self, pair_id: str, name: str, stamp: str, digest: str | None = None) -> Read | None:
+        """Return the result of `Disk.read`, or report its error. A large file is hashed only once in a pass."""
+        self._sync.renew()
+        if known := self._large.get((pair_id, name)):
+            return known
         try:
-            return self._disk.read(pair.name or "", name, stamp, digest)
+            read = self._disk.read(self._sync.active[pair_id].name or "", name, stamp, digest)
         except OSError as error:
-            sync.leave_out(pair, f"{name!r}: {error.strerror}")
-            self.unsaved.append(Unsaved(pair.name or "", name, stamp, digest))
+            self.leave_unsaved(pair_id, name, stamp, digest, error)
             return None
+        if isinstance(read[0].body, BlockList):
+            self._large[pair_id, name] = read
+        return read
+
+    def leave_unsaved(self, pair_id: str, name: str, stamp: str, digest: str | None, error: OSError) -> None:
+        """Report a file that cannot be brought into the lake, and add it to `unsaved`."""
+        pair = self._sync.active[pair_id]
+        self._sync.leave_out(pair, f"{name!r}: {error.strerror}")
+        self.unsaved.append(Unsaved(pair.name or "", name, stamp, digest))
 
     def _file_names(self, contents: Relation) -> Iterator[JsonRecord]:
         """Name the files as an export does. One that lost a conflict, or whose name is taken, gets a suffix."""

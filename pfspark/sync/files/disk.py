@@ -7,15 +7,16 @@ import hashlib
 import os
 import stat
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from io import BufferedReader
-from typing import NamedTuple, cast
+from typing import Generic, NamedTuple, TypeVar
 
 from pfspark.documents.names import decoded
-from pfspark.documents.reading import read_file
+from pfspark.documents.reading import read_block, read_file
 from pfspark.mail.files import open_regular
+from pfspark.model.blocks import Block, BlockList
+from pfspark.storage.disk_space import shortage
 from pfspark.storage.durability import flush_descriptor
 from pfspark.sync.files import in_use
 from pfspark.sync.files.access import Access, attempt
@@ -24,6 +25,8 @@ from pfspark.sync.files.paths import TEMPORARY, file_name, is_cache
 
 _FINE_TICK_S, _COARSE_TICK_S = 0.02, 2.0
 """How long a file system may give further changes the same time, if its times have fractions of a second and if not."""
+_SETTLE_CHECK_S = 0.1
+_HASHED_BYTES = 1 << 20
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
@@ -38,10 +41,27 @@ class StaleStampError(ChangedError):
     """The content of a file has changed, although its stamp has not."""
 
 
-class Content(NamedTuple):
+class GrowingError(OSError):
+    """A file kept changing while a watching sync waited for it."""
+
+    def __init__(self) -> None:
+        super().__init__(errno.EAGAIN, "it is still being written. It is synchronized once it has stopped changing")
+
+
+class Stream(NamedTuple):
+    """A large body to write. Iterating over its `blocks` raises OSError unless all of it is intact."""
+
+    size: int
+    blocks: Iterable[bytes]
+
+
+Body = TypeVar("Body", bound=bytes | BlockList | Stream, covariant=True)
+
+
+class Content(NamedTuple, Generic[Body]):
     """What travels with a version of a file. None means that the version does not say."""
 
-    body: bytes
+    body: Body
     mtime_ns: int | None
     is_executable: bool | None
 
@@ -56,8 +76,10 @@ class Expected(NamedTuple):
 class Disk:
     """The tree below one directory. All methods raise OSError."""
 
-    def __init__(self, root: bytes) -> None:
-        self.root, self.mounts = root, Mounts()
+    def __init__(self, root: bytes, settle_s: float = 0) -> None:
+        """A file is read only once it has been unchanged for `settle_s` seconds."""
+        self.root, self.mounts, self._settle_s = root, Mounts(), settle_s
+        self._first_read_at: float | None = None
 
     @contextmanager
     def entered(self, directory: str) -> Iterator[int]:
@@ -82,7 +104,7 @@ class Disk:
                 if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # some network file systems cannot sync a directory
                     raise
 
-    def read(self, directory: str, name: str, stamp: str, digest: str | None = None) -> tuple[Content, str]:
+    def read(self, directory: str, name: str, stamp: str, digest: str | None = None) -> tuple[Content[bytes | BlockList], str]:
         """Return the content and hash of a file that still has this stamp, and this hash if it is given.
 
         A write through a memory mapping can change the content without the stamp.
@@ -92,28 +114,53 @@ class Disk:
         if (remaining := changed_ns / 10**9 + tick - time.time()) > 0:
             time.sleep(min(tick, remaining))  # a later change then gives another stamp
         with self.entered(directory) as descriptor:
+            self._wait_until_settled(descriptor, file_name(name), stamp, changed_ns / 10**9)
             content = read_file(file_name(name), descriptor)
             if "problem" in content:
                 raise OSError(errno.EIO, content["problem"])
             self._require_stamp(descriptor, file_name(name), stamp)
-        if digest not in (None, found := hashlib.sha256(content["body"]).hexdigest()):
+        body = content["body"]
+        if digest not in (None, found := body.hash if isinstance(body, BlockList) else hashlib.sha256(body).hexdigest()):
             raise ChangedError
-        return Content(content["body"], int(content["mtime"]), content["is_executable"]), found
+        return Content(body, int(content["mtime"]), content["is_executable"]), found
+
+    def _wait_until_settled(self, directory: int, name: bytes, stamp: str, changed_at: float) -> None:
+        """Raise GrowingError if a file that has just changed does so again. All files of a pass share one wait."""
+        # Every stamp of the pass is older than its first read, even if the clock of a file server is ahead.
+        self._first_read_at = self._first_read_at or time.time()
+        if not self._settle_s or changed_at + self._settle_s <= self._first_read_at:
+            return
+        settled_at = min(changed_at, self._first_read_at) + self._settle_s
+        while (status := _status(directory, name)) and self.mounts.stamp(status) == stamp:
+            if (remaining := settled_at - time.time()) <= 0:
+                return
+            time.sleep(min(remaining, _SETTLE_CHECK_S))
+        raise GrowingError if status else ChangedError
+
+    def read_blocks(self, directory: str, name: str, blocks: Iterable[Block]) -> list[bytes]:
+        """Return some blocks of a file that still has them."""
+        with self.entered(directory) as descriptor, open_regular(file_name(name), descriptor) as file:
+            return [read_block(file, each) for each in blocks]
 
     def write(
-        self, directory: int, name: bytes, content: Content, replaced: Expected | None, access: Access | None
+        self, directory: int, name: bytes, content: Content[bytes | Stream], replaced: Expected | None, access: Access | None
     ) -> str | None:
         """Write a file, and return its stamp, or None if it was changed at once.
 
         A file that is `replaced` keeps its access. A new one gets `access`, or else what the umask and default ACLs give.
         """
+        body = content.body
+        if isinstance(body, Stream) and (cause := shortage(directory, body.size, "the disk")):
+            raise OSError(errno.ENOSPC, cause)
         with ExitStack() as stack:
             check: Callable[[], None] = partial(self._require_stamp, directory, name, None)
             if replaced:
                 old, check = stack.enter_context(self._claimed(directory, name, replaced))
                 access = Access.of(old)
             mode = access.initial_mode if access else 0o777 if content.is_executable else 0o666
-            file = stack.enter_context(temporary_file(directory, content.body, mode))
+            file = stack.enter_context(
+                temporary_file(directory, body if isinstance(body, bytes) else _checked(body.blocks, check), mode)
+            )
             if content.mtime_ns is not None:
                 attempt(os.utime, file, ns=(content.mtime_ns, content.mtime_ns))
             if access:
@@ -149,7 +196,10 @@ class Disk:
                 self._require_stamp(directory, name, expected.stamp)
                 check_unused()
 
-            if hashlib.file_digest(cast(BufferedReader, file), "sha256").hexdigest() != expected.hash:
+            found = hashlib.sha256()
+            for part in _checked(iter(partial(file.read, _HASHED_BYTES), b""), check):
+                found.update(part)
+            if found.hexdigest() != expected.hash:
                 raise StaleStampError
             yield file.fileno(), check
 
@@ -194,13 +244,21 @@ class Disk:
             _rename(source, file_name(old_name), target, file_name(new_name))
 
 
+def _checked(parts: Iterable[bytes], check: Callable[[], None]) -> Iterator[bytes]:
+    """Call `check` between the parts of a large file, so that a user who opens it need not wait for all of them."""
+    for number, part in enumerate(parts):
+        if number:
+            check()
+        yield part
+
+
 @contextmanager
-def temporary_file(directory: int, body: bytes, mode: int) -> Iterator[int]:
+def temporary_file(directory: int, body: bytes | Iterable[bytes], mode: int) -> Iterator[int]:
     """Yield the descriptor of a new file, which is removed unless the block renames it."""
     remove_temporary(directory)
     try:
         with open(os.open(TEMPORARY, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=directory), "wb") as file:
-            file.write(body)
+            file.writelines([body] if isinstance(body, bytes) else body)
             file.flush()
             yield file.fileno()
     finally:

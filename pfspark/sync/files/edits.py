@@ -5,33 +5,40 @@ from __future__ import annotations
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from functools import cached_property
 from typing import cast
 
+import pyarrow as pa
+
 from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import file_names, item_name, unescape_item_name
+from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import Action
 from pfspark.model.edit_rows import EditRow, edit_row, resolution_rows
+from pfspark.model.output_schemas import JsonRecord
 from pfspark.spark import limits
+from pfspark.spark.conversion import rows_of
 from pfspark.spark.relation import Relation
 from pfspark.sync.activity import Event
 from pfspark.sync.decisions import KEY, Decision, ItemRef, Shown, SyncAction
 from pfspark.sync.deletions import deletion_edit
 from pfspark.sync.files import plan
 from pfspark.sync.files.comparison import Comparison
-from pfspark.sync.files.disk import Content
+from pfspark.sync.files.disk import Content, Disk
 from pfspark.sync.sync_pass import SyncPass
 
 BATCH_FILES = 10_000
+
+FileContent = Content[bytes | BlockList]
 
 
 class Edits:
     """The edits of one pass. Each names as its bases only versions that the directory has had."""
 
-    def __init__(self, sync: SyncPass, comparison: Comparison) -> None:
-        self._sync, self._comparison = sync, comparison
+    def __init__(self, sync: SyncPass, disk: Disk, comparison: Comparison) -> None:
+        self._sync, self._disk, self._comparison = sync, disk, comparison
         self._successors: dict[tuple[str, str], ItemRef] = {}
         """The item that has taken over each version of a split conflict, by folder and version."""
 
@@ -48,33 +55,55 @@ class Edits:
         """Submit the posts and modifications in batches."""
         sync = self._sync
         changed = sync.lookup.where(actions, action=(SyncAction.POST, SyncAction.MODIFY))
-        batch: list[tuple[plan.Save, Content]] = []
+        batch: list[tuple[plan.Save, FileContent]] = []
         size = 0
         for row in sync.evaluator.records(
             plan.with_recorded_versions(changed.node, versions=self._comparison.versions.node), KEY
         ):
             if sync.options.dry_run:
                 sync.count(sync.active[row["pair"]].path, "pulled")
-            elif read := self._comparison.read(row["pair"], row["identity"], row["stamp"], row["hash"]):
-                batch.append((cast(plan.Save, row), read[0]))
-                size += len(read[0].body)
+            elif content := self._content_of(row):
+                batch.append((cast(plan.Save, row), content))
+                size += _size(content)
             if size >= limits.MAX_BYTES or len(batch) >= BATCH_FILES:
                 self._commit(batch)
                 batch, size = [], 0
         self._commit(batch)
 
-    def _commit(self, batch: list[tuple[plan.Save, Content]]) -> None:
+    def _content_of(self, row: JsonRecord) -> FileContent | None:
+        """Read a file, and store its blocks if it is large. Return None after reporting a failure."""
+        sync, file = self._sync, (row["pair"], row["identity"], row["stamp"], row["hash"])
+        if (read := self._comparison.read(*file)) is None:
+            return None
+
+        def load(blocks: Sequence[Block]) -> pa.Table:
+            sync.renew()
+            bodies, now = self._disk.read_blocks(sync.active[row["pair"]].name or "", row["identity"], blocks), datetime.now(UTC)
+            return rows_of(
+                "content", ({**each._asdict(), "body": body, "at": now} for each, body in zip(blocks, bodies, strict=True))
+            )
+
+        try:
+            if isinstance(body := read[0].body, BlockList):
+                sync.store.store_blocks(body, load)
+        except OSError as error:
+            self._comparison.leave_unsaved(*file, error)
+            return None
+        return read[0]
+
+    def _commit(self, batch: list[tuple[plan.Save, FileContent]]) -> None:
         """Record the files first. Such a record counts only once its edit exists, and until then the earlier one does."""
         sync, now = self._sync, datetime.now(UTC)
         edits, records, bodies = [], list[Decision](), {}
         for row, content in batch:
-            is_new, stored = row["action"] == SyncAction.POST, {"hash": row["hash"], "size": len(content.body)}
+            is_new, stored = row["action"] == SyncAction.POST, {"hash": row["hash"], "size": _size(content)}
             edit, *deletions = [self._post(row)] if is_new else self._modification(row)
             edits += [edit | stored | {"properties": _properties(() if is_new else row["properties"] or (), content)}, *deletions]
             records.append(row | {"uid": None, "edit_id": edit["edit_id"], "records": None})
-            bodies[row["hash"]] = stored | {"body": content.body, "at": now}
+            if isinstance(content.body, bytes):
+                bodies[row["hash"]] = stored | {"body": content.body, "at": now}
         sync.record(records)
-        sync.submit(edits, [*bodies.values()])
+        sync.submit(edits, [*bodies.values()] or None)
         sync.forget(row for row, _ in batch)
         for row, _ in batch:
             sync.note(Event.STORED, row)
@@ -128,7 +157,11 @@ class Edits:
         self._sync.submit(edits)
 
 
-def _properties(earlier: Iterable[tuple[str, str]], content: Content) -> list[tuple[str, str]]:
+def _size(content: FileContent) -> int:
+    return content.body.size if isinstance(content.body, BlockList) else len(content.body)
+
+
+def _properties(earlier: Iterable[tuple[str, str]], content: FileContent) -> list[tuple[str, str]]:
     properties = {**dict(earlier), MTIME: str(content.mtime_ns)}
     if content.is_executable or EXECUTABLE in properties:
         properties[EXECUTABLE] = str(content.is_executable).lower()

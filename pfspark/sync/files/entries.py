@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import cast
 
 from pfspark.documents.names import CONFLICT_PATTERN
+from pfspark.model import blocks
+from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
 from pfspark.spark import limits
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
 from pfspark.sync.activity import Event
-from pfspark.sync.bodies import UNREADABLE, with_bodies_in_any_order
+from pfspark.sync.bodies import UNREADABLE, blocks_of_body, with_bodies_in_any_order
 from pfspark.sync.decisions import Decision, ItemRef, SyncAction
 from pfspark.sync.files import plan
 from pfspark.sync.files.changes import Change, D, change_files
 from pfspark.sync.files.comparison import MATCHED, Comparison, Unsaved
-from pfspark.sync.files.disk import Content, Disk, Expected, StaleStampError
+from pfspark.sync.files.disk import Content, Disk, Expected, StaleStampError, Stream
 from pfspark.sync.files.edits import BATCH_FILES, Edits
 from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.marker import Marker
@@ -40,7 +43,7 @@ class Files(Entries):
         monitor: Monitor,
     ) -> None:  # fmt: skip
         self._sync, self._disk, self._listing, self._marker, self._originals = sync, disk, listing, marker, originals
-        self._comparison, self._edits, self._monitor = comparison, Edits(sync, comparison), monitor
+        self._comparison, self._edits, self._monitor = comparison, Edits(sync, disk, comparison), monitor
         self.decided, self.arrivals = comparison.decided, Relation.of((), decisions.ARRIVALS).node
         self._outdated: set[str] = set()
         """The pairs with files that only a push could update."""
@@ -107,18 +110,32 @@ class Files(Entries):
         sync = self._sync
         writable = sync.lookup.where(actions, pair=[pair.id for pair in sync.active.values() if pair.name])
         writes = sync.evaluator.run(plan.writes(writable.node, named=self._comparison.named.node))
-        batch: list[plan.Write] = []
-        size = 0
-        for done, (row, body) in enumerate(with_bodies_in_any_order(sync, writes, ["pair", "identity"]), 1):
-            if body is None:
+        threshold, done = blocks.LAYOUT.threshold, 0
+        small = sync.evaluator.run(writes.where(lambda column: column("size") <= threshold).node)
+        large = sync.evaluator.run(writes.where(lambda column: column("size") > threshold).node)
+        for batch in chain(self._batches(small), self._large_files(large)):
+            for row in (each for each in batch if each["body"] is None):
                 sync.leave_out(sync.active[row["pair"]], f"{row['identity']!r}: {UNREADABLE}")
-            else:
-                batch.append(cast(plan.Write, row | {"body": body}))
-                size += len(body)
-            if size >= limits.MAX_BYTES or len(batch) >= BATCH_FILES or done == writes.count:
-                self._write_batch(batch)
-                sync.reports.progress(done, writes.estimated_rows)
+            self._write_batch([cast(plan.Write, each) for each in batch if each["body"] is not None])
+            sync.reports.progress(done := done + len(batch), writes.estimated_rows)
+
+    def _batches(self, writes: Relation) -> Iterator[list[JsonRecord]]:
+        """Yield the rows with their `body`, which is None if it is unreadable."""
+        batch, size = [], 0
+        for row, body in with_bodies_in_any_order(self._sync, writes, ["pair", "identity"]):
+            batch.append(row | {"body": body})
+            if (size := size + len(body or b"")) >= limits.MAX_BYTES or len(batch) >= BATCH_FILES:
+                yield batch
                 batch, size = [], 0
+        yield from [batch] if batch else ()
+
+    def _large_files(self, writes: Relation) -> Iterator[list[JsonRecord]]:
+        """Yield each row as a batch of its own, with a `body` that is read while it is written."""
+        for row in self._sync.evaluator.records(writes, ["pair", "identity"]):
+            if stored := blocks_of_body(self._sync, row["hash"]):
+                yield [row | {"body": Stream(row["size"], stored)}]
+            else:  # it was posted as one row, or is missing
+                yield from self._batches(Relation.of([row], writes.columns))
 
     def _write_batch(self, batch: list[plan.Write]) -> None:
         def write(directory: int, row: plan.Write) -> None:

@@ -15,6 +15,7 @@ from pfspark.replication.resubmission import original_id
 from pfspark.rules import items
 from pfspark.spark.dag import rule
 from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Decision, ItemRef, Status
+from pfspark.sync.files.disk import Stream
 
 FOLDERS = "folder string, pair string, store string"
 LISTING = "pair string, identity string, occurrence bigint, stamp string, is_unknown boolean"
@@ -60,7 +61,7 @@ class Save(Decision):
 class Write(Decision):
     """A row of `writes`, with its body."""
 
-    body: bytes
+    body: bytes | Stream
     mtime_ns: int | None
     is_executable: bool | None
     replaced_stamp: str | None
@@ -270,7 +271,7 @@ def writes(actions: DataFrame, *, named: DataFrame) -> DataFrame:
     properties, order = F.col("properties"), F.struct(*_member_order())
     mtime = F.coalesce(properties[MTIME].try_cast("bigint"), F.try_multiply(F.unix_micros("made_at"), F.lit(1000)))
     files = named.groupBy(*_FILE).agg(
-        F.max("size").alias("size"),
+        F.coalesce(F.max("size"), F.lit(0)).alias("size"),
         F.min_by(mtime, order).alias("mtime_ns"),
         F.min_by(properties[EXECUTABLE].try_cast("boolean"), order).alias("is_executable"),
     )

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from pfspark.documents.names import item_name
 from pfspark.documents.walking import root_error, why_skipped
-from pfspark.model.constants import MAX_BODY_BYTES
+from pfspark.model import blocks
 from pfspark.spark.watchdog import report_progress
 from pfspark.sync.files import paths
 from pfspark.sync.files.mounts import Mounts
@@ -119,10 +119,10 @@ class Scanner:
         except OSError as error:
             scan.hidden[name] = f"unreadable: {error.strerror}"
             return
-        if stat.S_ISREG(status.st_mode) and status.st_size <= MAX_BODY_BYTES:
+        if stat.S_ISREG(status.st_mode) and status.st_size <= blocks.MAX_FILE_BYTES:
             scan.stamps[name] = mounts.stamp(status)
         elif stat.S_ISREG(status.st_mode):
-            scan.too_large[name] = f"larger than {MAX_BODY_BYTES // 2**20} MiB"
+            scan.too_large[name] = blocks.TOO_LARGE
         elif stat.S_ISDIR(status.st_mode) and not self._is_lake(entry.path):
             scan.subdirectories[name] = status.st_dev
         else:

@@ -27,6 +27,9 @@ from pfspark.sync.target import Entries, Target, TargetRefusedError, Tree
 
 logger = logging.getLogger(__name__)
 
+SETTLE_S = 3.0
+"""How long a file must be unchanged before a watching sync reads it, so that no site gets a part of a copy in progress."""
+
 
 class DirectoryTarget(Target):
     """See `Target`. A renamed directory shows as the move of its files."""
@@ -41,7 +44,7 @@ class DirectoryTarget(Target):
 
     def open(self, sync: SyncPass) -> Tree:
         """Check the marker, and list the tree."""
-        disk = Disk(self._root)
+        disk = Disk(self._root, SETTLE_S if sync.options.watch else 0)
         self._monitor.prepare(disk.mounts)
         return _DirectoryTree(sync, disk, self._monitor)
 

@@ -7,6 +7,7 @@ from itertools import islice
 
 from pfspark.mail import mime
 from pfspark.mail.identity import identify
+from pfspark.model.blocks import is_large
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.spark.evaluator import PAGE_ROWS
 from pfspark.spark.relation import Relation
@@ -43,14 +44,16 @@ def item_label(row: JsonRecord) -> str:
 
 def _identify(sync: SyncPass, unread: Relation) -> Iterator[JsonRecord]:
     """Yield the identities of bodies, and record them so that no later sync reads these bodies for that."""
-    rows: Iterator[JsonRecord] = (
-        {
-            "hash": row["hash"],
-            "identity": identify(body, envelope_of(row)),
-            "is_mail": not mime.COMMON_FIELDS.isdisjoint(mime.read_headers(body)[1]),
-        }
-        for row, body in with_bodies(sync, unread, ["hash"])
-        if body is not None
+
+    def identified(row: JsonRecord, body: bytes | None) -> JsonRecord:
+        if body is None:
+            return {"hash": row["hash"], "identity": row["hash"], "is_mail": False}
+        is_mail = not mime.COMMON_FIELDS.isdisjoint(mime.read_headers(body)[1])
+        return {"hash": row["hash"], "identity": identify(body, envelope_of(row)), "is_mail": is_mail}
+
+    # A large file has blocks in place of a body, and is never mail.
+    rows = (
+        identified(row, body) for row, body in with_bodies(sync, unread, ["hash"]) if body is not None or is_large(row["size"])
     )
     while page := list(islice(rows, PAGE_ROWS)):
         sync.renew()
