@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from datetime import datetime
 
 from pfspark.documents.hashing import BackgroundHash
@@ -44,9 +44,8 @@ class _BlockReader:
             for section in in_pages(hashes):
                 times = self._locate(section)
                 for page in in_pages(section, page_blocks):
-                    for block in self._page(page, times):
-                        whole.update(block)
-                        yield block
+                    whole.update(*(bodies := self._page(page, times)))
+                    yield from bodies
             if whole.hexdigest() != digest:
                 raise UnreadableBodyError(CORRUPT % self._item)
 
@@ -58,14 +57,14 @@ class _BlockReader:
             raise UnreadableBodyError(MISSING % self._item)
         return times
 
-    def _page(self, hashes: Sequence[str], times: Mapping[str, datetime | None]) -> Iterator[bytes]:
+    def _page(self, hashes: Sequence[str], times: Mapping[str, datetime | None]) -> list[bytes]:
         dated = [at for each in hashes if (at := times[each])]
         intact = self._intact(added_between(self._content, min(dated, default=None), max(dated, default=None)), hashes)
         if damaged := [each for each in hashes if each not in intact]:  # `content` may have another row for them
             intact |= self._intact(self._content, damaged)
         if not intact.keys() >= {*hashes}:
             raise UnreadableBodyError(CORRUPT % self._item)
-        return (intact[each] for each in hashes)
+        return [intact[each] for each in hashes]
 
     def _intact(self, content: Relation, hashes: Sequence[str]) -> dict[str, bytes]:
         stored = content.where(lambda column: column("hash").isin(sorted({*hashes}))).select(BODIES).fetched()

@@ -168,7 +168,10 @@ def test_damaged_block_is_never_written_and_comes_from_another_peer(sites, tmp_p
     with sites.unreachable("paris"):
         flush(sites, "tokyo")
     assert sorted(row["name"] for row in tokyo.items("PFS3", "/Shared").collect()) == ["note", "trailer"]
-    assert sync(redmond, new := write(tmp_path / "new", {}), "PFS1", left_out=lambda _, reason: reported.append(reason))["unkept"] == 1
+    assert (
+        sync(redmond, new := write(tmp_path / "new", {}), "PFS1", left_out=lambda _, reason: reported.append(reason))["unkept"]
+        == 1
+    )
     assert "'film': its body is missing or damaged" in reported[0] and sorted(read(new)) == ["note", "trailer"]
     sites.now = datetime.now(UTC)
     sites.settle(until=lambda: "c" in letters(tokyo))
