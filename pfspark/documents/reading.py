@@ -7,7 +7,7 @@ import hashlib
 import logging
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO
 
 import pyarrow as pa
@@ -39,7 +39,7 @@ READ_ATTEMPTS = 3
 CHANGED = "it changed while it was read. Try again when it is complete"
 
 
-def hash_files(batches: Iterable[pa.RecordBatch], layout: Layout) -> Iterator[pa.RecordBatch]:
+def hash_files(batches: Iterable[pa.RecordBatch], layout: Layout | None = None) -> Iterator[pa.RecordBatch]:
     """Convert `LISTED` rows to `HASHED` rows."""
 
     def hashed(row: dict[str, Any]) -> dict[str, Any]:
@@ -54,7 +54,7 @@ def hash_files(batches: Iterable[pa.RecordBatch], layout: Layout) -> Iterator[pa
         yield from arrow(struct(HASHED), map(hashed, batch.to_pylist())).to_batches()
 
 
-def load_files(batches: Iterable[pa.RecordBatch], layout: Layout) -> Iterator[pa.RecordBatch]:
+def load_files(batches: Iterable[pa.RecordBatch], layout: Layout | None = None) -> Iterator[pa.RecordBatch]:
     """Add the content to the small files to submit. Yield `LOADED` rows in batches of about `BATCH_BYTES`."""
     for batch in batches:
         rows, size = [], 0
@@ -87,10 +87,13 @@ def add_item_keys(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]
         yield batch.append_column("keys", pa.array(keys, pa.list_(pa.binary())))
 
 
-def read_file(path: bytes, dir_fd: int | None = None, *, layout: Layout | None = None) -> dict[str, Any]:
+def read_file(
+    path: bytes, dir_fd: int | None = None, on_block: Callable[[], None] = lambda: None, *, layout: Layout | None = None
+) -> dict[str, Any]:
     """Return the `body`, `mtime` and `is_executable` of a file that did not change while it was read, or else a `problem`.
 
-    The `body` of a large file is a `BlockList`. An executor gets the `layout` from the driver.
+    The `body` of a large file is a `BlockList`, and `on_block` is called as its blocks are hashed. An executor gets the `layout`
+    from the driver.
     """
     layout = layout or blocks.LAYOUT
     try:
@@ -100,7 +103,8 @@ def read_file(path: bytes, dir_fd: int | None = None, *, layout: Layout | None =
                 if before.st_size > blocks.MAX_FILE_BYTES:
                     return {"problem": blocks.TOO_LARGE}
                 file.seek(0)
-                body = _hash_blocks(file, before, layout) if before.st_size > layout.threshold else _read(file, before, layout)
+                is_large = before.st_size > layout.threshold
+                body = _hash_blocks(file, before, layout, on_block) if is_large else _read(file, before, layout)
                 if body is not None and _is_unchanged(file, before):
                     return {"body": body, "mtime": str(before.st_mtime_ns), "is_executable": bool(before.st_mode & stat.S_IXUSR)}
     except OSError as error:
@@ -116,7 +120,7 @@ def _read(file: BinaryIO, status: os.stat_result, layout: Layout) -> bytes | Non
     return body if len(body) <= layout.threshold else None
 
 
-def _hash_blocks(file: BinaryIO, status: os.stat_result, layout: Layout) -> BlockList | None:
+def _hash_blocks(file: BinaryIO, status: os.stat_result, layout: Layout, on_block: Callable[[], None]) -> BlockList | None:
     """Hash a large file and its blocks. Return None as soon as it changes."""
     hashes = []
     with BackgroundHash() as whole:
@@ -126,6 +130,7 @@ def _hash_blocks(file: BinaryIO, status: os.stat_result, layout: Layout) -> Bloc
                 return None
             whole.update(block)
             hashes.append(hashlib.sha256(block).hexdigest())
+            on_block()
         return BlockList(whole.hexdigest(), status.st_size, hashes)
 
 

@@ -17,6 +17,7 @@ from pfspark.replication.loading import scan
 from pfspark.replication.state_rebuild import pending_edits
 from pfspark.replication.stored_blocks import LISTS
 from pfspark.rules import blocks
+from pfspark.spark.conversion import schema_of
 from pfspark.spark.relation import Relation
 from pfspark.storage import table_creation
 from pfspark.storage.ledger import LEDGER
@@ -44,8 +45,10 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
     policies, changes, replicas = Relation.of(defaults, retention.POLICIES).node, state.node("changes"), state.node("replicas")
     folders = retention.folder_retention(state.node("folder_properties"), replicas=replicas, policies=policies)
     edits, receipts = scan(latest, "edits").node, scan(latest, "receipts").node
+    messages = (scan(latest, "messages") if head.hosts else Relation.empty(schema_of("messages"))).node
+    applied = retention.dated_when_applied(changes, refused=retention.refused_ranges(messages), messages=messages)
     return (
-        retention.retained(changes, policies=policies, folders=folders),
+        retention.retained(applied, policies=policies, folders=folders),
         retention.recoverable(edits, receipts=receipts, policies=policies, folders=folders),
         retention.in_use(changes, state_table=state.node("state"), replicas=replicas),
         pending_edits(edits, receipts=receipts),

@@ -5,8 +5,9 @@ from __future__ import annotations
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
-from pfspark.model.constants import LIVE, Action
-from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY
+from pfspark import cnset
+from pfspark.model.constants import LIVE, TRANSFER_REFUSALS, Action
+from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY
 from pfspark.query import refused_posts
 from pfspark.rules import blocks, items, state
 from pfspark.spark.dag import rule
@@ -38,11 +39,28 @@ def folder_retention(folder_properties: DataFrame, *, replicas: DataFrame, polic
     )
 
 
+@rule("org string, folder string, origin string, cn_min bigint, cn_max bigint")
+def refused_ranges(messages: DataFrame) -> DataFrame:
+    """Return the ranges that a host has refused in a pull. It has stored their changes before it could apply them."""
+    is_refused = F.exists("recipients", lambda recipient: recipient["lost"].isin(*TRANSFER_REFUSALS))
+    return messages.where(is_refused).select(*FOLDER_KEY, F.inline("carries"))
+
+
+@rule(needs=("changes", "refused"), amends="changes")
+def dated_when_applied(changes: DataFrame, *, refused: DataFrame, messages: DataFrame) -> DataFrame:
+    """Give each change that was `refused` the time of the first message that delivered it, if one has."""
+    delivered = messages.where(F.exists("recipients", lambda recipient: recipient["lost"].isNull()))
+    ranges = delivered.select(*FOLDER_KEY, F.col("at").alias("applied_at"), F.inline("carries"))
+    late = cnset.within(changes.select(*CHANGE_KEY), refused, ORIGIN_KEY).distinct()
+    times = cnset.within(late, ranges, ORIGIN_KEY).groupBy(*CHANGE_KEY).agg(F.min("applied_at").alias("applied_at"))
+    return changes.join(times, list(CHANGE_KEY), "left").withColumn("at", F.greatest("at", "applied_at")).select(*changes.columns)
+
+
 @rule("hash string")
 def retained(changes: DataFrame, *, policies: DataFrame, folders: DataFrame) -> DataFrame:
     """Return the body hashes of the versions that are within their retention period.
 
-    For a version that another one supersedes, the period is at least the retained history, and starts when this lake got the
+    For a version that another one supersedes, the period is at least the retained history, and starts at the time of its
     first successor. For any other, such as the last version of a deleted item, it starts with the item's last change.
     """
     versions = changes.select(*OBJECT_KEY, "origin", "cn", "hash", F.max("at").over(Window.partitionBy(*OBJECT_KEY)).alias("at"))

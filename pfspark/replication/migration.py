@@ -1,14 +1,17 @@
-"""Migration of a lake from format 1, 2 or 3 to the current one, which has state tables."""
+"""Migration of a lake to the current format. Formats 1 to 3 need one, because they lack the state tables."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from datetime import UTC, datetime
 
+from pfspark.model.blocks import FIRST_FORMAT
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import STATE_TABLES
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
+from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.loading import scan
 from pfspark.storage import table_creation
 from pfspark.storage.ledger import FORMAT, LedgerRow
@@ -36,6 +39,15 @@ def migrate(head: Head, writer: LedgerWriter) -> LedgerRow:
         versions={**opened_row.versions, **tables.versions(STATE_TABLES)}, facts=appended.digests, next_due=head.due_times(),
     )  # fmt: skip
     return writer.record(migrated)
+
+
+def upgrade_before_blocks(head: Head, writer: LedgerWriter, peers: Iterable[Peer]) -> None:
+    """Raise the format before a pull that may store blocks. If that is interrupted, an earlier release must not delete them."""
+    opened_row, now = head.snapshot.row, datetime.now(UTC)
+    may_pull_blocks = any(each.has_unread and each.snapshot and each.snapshot.row.format >= FIRST_FORMAT for each in peers)
+    if opened_row.format < FIRST_FORMAT and may_pull_blocks:
+        upgraded = replace(opened_row, round=opened_row.round + 1, kind=RoundKind.MAINTAINED, format=FORMAT, began=now, ended=now)
+        head.mark_committed(writer.record(upgraded))
 
 
 def _require_no_committed_rows(head: Head) -> None:

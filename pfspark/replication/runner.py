@@ -17,7 +17,7 @@ from pfspark.replication.execution import execute_round, prepare, reporting_fail
 from pfspark.replication.head import Head
 from pfspark.replication.hosts import exchange
 from pfspark.replication.hosts.peers import Peer
-from pfspark.replication.migration import migrate
+from pfspark.replication.migration import migrate, upgrade_before_blocks
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.scheduling import PeerWork, round_times_at, round_times_of_flush, round_times_on_grid
 from pfspark.replication.state import Clocks, ReplicationState
@@ -371,6 +371,7 @@ class Runner:
         flush: bool,
     ) -> RoundResult:  # fmt: skip
         self._validate_session()
+        upgrade_before_blocks(head, writer, peers)
         self.tables.compact_small_files()
         if head.hosts:
             self.tables.compact_remote_ledger(head.snapshot.row.round)

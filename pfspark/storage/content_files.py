@@ -11,9 +11,9 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from pfspark.spark.conversion import schema_of
+from pfspark.spark.conversion import arrow_schema_of, schema_of
 from pfspark.spark.relation import Relation
-from pfspark.storage import log_files
+from pfspark.storage import delta_rs, log_files
 from pfspark.storage.delta_log import Log
 from pfspark.storage.failures import write_error
 from pfspark.storage.fallback import attempt
@@ -71,8 +71,7 @@ def _row_groups(path: Path) -> Iterator[pa.Table | None]:
 
 def _row_group(file: pq.ParquetFile, index: int, path: Path) -> pa.Table | None:
     with attempt("read a row group of", path):
-        rows = Relation.of(file.read_row_group(index, use_threads=False), schema_of("content")).rows
-        assert rows is not None
+        rows = delta_rs.conform(file.read_row_group(index, use_threads=False), arrow_schema_of("content"))
         rows.validate(full=True)
         return rows
     return None

@@ -252,10 +252,9 @@ def test_failures_change_nothing(sales, tmp_path, monkeypatch):
     shutil.rmtree(source / "away")
     hash_files = reading.hash_files
 
-    def on_another_machine(batches):
-        for batch in hash_files(
-            each.set_column(1, "path", pc.replace_substring(each["path"], b"source", b"absent")) for each in batches
-        ):
+    def on_another_machine(batches, layout):
+        moved = (each.set_column(1, "path", pc.replace_substring(each["path"], b"source", b"absent")) for each in batches)
+        for batch in hash_files(moved, layout):
             yield batch.set_column(1, "path", pc.replace_substring(batch["path"], b"absent", b"source"))
 
     with monkeypatch.context() as patch, pytest.raises(UsageError, match=r"The executors cannot read .*new/b"):
@@ -281,9 +280,8 @@ def test_export_keeps_its_order_across_pages_and_uses_any_intact_body(sales, tmp
     sales.submit(spark.createDataFrame([(body,) for body in bodies], "body binary"), "PFS1", "/Sales", at=AT)
     sales.round(AT)
     content = sales._context.tables.name("content")
-    spark.sql(
-        f"INSERT INTO {content} SELECT hash, X'00', envelope, size, at + INTERVAL 1 DAY FROM {content} WHERE body = X'310A'"
-    )
+    damaged = "hash, X'00', envelope, size, at + INTERVAL 1 DAY, blocks"
+    spark.sql(f"INSERT INTO {content} SELECT {damaged} FROM {content} WHERE body = X'310A'")
     monkeypatch.setattr("pfspark.query.body_stream.PAGE_BYTES", 5000)
     monkeypatch.setattr("pfspark.query.body_stream.BROADCAST_ROWS", 10)
     sales.export_mail("PFS1", "/Sales", tmp_path / "mbox")

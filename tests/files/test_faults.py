@@ -85,8 +85,8 @@ def test_faults_of_single_files_block_no_others_and_lose_nothing(lake, tree, mon
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
         return scandir(path)
 
-    def read_while_growing(path, directory):
-        content = read_file(path, directory)
+    def read_while_growing(path, *args):
+        content = read_file(path, *args)
         if path.endswith(b"growing"):
             put(tree, {"growing": "whole file"})
         return content

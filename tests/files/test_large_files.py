@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from string import ascii_lowercase
 from types import SimpleNamespace
@@ -15,6 +16,7 @@ from pfspark.model import blocks
 from pfspark.replication.hosts import bodies
 from pfspark.storage import delta_rs, disk_space
 from pfspark.storage.ledger import FORMAT
+from pfspark.storage.tables import Tables
 from tests.support.blocks import BLOCK_BYTES, digest, noise, small_blocks, stored_blocks
 from tests.support.golden_lakes import golden_lake
 from tests.support.hosts import THREE, Sites, declaration
@@ -141,9 +143,13 @@ def test_killed_pass_and_killed_pull_resume_after_maintenance(sites, shares, spa
     def killed(host, work):
         """The first commit has the list, and the second one two blocks."""
         sites.stop(host)
+        with Tables(spark, sites.path(host)).writing() as writer:  # as if an earlier release had run the last round
+            row = writer.open().row
+            writer.record(replace(row, round=row.round + 1, kind="maintained", format=blocks.FIRST_FORMAT - 1))
         hook = crash_at(("after content", 2))
         with Lake.open(sites.path(host), spark, hook=hook) as lake, without_shortcuts(), pytest.raises(SimulatedCrash):
             work(lake)
+        assert sites[host]._context.tables.snapshot().row.format == FORMAT
         sites[host].maintain()
         assert len(stored_blocks(sites[host], "klmno")) == 2
 

@@ -261,6 +261,21 @@ def test_superseded_version_is_kept_from_its_first_successor(spark: SparkSession
     }  # fmt: skip
 
 
+@pytest.mark.data_loss
+def test_refused_change_is_dated_when_it_was_applied(spark: SparkSession) -> None:
+    key, start = {"org": "o", "folder": "f"}, datetime(2026, 1, 1, tzinfo=UTC)
+    changes = Relation.of(({**key, "origin": "A", "cn": cn, "at": start} for cn in (1, 2, 3)), input_schema("changes")).node
+    deliveries = [(1, 2, 3, "no_space"), (9, 1, 2, None), (20, 1, 2, None)]
+    rows = (
+        {**key, "at": start.replace(day=day), "recipients": [{"store": "B", "lost": lost}],
+         "carries": [{"origin": "A", "cn_min": low, "cn_max": high}]}
+        for day, low, high, lost in deliveries
+    )  # fmt: skip
+    messages = Relation.of(rows, input_schema("messages")).node
+    dated = retention.dated_when_applied(changes, refused=retention.refused_ranges(messages), messages=messages)
+    assert {row["cn"]: row["at"].day for row in Evaluator(spark).collect(dated).to_pylist()} == {1: 1, 2: 9, 3: 1}
+
+
 def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     root = golden_lake(4, tmp_path)
     (root / "_base").mkdir()

@@ -36,7 +36,7 @@ def contents(items: DataFrame) -> list[tuple[str, bytes | None]]:
 def test_bodies_are_those_of_the_visible_versions(lake: Lake) -> None:
     items = lake.items("PFS1", "/Sales", bodies=True)
     assert contents(items) == [("first", b"first"), ("mine", b"mine, better")]
-    assert items.columns == [*lake.items().columns, "body"]
+    assert items.columns == [*lake.items().columns, "body", "blocks"]
 
 
 def test_result_is_pinned_and_since_continues_from_it(lake: Lake) -> None:

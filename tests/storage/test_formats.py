@@ -21,7 +21,7 @@ from pfspark.maintenance.state_comparison import disagreements
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
-from pfspark.storage import delta_rs, table_creation
+from pfspark.storage import content_files, delta_rs, table_creation
 from pfspark.storage.ledger import FORMAT
 from pfspark.storage.legacy_digests import digests_by_round
 from pfspark.storage.tables import Tables
@@ -45,6 +45,14 @@ def migrate(lake: Lake) -> None:
 def test_every_format_has_a_golden_lake() -> None:
     """A change to a table requires a new format and a new golden lake."""
     assert sorted(GOLDEN_LAKES) == list(range(1, FORMAT + 1))
+
+
+@pytest.mark.parametrize("format", GOLDEN_LAKES)
+def test_only_the_corrupt_content_file_of_each_format_counts_as_damaged(tmp_path: Path, format: int) -> None:
+    path = golden_lake(format, tmp_path)
+    corrupt, *others = sorted(delta_rs.paths(path / "content"))
+    corrupt.write_bytes(b"corrupt")
+    assert others and content_files.damaged(Tables(pytest.fail, path), "") == [corrupt.name]
 
 
 @pytest.mark.data_loss

@@ -76,9 +76,9 @@ class Expected(NamedTuple):
 class Disk:
     """The tree below one directory. All methods raise OSError."""
 
-    def __init__(self, root: bytes, settle_s: float = 0) -> None:
-        """A file is read only once it has been unchanged for `settle_s` seconds."""
-        self.root, self.mounts, self._settle_s = root, Mounts(), settle_s
+    def __init__(self, root: bytes, settle_s: float = 0, renew: Callable[[], None] = lambda: None) -> None:
+        """A file is read only once it has been unchanged for `settle_s` seconds. `renew` is called during work on a large one."""
+        self.root, self.mounts, self._settle_s, self._renew = root, Mounts(), settle_s, renew
         self._first_read_at: float | None = None
 
     @contextmanager
@@ -115,7 +115,7 @@ class Disk:
             time.sleep(min(tick, remaining))  # a later change then gives another stamp
         with self.entered(directory) as descriptor:
             self._wait_until_settled(descriptor, file_name(name), stamp, changed_ns / 10**9)
-            content = read_file(file_name(name), descriptor)
+            content = read_file(file_name(name), descriptor, self._renew)
             if "problem" in content:
                 raise OSError(errno.EIO, content["problem"])
             self._require_stamp(descriptor, file_name(name), stamp)
@@ -199,6 +199,8 @@ class Disk:
             found = hashlib.sha256()
             for part in _checked(iter(partial(file.read, _HASHED_BYTES), b""), check):
                 found.update(part)
+                if len(part) == _HASHED_BYTES:
+                    self._renew()
             if found.hexdigest() != expected.hash:
                 raise StaleStampError
             yield file.fileno(), check

@@ -44,7 +44,7 @@ class DirectoryTarget(Target):
 
     def open(self, sync: SyncPass) -> Tree:
         """Check the marker, and list the tree."""
-        disk = Disk(self._root, SETTLE_S if sync.options.watch else 0)
+        disk = Disk(self._root, SETTLE_S if sync.options.watch else 0, sync.renew)
         self._monitor.prepare(disk.mounts)
         return _DirectoryTree(sync, disk, self._monitor)
 
