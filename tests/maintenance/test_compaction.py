@@ -257,7 +257,8 @@ def test_superseded_version_is_kept_from_its_first_successor(spark: SparkSession
     )  # fmt: skip
     assert {*Evaluator(spark).collect(retained)["hash"].to_pylist()} == {
         *(f"weekly {weeks}" for weeks in range(kept_weeks + 1)),
-        "dormant 50", "dormant 4", "skipped 40", "skipped 0", "loser 50", "loser 0", "deleted 50",
+        *(["dormant 4"] if retention_days >= 28 else []),  # later, `in_use` keeps it for as long as a replica shows it
+        "dormant 50", "skipped 40", "skipped 0", "loser 50", "loser 0", "deleted 50",
     }  # fmt: skip
 
 

@@ -48,11 +48,11 @@ def test_every_format_has_a_golden_lake() -> None:
 
 
 @pytest.mark.parametrize("format", GOLDEN_LAKES)
-def test_only_the_corrupt_content_file_of_each_format_counts_as_damaged(tmp_path: Path, format: int) -> None:
+def test_only_the_corrupt_content_file_of_each_format_counts_as_damaged(spark: SparkSession, tmp_path: Path, format: int) -> None:
     path = golden_lake(format, tmp_path)
     corrupt, *others = sorted(delta_rs.paths(path / "content"))
     corrupt.write_bytes(b"corrupt")
-    assert others and content_files.damaged(Tables(pytest.fail, path), "") == [corrupt.name]
+    assert others and content_files.damaged(Tables(spark, path), "") == [corrupt.name]
 
 
 @pytest.mark.data_loss
