@@ -14,6 +14,7 @@ from pfspark import Lake
 from pfspark.replication.hosts.polling import TIMEOUT_VARIABLE
 from pfspark.spark.runtime.installation import jar_files
 from pfspark.spark.session import open_session
+from pfspark.storage import table_io
 from tests.support import s3
 from tests.support.hosts import TWO, Sites, declaration, named
 from tests.support.job_history import completed_stages
@@ -84,7 +85,9 @@ def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reade
 
 @pytest.mark.integration
 @pytest.mark.data_loss
-def test_host_in_a_catalog_pulls_and_is_pulled(two_hosts_template, spark, tmp_path, caplog):
+def test_host_in_a_catalog_pulls_and_is_pulled(two_hosts_template, spark, tmp_path, caplog, monkeypatch):
+    """It compacts its ledger before the round, which the peer must not take for a rollback."""
+    monkeypatch.setattr(table_io, "REMOTE_COMPACTION_ROUNDS", 1)
     with two_hosts_template.copy(tmp_path) as sites:
         sites.post("PFS1", "/Sales", "from redmond")
         sites.post("PFS2", "/Sales", "from paris")
@@ -95,6 +98,7 @@ def test_host_in_a_catalog_pulls_and_is_pulled(two_hosts_template, spark, tmp_pa
         sites.stop("paris")
         with registered(spark, sites.path("paris"), hosts["paris"]["lake"]) as schema, Lake.open(schema, spark) as paris:
             assert paris.round(sites.now).round and sites.step("redmond")
+            assert "OPTIMIZE" in {row["operation"] for row in spark.sql(f"DESCRIBE HISTORY {schema}.rounds LIMIT 3").collect()}
         assert sites.bodies("PFS1", "/Sales") == sites.bodies("PFS2", "/Sales") == named("from paris", "from redmond", "old")
     assert host_warnings(caplog) == []
 
