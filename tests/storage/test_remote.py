@@ -156,7 +156,7 @@ def test_only_the_matching_row_group_is_transferred(tmp_path, monkeypatch, colum
 def test_slow_read_is_not_a_stalled_one(tmp_path, monkeypatch):
     append(tmp_path, large := row(0, 2 << 20))
     table, pread = selection(tmp_path), os.pread
-    monkeypatch.setattr(os, "pread", lambda *args: time.sleep(0.15) or pread(*args))
+    monkeypatch.setattr(os, "pread", lambda file, length, start: time.sleep(length / 400_000) or pread(file, length, start))
     watched = Watched(None, lambda: table.fetch(pc.scalar(True), ["body"]))
     assert watched.wait(3) and watched.future.result()["body"].to_pylist() == [large["body"]]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -17,13 +18,16 @@ from pyspark.sql import SparkSession
 
 from pfspark.spark.runtime import file_systems
 from pfspark.spark.watchdog import awaiting_response, report_progress
+from pfspark.storage.remote.descriptors import SharedDescriptors, open_without_read_ahead
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 CONCURRENT_REQUESTS = 16
 PIECE_BYTES = 64 << 10
-"""The bytes between two reports of progress."""
+"""The bytes between two reports of progress on a slow link."""
+QUICK_RESPONSE_S = 0.5
+"""After a quicker response, a mount is asked for twice as much. It serves few requests at once, so their size limits the rate."""
 
 
 class Status(NamedTuple):
@@ -62,6 +66,10 @@ class LakeFiles(ABC):
 class MountedFiles(LakeFiles):
     """Files in this machine's file system. The methods raise OSError."""
 
+    def __init__(self, root: str) -> None:
+        super().__init__(root)
+        self._descriptors = SharedDescriptors()
+
     def status(self, path: str) -> Status | None:
         """See `LakeFiles`."""
         with self._accessing(path) as file:
@@ -79,8 +87,16 @@ class MountedFiles(LakeFiles):
         return names
 
     def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]:
-        with self._accessing(path) as name, open(name, "rb", buffering=0) as file:
-            while start < end and (piece := os.pread(file.fileno(), min(PIECE_BYTES, end - start), start)):
+        # A commit is read from its start. A rollback can replace it under the same name, so it is always opened again.
+        opened = self._descriptors.opened if start else open_without_read_ahead
+        with self._accessing(path) as name, opened(name) as file:
+            size = PIECE_BYTES
+            while start < end:
+                requested_at = time.monotonic()
+                if not (piece := os.pread(file.fileno(), min(size, end - start), start)):
+                    return
+                is_quick = time.monotonic() - requested_at < QUICK_RESPONSE_S
+                size = max(PIECE_BYTES, 2 * len(piece) if is_quick else size // 2)
                 start += len(piece)
                 yield piece
 
