@@ -23,7 +23,10 @@ INTACT_LIST = f"coalesce(blocks.checksum = {CHECKSUM} AND size = 0, false)"
 
 
 class Layout(NamedTuple):
-    """A file above the `threshold` is cut into blocks of `block_bytes`. The last block may be shorter."""
+    """A file above the `threshold` is cut into blocks of `block_bytes`. The last block may be shorter.
+
+    The threshold must be at least one block. Otherwise a file could have a single block, with the same hash as its list.
+    """
 
     threshold: int
     block_bytes: int
