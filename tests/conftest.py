@@ -158,11 +158,11 @@ def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
         small.enable_plan_cache(started)  # so that no test counts the jobs of the self-check
-        remember_results(patch, started)
         if not (pytestconfig.getoption("--exhaustive") or pytestconfig.getoption("--bench")):
             run_tasks_inline(patch, started)
             patch.setattr(scheduler, "MAX_CONCURRENT_STEPS", 2)  # the workers already occupy the cores, so threads only cost
         if not pytestconfig.getoption("--bench"):
+            remember_results(patch, started)
             remember_decoded_files(patch)
             trim_hadoop_configuration(started)
         stop_recording_queries(started)

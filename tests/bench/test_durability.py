@@ -9,14 +9,12 @@ from statistics import median
 
 from pfspark.lake import Lake
 from pfspark.storage import durability
-from tests.support import step_results
 from tests.support.lakes import two_stores
 
 WARM_UP, ROUNDS = 6, 20
 
 
 def test_small_rounds(spark, tmp_path, monkeypatch):
-    monkeypatch.setattr(step_results, "results", None)
     lakes = {setting: Lake.create(tmp_path / setting, spark) for setting in ("on", "off")}
     seconds = {(setting, step): [] for setting in lakes for step in ("post", "round")}
     for lake in lakes.values():

@@ -70,10 +70,12 @@ def test_round_command_on_a_large_lake(spark: SparkSession, tmp_path: Path) -> N
     for folders in (1_000, 100_000):
         path = tmp_path / f"of {folders}"
         with create_lake(spark, path, folders, "PFS1:1") as lake:
-            lake.round(START)  # the first round reviews every replica
+            post(lake._context.tables, START)
+            assert lake.round(START).counts["changes"] == 20  # the first committed round reviews every replica
         post(lake._context.tables, START + QUARTER)
         seconds[folders] = time_command(path, "round", "--now", (START + QUARTER).isoformat())
-        assert lake._context.tables.snapshot().row.counts["changes"] == 20
+        counts = lake._context.tables.snapshot().row.counts
+        assert counts["changes"] == 20 and counts.get("agenda", 0) < folders
     report_ratio("`pfspark round` with 100,000 folders", seconds[100_000], seconds[1_000], "with 1,000")
 
 

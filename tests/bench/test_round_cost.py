@@ -10,7 +10,6 @@ from statistics import median
 import pytest
 
 from tests.bench.test_queries import timed
-from tests.support.step_results import computing_every_step
 
 CYCLE = timedelta(minutes=15)
 ROUNDS, MEASURED_ROUNDS, WARM_UP = 300, 30, 3
@@ -19,9 +18,8 @@ NUMBERS = count()
 
 def one_more_mail(sites):
     """Return the seconds of the source's round and the pull."""
-    with computing_every_step():
-        sites["redmond"].post("PFS1", "/Sales", f"mail {next(NUMBERS)}".ljust(1000), at=sites.now)
-        seconds, rounds = timed(lambda: sites.step(wait=CYCLE))
+    sites["redmond"].post("PFS1", "/Sales", f"mail {next(NUMBERS)}".ljust(1000), at=sites.now)
+    seconds, rounds = timed(lambda: sites.step(wait=CYCLE))
     assert rounds == 2
     return seconds
 
