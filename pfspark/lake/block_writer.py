@@ -15,7 +15,7 @@ from pfspark.lake.context import LakeContext
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.model import blocks
 from pfspark.model.blocks import Block, BlockList
-from pfspark.replication.hosts.bodies import offered_content
+from pfspark.replication.hosts.bodies import offered_content, renew_bodies
 from pfspark.replication.stored_blocks import LISTS, in_pages, lacking_blocks
 from pfspark.rules import blocks as block_rules
 from pfspark.spark.relation import Relation
@@ -57,10 +57,15 @@ def store_blocks(context: LakeContext, body: BlockList, load: Load, *, commit_by
         raise OSError(errno.EAGAIN, CHANGED)
 
 
-def require_blocks(context: LakeContext, hashes: Relation) -> None:
-    """Raise LakeError if one of these bodies lacks a block. Call it after their lists were appended again."""
-    content = offered_content(context.runner.last_snapshot()).select(LISTS)
-    if not context.current().evaluator.run(block_rules.absent_blocks(hashes.node, content=content.node)).is_empty:
+def keep_blocks(context: LakeContext, hashes: Relation) -> None:
+    """Protect the blocks of these bodies from a purge. Call it after their lists were appended again.
+
+    Raises:
+        LakeError: If a block is already gone.
+    """
+    evaluator, snapshot = context.current().evaluator, context.runner.last_snapshot()
+    listed = block_rules.distinct_blocks(hashes.node, content=offered_content(snapshot).select(LISTS).node)
+    if not renew_bodies(evaluator, snapshot, evaluator.run(listed)).is_empty:
         raise LakeError("Maintenance has just deleted a part of a large file. Nothing was submitted. Run the command again.")
 
 

@@ -23,6 +23,7 @@ def append_edits(
     *,
     bodies: Rows | None = None,
     largest_body: int | None = None,
+    after_bodies: Callable[[], None] = lambda: None,
     precondition: Callable[[], None] = lambda: None,
 ) -> None:
     """Append edits in one commit, after a commit of their bodies, so that no edit refers to a missing body.
@@ -32,6 +33,7 @@ def append_edits(
         edits: Rows of `edits`.
         bodies: Rows of `content`. Include the bodies that the lake already has, because maintenance may be removing them.
         largest_body: Size in bytes, which limits how many tasks write bodies at once.
+        after_bodies: Called once the bodies are committed. Unlike `precondition`, it may write to the lake.
         precondition: Called before the edits are committed, as in `TableIO.append`. If it raises, they are not written.
 
     Raises:
@@ -44,6 +46,7 @@ def append_edits(
         if largest_body is not None and isinstance(content, DataFrame) and (tasks := max_tasks(tables.spark, largest_body)):
             content = content.coalesce(tasks)
         tables.append("content", content)
+        after_bodies()
     tables.append("edits", edit_rows, precondition=precondition)
 
 

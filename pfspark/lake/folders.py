@@ -17,7 +17,7 @@ from pfspark.config.files.properties import encode_properties
 from pfspark.config.files.values import path_segment
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import copying, name_warnings
-from pfspark.lake.block_writer import require_blocks
+from pfspark.lake.block_writer import keep_blocks
 from pfspark.lake.configuration.planning import unique_folder
 from pfspark.lake.context import LakeContext, When, round_or_time
 from pfspark.lake.edit_writer import append_edits
@@ -218,7 +218,7 @@ class Folders:
         bodies = bodies.unionByName(content.join(purged, "hash", "left_semi").dropDuplicates(["hash"]))
         append_edits(
             context, edits, bodies=bodies.withColumn("at", F.lit(datetime.now(UTC))),
-            precondition=lambda: require_blocks(context, edits),
+            after_bodies=lambda: keep_blocks(context, edits),
         )  # fmt: skip
         return str(creation["edit_id"])
 

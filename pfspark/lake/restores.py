@@ -109,28 +109,24 @@ def restore_store(
     context.check_local(org, store)
     context.check_not_retired(org, store)
     backup_round = _restore_point(context, to, org).row.round
-    repair.recover_bodies(
-        open_reader(context, backup_round, org),
-        context.tables.snapshot(),
-        store,
-        datetime.now(UTC),
-        lambda: context.runner.exchange.peers(context.runner.head()),
-    )
+    reader = open_reader(context, backup_round, org)
     backup = context.state(backup_round)
 
-    def check_and_resubmit(head: Head, at: datetime) -> None:
+    def prepare(head: Head, at: datetime) -> None:
         _check_not_withdrawn(head.snapshot, org, backup_round)
         plan = _restore_plan(context, head, backup, org, store)
         if accepted_losses is not None and not resubmit_lost:
             plan.check_losses(accepted_losses)
         plan.check_pending_edits(at)
+        # Without the writer role, maintenance could delete these bodies again before the restore commits.
+        repair.recover_bodies(reader, head.snapshot, store, datetime.now(UTC), partial(context.runner.exchange.peers, head))
         if resubmit_lost:
             # Appending before the commit means that a crash in between loses nothing. A retry repeats the same IDs.
             edits = plan.resubmissions(scan(head.snapshot, "edits"), scan(head.snapshot, "receipts"), at)
             if not edits.is_empty:
                 append_edits(context, edits)
 
-    return run_restore_round(context.runner, org, store, backup_round, backup, context.checked_time(now), check_and_resubmit)
+    return run_restore_round(context.runner, org, store, backup_round, backup, context.checked_time(now), prepare)
 
 
 def _restore_plan(context: LakeContext, head: Head, backup: ReplicationState, org: str, store: str) -> RestorePlan:

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from pyspark.sql import DataFrame
 
 from pfspark.errors import BeforeFirstRoundError, RefusedError, UsageError
-from pfspark.lake.block_writer import require_blocks
+from pfspark.lake.block_writer import keep_blocks
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import resolve_item
@@ -127,7 +127,7 @@ class Undeletion:
             edits = evaluator.run(deleted_items.as_edits(checked.node, request=request))
             append_edits(
                 context, edits, bodies=None if bodies.is_empty else bodies, largest_body=totals["largest"],
-                precondition=lambda: None if blocks.is_empty else require_blocks(context, bodies),
+                after_bodies=lambda: None if blocks.is_empty else keep_blocks(context, bodies),
             )  # fmt: skip
         return {name: totals[name] for name in ("undeleted", "unkept")}
 

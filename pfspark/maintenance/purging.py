@@ -1,4 +1,15 @@
-"""Delete the bodies and blocks that a lake no longer needs. The rules are in `retention`."""
+"""Delete the bodies and blocks that a lake no longer needs. The rules are in `retention`.
+
+Writers skip the bodies that a lake already has, and most lakes have no lock that keeps them out. So a purge has four steps:
+
+1. Record the rows in `pending_purges`. From then on, writers treat them as absent (`bodies.lacking_hashes`).
+2. Look for writers that may have missed the record. Each has first committed something: a round writer its claim in the ledger,
+   which ends the purge, and any other writer a block list.
+3. Append a new copy of each recorded body that is needed after all.
+4. Delete the recorded rows, and then the record.
+
+No step needs to be undone, so the process may stall or be killed anywhere. The next purge completes the work.
+"""
 
 from __future__ import annotations
 
@@ -8,24 +19,31 @@ from datetime import UTC, datetime, timedelta
 
 from pyspark.sql import DataFrame
 
+from pfspark.errors import OtherWriterError
 from pfspark.maintenance import retention
 from pfspark.maintenance.hosts.outbox import unpulled_bodies
 from pfspark.maintenance.retention import hashes_except
+from pfspark.model.schemas import PENDING_PURGES
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.bodies import HASHES, content_of
+from pfspark.replication.hosts.bodies import LOCATIONS, content_of, pending_purges, renew_bodies
 from pfspark.replication.loading import scan
 from pfspark.replication.state_rebuild import pending_edits
 from pfspark.replication.stored_blocks import LISTS
-from pfspark.rules import blocks
+from pfspark.rules import blocks, purges
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.relation import Relation
 from pfspark.storage import table_creation
 from pfspark.storage.ledger import LEDGER
+from pfspark.storage.snapshot import Snapshot
 
 SECOND = timedelta(seconds=1)
 
 RESUME_PERIOD = timedelta(days=30)
 """How long the blocks of an interrupted import or pull are kept, so that it can continue where it stopped."""
+
+
+class _DamagedListError(Exception):
+    """A block list is damaged, so any block may be needed."""
 
 
 def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
@@ -57,44 +75,58 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
 
 
 def purge_bodies(head: Head, now: datetime, written_before: datetime, progress: Callable[[str], object]) -> int:
-    """Delete the rows of `content` that are no longer needed, and return their number."""
-    evaluator, tables, content = head.state.evaluator, head.snapshot.tables, content_of(head.snapshot).select(LISTS).node
-    # Materialized first, because the deletion blocks all writers that append bodies.
-    unneeded = evaluator.run(hashes_except(content, others=needed_bodies(head, now)))
-    if not unneeded.is_empty and not (lists := evaluator.run(blocks.lists(content))).is_empty:
-        if not evaluator.run(blocks.damaged_lists(lists.node)).is_empty:
-            progress("skipped the deletion of bodies: a block list is damaged, so run `pfspark audit --repair`")
+    """Delete the rows of `content` that are no longer needed, including those of an interrupted purge. Return their number.
+
+    Raises:
+        OtherWriterError: If another writer has taken over.
+    """
+    evaluator, snapshot, tables = head.state.evaluator, head.snapshot, head.snapshot.tables
+    unreferenced = evaluator.run(hashes_except(content_of(snapshot).select(LISTS).node, others=needed_bodies(head, now)))
+    try:
+        _record(head, _expired(head, unreferenced, written_before), written_before)
+        if (purged := pending_purges(evaluator, snapshot)).is_empty:
             return 0
-        unneeded = _without_needed_blocks(head, unneeded, lists, written_before)
-    if unneeded.is_empty:
+        _require_writer_role(snapshot)
+        still_expired = _expired(head, unreferenced, written_before)
+    except _DamagedListError:
+        progress("skipped the deletion of bodies: a block list is damaged, so run `pfspark audit --repair`")
         return 0
-    version, is_old = tables.version("content"), f"content.at < TIMESTAMP '{written_before.isoformat()}'"
-    deleted = tables.delete_matching("content", unneeded.frame(evaluator.spark), is_old)
-    return deleted and deleted - _restore_listed_blocks(head, unneeded, version)
+    renew_bodies(evaluator, snapshot, evaluator.run(hashes_except(purged.node, others=(still_expired.node,))))
+    deleted = tables.delete_matching("content", purged.frame(evaluator.spark), "true")
+    tables.delete(PENDING_PURGES, f"after_round <= {snapshot.row.round}")  # later records are those of a successor
+    return deleted
 
 
-def _without_needed_blocks(head: Head, unreferenced: Relation, lists: Relation, written_before: datetime) -> Relation:
+def _expired(head: Head, unreferenced: Relation, written_before: datetime) -> Relation:
     """Remove the spared lists, and the blocks of all lists that stay, from the hashes that no version needs."""
-    snapshot = head.snapshot
+    evaluator, snapshot = head.state.evaluator, head.snapshot
+    content = content_of(snapshot).select(LISTS).node
+    if unreferenced.is_empty or (lists := evaluator.run(blocks.lists(content))).is_empty:
+        return unreferenced
+    if not evaluator.run(blocks.damaged_lists(lists.node)).is_empty:
+        raise _DamagedListError
     limits = {"written_before": written_before, "resumable_since": datetime.now(UTC) - RESUME_PERIOD}
     spared = retention.spared_lists(
-        lists.node, content=content_of(snapshot).select(LISTS).node, changes=scan(snapshot, "changes").node,
+        lists.node, content=content, changes=scan(snapshot, "changes").node,
         ledger=scan(snapshot, LEDGER).node, limits=Relation.of([limits], retention.LIMITS).node,
     )  # fmt: skip
     expired = hashes_except(unreferenced.node, others=(spared,))
     kept = blocks.blocks_of(hashes_except(lists.node, others=(expired,)), content=lists.node)
-    return head.state.evaluator.run(hashes_except(expired, others=(kept,)))
+    return evaluator.run(hashes_except(expired, others=(kept,)))
 
 
-def _restore_listed_blocks(head: Head, deleted: Relation, version: int) -> int:
-    """Append again, from a `version` before the deletion, the blocks of lists that were stored meanwhile. Return their number.
+def _record(head: Head, expired: Relation, written_before: datetime) -> None:
+    evaluator, snapshot = head.state.evaluator, head.snapshot
+    values = {"written_before": written_before, "after_round": snapshot.row.round, "now": datetime.now(UTC)}
+    content, request = content_of(snapshot).select(LOCATIONS), Relation.of([values], purges.REQUEST)
+    if not (records := evaluator.run(purges.new_purges(content.node, hashes=expired.node, request=request.node))).is_empty:
+        table_creation.add_tables(snapshot.tables, [PENDING_PURGES])
+        snapshot.tables.append(PENDING_PURGES, evaluator.writable(records))
 
-    A writer stores a list, and then skips the blocks that the lake has. If the list was committed before the deletion, it is
-    found here. Otherwise the writer sees that the blocks are gone.
-    """
-    evaluator, tables, content = head.state.evaluator, head.snapshot.tables, content_of(head.snapshot).select(LISTS).node
-    absent = evaluator.run(blocks.absent_blocks(blocks.lists(content), content=content))
-    if (lost := evaluator.run(evaluator.matching(deleted, absent.select(HASHES)).node)).is_empty:
-        return 0
-    tables.append("content", evaluator.frame(evaluator.matching(Relation.lazy(tables.read_raw("content", version)), lost)))
-    return lost.estimated_rows
+
+def _require_writer_role(snapshot: Snapshot) -> None:
+    if snapshot.tables.last_round() != snapshot.row.round:
+        raise OtherWriterError(
+            f"Another writer has claimed round {snapshot.row.round + 1} of {snapshot.tables.where}. No body was deleted. "
+            "Run `pfspark maintain` again."
+        )

@@ -327,7 +327,7 @@ def _stored(view: Table) -> Table:
 
 TABLES |= by_name(_stored(view) for view in (*VIEWS.values(), _DEFERRED) if view.name in STATE_TABLES)
 
-IMAP_MAPPING, MICRO_BATCHES = "imap_mapping", "micro_batches"
+IMAP_MAPPING, MICRO_BATCHES, PENDING_PURGES = "imap_mapping", "micro_batches", "pending_purges"
 OPTIONAL_TABLES = by_name(
     [
         Table(
@@ -375,9 +375,21 @@ at | timestamp | when the row was written
 """),
             "`Lake.sink`",
         ),
+        Table(
+            PENDING_PURGES,
+            "a row of `content` that maintenance is about to delete, and on which no writer may rely",
+            ("hash", "stored_at"),
+            columns("""
+hash | string | SHA-256 of the body or block
+stored_at | timestamp | `at` of the row in `content`
+after_round | bigint | last round of the ledger when the maintenance began
+at | timestamp | when the row was written
+"""),
+            "`pfspark maintain`",
+        ),
     ]
 )
-"""The tables that are created when they are first written. Rounds neither read nor pin them, so any format can have them."""
+"""The tables that are created when they are first written. Rounds do not pin them, so any format can have them."""
 
 STORED_TABLES = ChainMap(TABLES, OPTIONAL_TABLES)
 TABLES_AND_VIEWS = ChainMap(TABLES, OPTIONAL_TABLES, VIEWS)

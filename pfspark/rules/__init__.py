@@ -29,6 +29,8 @@ folders. Ids such as R88 cite the Exchange behaviour that a rule implements; `pf
 | `startup` | New and restarted stores, and configuration changes |
 | `restore` | The state of a store that is restored from a backup |
 | `transfer` | The messages, change rows and bodies that a host takes from the lake of a peer |
+| `blocks` | The blocks that a large body needs |
+| `purges` | The bodies and blocks that maintenance is about to delete |
 | `rollback` | Recovery of a host whose whole lake was rolled back or replaced |
 | `round_invariants` | Invariants that every round checks before it commits |
 | `invariants` | Invariants of the state between rounds |

@@ -28,6 +28,12 @@ def blocks_of(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
     return wanted.select(F.col("hash").alias("whole"), F.posexplode("blocks.hashes").alias("position", "hash")).distinct()
 
 
+@rule("hash string", needs=("hashes", "content"))
+def distinct_blocks(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
+    """Return the hash of each block of these bodies once."""
+    return blocks_of(hashes, content=content).select("hash").distinct()
+
+
 @rule(BLOCKS, needs=("hashes", "content"))
 def absent_blocks(hashes: DataFrame, *, content: DataFrame) -> DataFrame:
     """Return the blocks of these bodies that `content` lacks."""

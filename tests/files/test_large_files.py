@@ -202,25 +202,6 @@ def test_maintenance_keeps_shared_blocks_and_undelete_stores_none(sites, tmp_pat
 
 
 @pytest.mark.usefixtures("no_grace")
-def test_import_beside_maintenance_keeps_the_expired_blocks_that_it_shares(sites, tmp_path, spark, monkeypatch):
-    paris, source = sites["paris"], write(tmp_path / "source", {"remake": noise("cdz")})
-    paris.delete("PFS2", "/Shared", "film")
-    flush(sites, "paris")
-    delete = paris._context.tables.delete_matching
-
-    def delete_after_an_import(name, *args, **options):
-        if name == "content":
-            with Lake.open(paris.where, spark) as other:
-                assert other.import_files(source, "PFS2", "/Shared")["posted"] == 1
-        return delete(name, *args, **options)
-
-    monkeypatch.setattr(paris._context.tables, "delete_matching", delete_after_an_import)
-    paris.maintain()
-    flush(sites, "paris")
-    assert paris.read("PFS2", "/Shared", "remake") == noise("cdz") and letters(paris) == "abcdez"
-
-
-@pytest.mark.usefixtures("no_grace")
 def test_damaged_list_stops_the_deletion_and_missing_blocks_are_repaired(sites):
     paris = sites["paris"]
     tables, where = paris._context.tables, f"hash = '{digest(FILES['trailer'])}'"

@@ -42,10 +42,10 @@ from pfspark.model.keys import STORE_KEY
 from pfspark.model.schemas import STATE_TABLES
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.bodies import content_of
+from pfspark.replication.hosts.bodies import content_of, lacking_hashes, pending_purges
 from pfspark.replication.loading import load_state, scan
-from pfspark.replication.stored_blocks import hashes_of
-from pfspark.rules import blocks, invariants, transfer
+from pfspark.replication.stored_blocks import LISTS, hashes_of
+from pfspark.rules import blocks, invariants, purges, transfer
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.transfer import INTACT, INTACT_BODY
 from pfspark.spark.checkpoint import Materializer
@@ -275,13 +275,14 @@ def recover_bodies(backup: SnapshotReader, current: Snapshot, store: str, at: da
     An audit reports the bodies that cannot be recovered.
     """
     store_state = backup.replication.restricted(Relation.of([{"store": store}], "store string"))
+    evaluator = store_state.evaluator
+    purged = pending_purges(evaluator, current)
     missing = missing_bodies(
         store_state.node("changes"),
         state_table=store_state.node("state"),
         replicas=store_state.node("replicas"),
-        content=scan(current, "content").node,
+        content=purges.surviving_rows(content_of(current).select(LISTS).node, purged=purged.node),
     )
-    evaluator = store_state.evaluator
     for absent in _absent_rows(current, evaluator, evaluator.run(_all_hashes(missing))):
         _append_intact_copies(current, evaluator, absent, read_peers, at)
 
@@ -295,9 +296,10 @@ def _absent_rows(snapshot: Snapshot, evaluator: Evaluator, bodies: Relation) -> 
     """Yield the hashes of the bodies that `content` lacks, and then, once the caller has recovered them, of the absent blocks."""
     if bodies.is_empty:
         return
-    if not (absent := evaluator.run(hashes_except(bodies.node, others=(content_of(snapshot).node,)))).is_empty:
+    if not (absent := lacking_hashes(evaluator, snapshot, bodies)).is_empty:
         yield absent
-    if not (absent := evaluator.run(_all_hashes(blocks.absent_blocks(bodies.node, content=content_of(snapshot).node)))).is_empty:
+    listed = evaluator.run(blocks.distinct_blocks(bodies.node, content=content_of(snapshot).node))
+    if not (absent := lacking_hashes(evaluator, snapshot, listed)).is_empty:
         yield absent
 
 

@@ -1,4 +1,4 @@
-"""Plan and apply the repairs of the optional tables. None loses an item, because they only describe edits and mailboxes."""
+"""Plan and apply the repairs of the optional tables. None loses an item, because they only describe other data."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pyspark.sql import DataFrame
 from pfspark.maintenance import mapping_rows
 from pfspark.maintenance.repair.damaged_files import RESTORE_FILES
 from pfspark.maintenance.repair.remedy import Remedy, repair_command
-from pfspark.model.schemas import IMAP_MAPPING, MICRO_BATCHES
+from pfspark.model.schemas import IMAP_MAPPING, MICRO_BATCHES, PENDING_PURGES
 from pfspark.model.units import counted
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.evaluator import Evaluator
@@ -21,6 +21,7 @@ from pfspark.storage.tables import Tables
 
 DISCARD_MAPPING, DELETE_MAPPING_ROWS = "discard mapping", "delete mapping rows"
 DISCARD_MICRO_BATCHES = "discard micro-batches"
+DISCARD_PURGES = "discard purges"
 CONSEQUENCE = "The next `pfspark sync` matches that mail by content again, and deletes nothing."
 _DISCARDS = {
     IMAP_MAPPING: (DISCARD_MAPPING, CONSEQUENCE),
@@ -28,6 +29,7 @@ _DISCARDS = {
         DISCARD_MICRO_BATCHES,
         "A sink then recognizes a replay by its edits, and may report an empty one as missing.",
     ),
+    PENDING_PURGES: (DISCARD_PURGES, "The next `pfspark maintain` finds the expired bodies again."),
 }
 """The repair of each table's files, and its consequence."""
 _ACTIONS = {

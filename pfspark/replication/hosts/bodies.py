@@ -13,8 +13,9 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import MAX_TIME
+from pfspark.model.schemas import PENDING_PURGES
 from pfspark.replication.loading import scan
-from pfspark.rules import transfer
+from pfspark.rules import purges, transfer
 from pfspark.spark import labels, limits
 from pfspark.spark.conversion import struct
 from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
@@ -49,12 +50,30 @@ def stored_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) ->
     return hashes if hashes.is_empty else evaluator.matching(offered_content(snapshot).select(HASHES), hashes).fetched()
 
 
-def lacking_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -> Relation:
-    """Return those of the hashes for which a lake has no row in `content`."""
-    if hashes.is_empty or (content := content_of(snapshot).select(HASHES)).is_empty:
+def pending_purges(evaluator: Evaluator, snapshot: Snapshot) -> Relation:
+    """Return the `LOCATIONS` of the rows of `content` that maintenance may delete at any moment."""
+    return evaluator.run(purges.purged_rows(scan(replace(snapshot, user_table_versions={}), PENDING_PURGES).node))
+
+
+def lacking_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation, since: datetime | None = None) -> Relation:
+    """Return those of the hashes for which a lake has no row in `content`, or only rows whose purge is pending.
+
+    The caller may rely on the others if it holds the writer role, or has already committed a block list that names them.
+    With `since`, the rows that were added earlier are not read, and count as absent.
+    """
+    if hashes.is_empty:
+        return hashes
+    purged = pending_purges(evaluator, snapshot)  # first, because a record is removed only after its row
+    if (content := _added_since(content_of(snapshot), since).select(HASHES if purged.is_empty else LOCATIONS)).is_empty:
         return hashes
     present = content if hashes.estimated_rows > PUSHED_KEYS else evaluator.matching(content, hashes).fetched()
-    return evaluator.run(transfer.absent_bodies(hashes.node, present=present.node))
+    surviving = present.node if purged.is_empty else purges.surviving_rows(present.node, purged=purged.node)
+    return evaluator.run(transfer.absent_bodies(hashes.node, present=surviving))
+
+
+def renew_bodies(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) -> Relation:
+    """Append a copy of each of these bodies that a pending purge would remove. Return the hashes that the lake still lacks."""
+    return copy_bodies(evaluator, snapshot, snapshot, lacking_hashes(evaluator, snapshot, hashes))
 
 
 def copy_bodies(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, *, dry_run: bool = False) -> Relation:
@@ -105,9 +124,10 @@ def copy_from_period(
     locations = _locate(evaluator, candidates, hashes)
     if not locations.num_rows:
         return hashes
-    recent = own if own.is_cached else added_between(own, pc.min(locations["at"]).as_py(), MAX_TIME)
-    stored = evaluator.matching(recent.select(HASHES), hashes).fetched()
-    lacking = evaluator.run(transfer.absent_bodies(hashes.node, present=stored.node))
+    since = None if own.is_cached else pc.min(locations["at"]).as_py()
+    # Usually none is stored, which saves the queries for pending purges.
+    stored = evaluator.run(evaluator.matching(_added_since(own, since).select(HASHES), hashes).fetched().node)
+    lacking = hashes if stored.is_empty else lacking_hashes(evaluator, target, hashes, since=since)
     return _copy_located(evaluator, candidates, locations, target, lacking, dry_run=dry_run)
 
 
@@ -169,6 +189,10 @@ def _verify_and_append(evaluator: Evaluator, batches: Iterable[DataFrame], targe
 
 def _verified(bodies: DataFrame, now: datetime) -> DataFrame:
     return transfer.verified_bodies(bodies, clock=Relation.of([{"now": now}], "now timestamp").node)
+
+
+def _added_since(content: Relation, since: datetime | None) -> Relation:
+    return content if since is None else added_between(content, since, MAX_TIME)
 
 
 def added_between(content: Relation, first: datetime | None, last: datetime | None) -> Relation:
