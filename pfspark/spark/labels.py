@@ -42,6 +42,11 @@ def streaming_query_id(spark: SparkSession) -> str | None:
     return spark.sparkContext.getLocalProperty("sql.streaming.queryId") if hasattr(spark, "sparkContext") else None
 
 
+def execution_id(spark: SparkSession) -> str | None:
+    """Return the ID of this thread's SQL execution. In a classic session, each call of a `foreachBatch` function has its own."""
+    return spark.sparkContext.getLocalProperty("spark.sql.execution.id") if hasattr(spark, "sparkContext") else None
+
+
 @contextmanager
 def labelled(spark: SparkSession, label: str) -> Iterator[None]:
     """Label the jobs that this thread starts, and report them to the progress display of the round, if it has one."""

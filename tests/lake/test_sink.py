@@ -9,8 +9,9 @@ from pyspark.errors import StreamingQueryException
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs
-
-pytestmark = pytest.mark.integration
+from pfspark.lake.submission import bulk
+from pfspark.spark.conversion import rows_of
+from pfspark.storage.table_creation import add_tables
 
 
 @pytest.fixture
@@ -24,35 +25,112 @@ def streamed(lake):
     return sorted((row["batch_id"], row["name"]) for row in edits if row["batch_id"])
 
 
+def run_stream(spark, directory, function, checkpoint="first"):
+    """The bodies differ in each evaluation, so only the query ID shows that a micro-batch is a replay."""
+    rows = spark.readStream.text(str(directory / "source")).selectExpr("value as name", "uuid() as body")
+    writer = rows.writeStream.foreachBatch(function).option("checkpointLocation", str(directory / checkpoint))
+    writer.trigger(availableNow=True).start().awaitTermination()
+
+
+def calling(*functions):
+    return lambda batch, number: [function(batch, number) for function in functions]
+
+
+def stop(_batch, _number):
+    raise OSError("stopped")
+
+
+def row(spark, name):
+    return spark.sql(f"SELECT '{name}' AS name, '' AS body")
+
+
+@pytest.mark.integration
 @pytest.mark.data_loss
 @pytest.mark.usefixtures("as_shipped")
 def test_restart_after_a_failure_before_the_checkpoint_adds_nothing(lake, spark, tmp_path):
-    """The bodies differ in each evaluation, so only the query ID shows that the micro-batch is a replay."""
+    """The stream feeds two folders with one app_id, and fails between them."""
     (source := tmp_path / "source").mkdir()
-    sink = lake.sink("PFS1", "/Sales", app_id="orders")
-
-    def fail_after_writing(batch, number):
-        sink(batch, number)
-        raise OSError("stopped")
-
-    def run(function, checkpoint):
-        rows = spark.readStream.text(str(source)).selectExpr("value as name", "uuid() as body")
-        writer = rows.writeStream.foreachBatch(function).option("checkpointLocation", str(tmp_path / checkpoint))
-        writer.trigger(availableNow=True).start().awaitTermination()
-
+    lake.folder_create("PFS1", "/Copy", ["PFS1"])
+    sales, copy = (lake.sink("PFS1", folder, app_id="orders") for folder in ("/Sales", "/Copy"))
     (source / "1").write_text("a\nb\n")
     with pytest.raises(StreamingQueryException, match="stopped"):
-        run(fail_after_writing, "first")
+        run_stream(spark, tmp_path, calling(sales, stop))
     (source / "2").write_text("c\n")
-    run(sink, "first")
-    expected = [("stream:orders:0", "a"), ("stream:orders:0", "b"), ("stream:orders:1", "c")]
+    run_stream(spark, tmp_path, calling(sales, copy))
+    expected = sorted([("stream:orders:0", "a"), ("stream:orders:0", "b"), ("stream:orders:1", "c")] * 2)
     assert streamed(lake) == expected
+    edits = [each for each in lake._context.tables.arrow("edits").to_pylist() if each["batch_id"]]
+    assert len({(each["folder"], each["name"]) for each in edits}) == len({each["edit_id"] for each in edits}) == 6
 
     with pytest.raises(StreamingQueryException, match="Micro-batch 0 of app_id 'orders' was submitted before, but it now has 3"):
-        run(sink, "second")
+        run_stream(spark, tmp_path, sales, "second")
     assert streamed(lake) == expected
 
 
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+@pytest.mark.usefixtures("as_shipped")
+def test_second_call_with_a_folder_column_is_not_taken_for_a_replay(lake, spark, tmp_path):
+    (tmp_path / "source").mkdir()
+    (tmp_path / "source" / "1").write_text("a\n")
+    lake.folder_create("PFS1", "/Copy", ["PFS1"])
+    sink = lake.sink("PFS1", app_id="orders")
+
+    def to(folder, name):
+        return lambda batch, number: sink(batch.selectExpr("body", f"'{name}' AS name", f"'{folder}' AS folder"), number)
+
+    for _restart in range(2):
+        with pytest.raises(StreamingQueryException, match="Two calls of a sink write to the same folder"):
+            run_stream(spark, tmp_path, calling(to("/Sales", "first"), to("Sales", "refused")))
+    with pytest.raises(StreamingQueryException, match="stopped"):
+        run_stream(spark, tmp_path, calling(to("/Copy", "replay that computes another folder"), stop))
+    run_stream(spark, tmp_path, calling(to("/Sales", "replay"), to("/Copy", "second")))
+    assert [name for _, name in streamed(lake)] == ["first", "second"]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_sinks_continue_an_older_stream_and_follow_a_renamed_folder(lake, spark, caplog):
+    """An older release has submitted micro-batch 0 for the first sink only, with a record that names no sink."""
+    context, batch = lake._context, row(spark, "a")
+    lake.submit(batch, "PFS1", "/Sales", batch_id="stream:orders:0")
+    digest = bulk.stage(context, batch, "PFS1", "/Sales", org=None, at=None).digest
+    record = {"org": lake.organizations[0], "app_id": "orders", "number": 0, "batch_id": "stream:orders:0", "digest": digest}
+    add_tables(context.tables, ["micro_batches"])
+    context.tables.append("micro_batches", rows_of("micro_batches", [record]))
+    lake.folder_create("PFS1", "/New", ["PFS1"])
+    targets = [("PFS2", "/Sales"), ("PFS1", "/Sales"), ("PFS1", "/New")]
+    for store, folder in targets[::2]:
+        caplog.clear()
+        assert lake.submit(batch, store, folder, batch_id="stream:orders:0").known == 1
+        assert "to another store or folder, use a new batch_id" in caplog.text
+
+    sinks = [lake.sink(*each, app_id="orders") for each in targets]
+    calling(*sinks, *sinks)(batch, 0)
+    assert len(streamed(lake)) == 3
+    lake.folder_rename("PFS1", "/New", "Renamed")
+    lake.round()
+    assert [lake.items("PFS1", folder).where("name = 'a'").count() for folder in ("/Sales", "/Renamed")] == [1, 1]
+    renamed = lake.sink("PFS1", "/Renamed", app_id="orders")
+    calling(sinks[2], renamed)(batch, 0)
+    assert len(streamed(lake)) == 3
+
+    sinks[1](row(spark, "b"), 1)
+    with pytest.raises(RefusedError, match=r"lacks micro-batch 1 of .* Only the sink \(PFS1, "):
+        renamed(batch, 2)
+    renamed(batch.limit(0), 1)
+    renamed(row(spark, "c"), 2)
+    assert [name for _, name in streamed(lake)] == [*"aaabc"]
+
+
+@pytest.mark.exhaustive
+def test_stream_may_call_one_of_its_sinks_for_each_micro_batch(lake, spark):
+    for number, store in enumerate(("PFS1", "PFS2", "PFS1")):
+        lake.sink(store, "/Sales", app_id="orders")(row(spark, "a"), number)
+    assert len(streamed(lake)) == 3
+
+
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_pickled_sink_compares_the_rows_of_a_repeated_micro_batch(lake, spark, caplog):
     sink = pickle.loads(pickle.dumps(lake.sink("PFS1", "/Sales", app_id="orders")))
@@ -66,6 +144,7 @@ def test_pickled_sink_compares_the_rows_of_a_repeated_micro_batch(lake, spark, c
     assert streamed(lake) == [("stream:orders:0", "a")]
 
 
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_restored_lake_reports_missing_micro_batches_until_they_are_replayed(lake, spark, tmp_path):
     """The backup ends with an empty micro-batch. It has the edits of the next one, but not yet its record."""
@@ -92,6 +171,7 @@ def test_restored_lake_reports_missing_micro_batches_until_they_are_replayed(lak
     assert restored.table("micro_batches").count() == 0
 
 
+@pytest.mark.integration
 def test_arguments_are_checked_before_the_stream_starts(lake):
     for store, folder, app_id in (("PFS9", "/Sales", "a"), ("PFS1", "/Sale", "a"), ("PFS1", "/Sales", "")):
         with pytest.raises(UsageError):

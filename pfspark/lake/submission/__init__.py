@@ -66,6 +66,7 @@ class Submission:
             store: Store at which the edits are made.
             folder: Path or ID of the folder for the rows without a `folder`.
             app_id: Name of the stream, unique in the organization. Choose a new one when you replace the checkpoint.
+                The sinks of one stream can share it if they write to different stores or folders.
             org: Organization name. Optional if the lake has only one.
             at: Time of the rows without an `at`. Defaults to the system time of each micro-batch.
 

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from enum import Enum, auto
 from itertools import accumulate
 from typing import Any, NamedTuple
 
@@ -53,6 +54,15 @@ class SubmitResult:
     known: int
 
 
+class BatchScope(Enum):
+    """Where a batch ID must have been used for a submission to count as a repetition."""
+
+    ORGANIZATION = auto()
+    STORE = auto()
+    FOLDERS = auto()
+    """In any folder of the submission, at its store."""
+
+
 class Batch(NamedTuple):
     """The identity of a submission.
 
@@ -61,11 +71,13 @@ class Batch(NamedTuple):
         query_id: The ID of the streaming query, which its checkpoint stores, if it is available.
         on_repeat: Called if the ID was used before, with the number of rows that the earlier batch lacks and whether the same
             streaming query submitted it.
+        scope: Where the ID is unique. The sinks of one stream share their IDs.
     """
 
     id: str | None
     query_id: str | None
     on_repeat: Callable[[int, bool], None]
+    scope: BatchScope = BatchScope.ORGANIZATION
 
 
 def submit(
@@ -80,7 +92,7 @@ def submit(
         if different:
             logger.warning(
                 "Batch %r is skipped because it was submitted before, although it now has %s that it did not have then. To "
-                "submit new data, use a new batch_id.", batch_id, counted(different, "row"),
+                "submit new data, or to another store or folder, use a new batch_id.", batch_id, counted(different, "row"),
             )  # fmt: skip
 
     rows = stage(context, df, store, folder, org=org, at=at, names_stored_bodies=names_stored_bodies)
@@ -92,6 +104,7 @@ class Staged(NamedTuple):
 
     org: str
     store: str
+    folders: set[str]
     at: datetime | None
     rows: Relation
     partitions: list[dict[str, Any]]
@@ -113,27 +126,34 @@ def stage(
 ) -> Staged:  # fmt: skip
     """Evaluate a DataFrame once."""
     with context.pinned():
-        org, when, evaluator = writable_org(context, org, store), context.checked_time(at), context.current().evaluator
+        org, when, lookup = writable_org(context, org, store), context.checked_time(at), context.current()
+    evaluator = lookup.evaluator
     _check_frame(context, df)
     latest = MAX_TIME if context.allow_ahead else datetime.now(UTC) + MAX_AHEAD
     staged = columns.staged(df, folder=folder, latest=latest, names_stored_bodies=names_stored_bodies)
     rows = evaluator.run(Relation.lazy(staged).node)
-    return Staged(org, store, when, rows, evaluator.collect(_partitions(rows.node)).sort_by("partition").to_pylist())
+    partitions = evaluator.collect(_partitions(rows.node)).sort_by("partition").to_pylist()
+    names = {each["folder"] for each in partitions} - {None}
+    if any(each["has_other_folders"] for each in partitions):
+        names = lookup.values(evaluator.run(duplicates.folder_names(rows.node)), "folder")
+    return Staged(org, store, names, when, rows, partitions)
 
 
 def submit_rows(context: LakeContext, rows: Staged, batch: Batch) -> SubmitResult:
     """Validate the rows, and commit those that are new."""
-    (org, store, when, staged, partitions), total = rows, rows.total
+    (org, store, names, when, staged, partitions), total = rows, rows.total
     if not total:
         return SubmitResult(0, 0)
 
     lookup = context.current()  # evaluating the input may have taken long
     evaluator = lookup.evaluator
-    names = {each["folder"] for each in partitions} - {None}
-    if any(each["has_other_folders"] for each in partitions):
-        names = lookup.values(evaluator.run(_folder_names(staged.node)), "folder")
+    with context.pinned():
+        targets = validation.targets(context, org, store, names, when)
+    folders = lookup.values(targets, "folder")
     # Concurrent submissions of one batch get the same edit IDs, so a round ingests only one of them.
-    id_prefix = f"batch:{store}:{batch.id or uuid.uuid4().hex}#"
+    id_prefix = batch_prefix = f"batch:{store}:{batch.id or uuid.uuid4().hex}#"
+    if batch.scope is not BatchScope.ORGANIZATION:
+        id_prefix += hashlib.sha256(" ".join(sorted(folders)).encode()).hexdigest()[:12] + "."
     shared: dict[str, Any] = {
         "org": org, "store": store, "first_place": time.time_ns(), "id_prefix": id_prefix, "written": datetime.now(UTC),
         "batch_id": batch.id, "query_id": batch.query_id, "has_batch_time": when is not None,
@@ -142,8 +162,6 @@ def submit_rows(context: LakeContext, rows: Staged, batch: Batch) -> SubmitResul
     numbering = Relation.of(
         ({**each, **shared, "before": before} for each, before in zip(partitions, offsets, strict=False)), _PARTITIONS
     )
-    with context.pinned():
-        targets = validation.targets(context, org, store, names, when)
     edits = evaluator.view(_as_edits(staged.node, partitions=numbering.node, targets=targets.node))
     if any(each["invalid"] for each in partitions) or lookup.table(targets)["folder"].null_count:
         validation.require_valid(lookup, edits.node)
@@ -152,10 +170,15 @@ def submit_rows(context: LakeContext, rows: Staged, batch: Batch) -> SubmitResul
     if any(each["with_id"] for each in partitions):
         edits = evaluator.run(duplicates.without_known(context, org, edits.node))
         submitted = edits.count or 0
-    if batch.id and not (earlier := duplicates.earlier_batch(context, org, batch.id, id_prefix)).is_empty:
-        is_same_query = batch.query_id is not None and lookup.exists(earlier, query_id=batch.query_id)
-        batch.on_repeat(duplicates.count_differences(lookup, edits.node, earlier), is_same_query)
-        return SubmitResult(0, total)
+    if batch.id:
+        earlier = duplicates.earlier_batch(
+            context, org, batch.id, batch_prefix, store=None if batch.scope is BatchScope.ORGANIZATION else store,
+            folders=folders if batch.scope is BatchScope.FOLDERS else None,
+        )  # fmt: skip
+        if not earlier.is_empty:
+            is_same_query = batch.query_id is not None and lookup.exists(earlier, query_id=batch.query_id)
+            batch.on_repeat(duplicates.count_differences(lookup, edits.node, earlier), is_same_query)
+            return SubmitResult(0, total)
     if submitted:
         if any(each["revisions"] for each in partitions):
             validation.require_valid(lookup, validation.with_item_problems(lookup, org, store, edits.node))
@@ -215,11 +238,6 @@ def _partitions(staged: DataFrame) -> DataFrame:
         (F.min(folder) != F.max(folder)).alias("has_other_folders"),
         F.sum(row_hash.cast("decimal(38, 0)")).cast("string").alias("hash_sum"),
     )
-
-
-@rule("folder string")
-def _folder_names(staged: DataFrame) -> DataFrame:
-    return staged.select(F.make_valid_utf8("folder").alias("folder")).distinct()
 
 
 @rule(_EDITS, inline=True)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from pfspark import cnset
 from pfspark.lake.context import LakeContext
 from pfspark.lake.edits import submission_attempts
 from pfspark.model.constants import Action
 from pfspark.model.keys import EDIT_KEY
-from pfspark.query import store_state
+from pfspark.query import pending, store_state
 from pfspark.query.lookup import Contains, Lookup
 from pfspark.replication import resubmission
 from pfspark.replication.loading import scan
@@ -17,10 +20,10 @@ from pfspark.rules import intake
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
-_CONTENT = ("org", "folder", "action", "item", "name", "hash", "properties")
+_CONTENT = ("org", "store", "folder", "action", "item", "name", "hash", "properties")
 _EARLIER = (
     "org string, folder string, action string, item string, name string, hash string, properties map<string,string>, "
-    "query_id string"
+    "store string, query_id string"
 )
 
 
@@ -65,25 +68,45 @@ def resubmitted(edits: DataFrame, *, attempts: DataFrame) -> DataFrame:
     return joined.where("is_effective is not true").withColumn("edit_id", next_id).select(*edits.columns)
 
 
-def earlier_batch(context: LakeContext, org: str, batch_id: str, id_prefix: str) -> Relation:
-    """Return the rows that were submitted under a batch ID.
+def earlier_batch(
+    context: LakeContext, org: str, batch_id: str, id_prefix: str, *, store: str | None, folders: Collection[str] | None
+) -> Relation:
+    """Return the rows that were submitted under a batch ID at a `store` and in some `folders`. None stands for all.
 
     A host that was rebuilt from its peers has lost its edits, but has their changes, whose IDs start with `id_prefix`.
     """
     lookup = context.current()
     assert lookup.snapshot is not None
-    edits = lookup.where(scan(lookup.snapshot, "edits"), *_CONTENT, "query_id", org=org, batch_id=batch_id)
-    if lookup.exists(edits, org=org):
+
+    def folder_id(reference: str) -> str:
+        return pending.resolve(lookup, org, reference) if reference.startswith("@") else reference
+
+    def in_folders(rows: Relation) -> Relation:
+        if not lookup.exists(rows, org=org):
+            return Relation.empty(rows.columns)
+        if folders is None:
+            return rows
+        wanted, found = {*map(folder_id, folders)}, lookup.values(lookup.evaluator.run(folder_names(rows.node)), "folder")
+        return lookup.where(rows, folder=[each for each in found if folder_id(each) in wanted])
+
+    matches = {"org": org, "batch_id": batch_id} | ({} if store is None else {"store": store})
+    edits = in_folders(lookup.where(scan(lookup.snapshot, "edits"), *_CONTENT, "query_id", **matches))
+    if not edits.is_empty or not context.hosts(org):
         return edits
-    if not context.hosts(org):
-        return Relation.empty(edits.columns)
-    return lookup.evaluator.run(_as_edits(lookup.where("changes", org=org, edit_id=Contains(id_prefix)).node))
+    return in_folders(lookup.evaluator.run(_as_edits(lookup.where("changes", org=org, edit_id=Contains(id_prefix)).node)))
+
+
+@rule("folder string")
+def folder_names(rows: DataFrame) -> DataFrame:
+    """Return the distinct values of the column `folder`."""
+    return rows.select(F.make_valid_utf8("folder").alias("folder")).distinct()
 
 
 @rule(_EARLIER)
 def _as_edits(changes: DataFrame) -> DataFrame:
     return changes.withColumns(
         {
+            "store": cnset.store_of("origin"),
             "item": F.when(F.col("action") != Action.POST, F.col("object")),
             "name": F.nullif("name", "object"),
             "properties": F.map_from_arrays("properties.name", "properties.value"),
@@ -103,5 +126,5 @@ def count_differences(lookup: Lookup, edits: DataFrame, earlier: Relation) -> in
 def _differences(edits: DataFrame, *, earlier: DataFrame) -> DataFrame:
     name = F.when(F.col("item").isNull(), F.col("name"))
     properties = F.array_sort(F.coalesce(F.map_entries("properties"), F.array()))
-    new, old = (each.select("folder", "action", "item", "hash", name, properties) for each in (edits, earlier))
+    new, old = (each.select("store", "folder", "action", "item", "hash", name, properties) for each in (edits, earlier))
     return new.exceptAll(old).agg(F.count("*").alias("rows"))

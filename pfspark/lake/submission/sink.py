@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import nullcontext
+from functools import lru_cache
 from typing import Any
 
 from pyspark.sql import DataFrame
@@ -11,16 +12,23 @@ from pyspark.sql import DataFrame
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.recent_checks import reusing_checks
-from pfspark.lake.submission.bulk import Batch, stage, submit_rows, writable_org
+from pfspark.lake.submission import validation
+from pfspark.lake.submission.bulk import Batch, BatchScope, stage, submit_rows, writable_org
 from pfspark.lake.submission.micro_batches import MicroBatch
 from pfspark.model.units import counted
 from pfspark.spark.conversion import Session
-from pfspark.spark.labels import streaming_query_id
+from pfspark.spark.labels import execution_id, streaming_query_id
 from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.threads import without_threads
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)
+
+
+@lru_cache(maxsize=256)
+def _calls(*_attempt: object) -> list[set[str]]:
+    """Return the list to which the sinks at one store add their folder names, during one attempt at a micro-batch."""
+    return []
 
 
 class Sink:
@@ -30,8 +38,7 @@ class Sink:
         if not app_id:
             raise UsageError("The app_id is empty. Name the stream.")
         self._org, self._at = writable_org(context, org, store), context.checked_time(at)
-        if folder is not None:
-            context.resolve_folder(self._org, store, folder)
+        self._folder_id = None if folder is None else context.resolve_folder(self._org, store, folder)
         self._store, self._folder, self._app_id, self._ahead = store, folder, app_id, context.allow_ahead
         self._where = context.tables.address
         self._session: Session | None = context.tables.session
@@ -53,10 +60,20 @@ class Sink:
 
     @reusing_checks()
     def _submit(self, context: LakeContext, batch: DataFrame, number: int) -> None:
-        known, query_id = MicroBatch(context, self._org, self._app_id, number), streaming_query_id(batch.sparkSession)
+        known = MicroBatch(context, self._org, self._app_id, number, self._store, self._folder_id)
+        query_id = streaming_query_id(batch.sparkSession)
+        calls = _calls(self._where, self._org, self._store, self._app_id, number, query_id, execution_id(batch.sparkSession))
         rows = stage(context, batch, self._store, self._folder, org=self._org, at=self._at)
+        calls.append(rows.folders)
 
         def skip_if_replay(different: int, is_same_query: bool) -> None:
+            written = {name for folders in calls if folders is not rows.folders for name in folders}
+            if different and written and self._folder_ids(context, written) & self._folder_ids(context, rows.folders):
+                raise RefusedError(
+                    f"Micro-batch {number} of app_id {self._app_id!r} was submitted before, but it now has "
+                    f"{counted(different, 'row')} that it did not have then. Nothing was submitted. Two calls of a sink write to "
+                    "the same folder, so choose a new app_id for the second one."
+                )
             # Only the last micro-batch of a checkpoint is replayed with the same input, even if its rows are not deterministic.
             if different and (known.has_successor or not is_same_query):
                 raise RefusedError(
@@ -67,7 +84,15 @@ class Sink:
                 )
             logger.warning("Micro-batch %d of app_id %r is skipped because it was submitted before.", number, self._app_id)
 
-        if any(record["digest"] == rows.digest for record in known.records):
+        submitted = 0
+        if rows.total and known.has_input(rows.digest):
             skip_if_replay(0, False)
-        elif submit_rows(context, rows, Batch(known.id, query_id, skip_if_replay)).submitted or not known.records:
+        else:
+            # A replay can compute another `folder` column. The first call cannot mistake another sink's rows for its own.
+            scope = BatchScope.STORE if len(calls) == 1 and rows.folders != {self._folder} else BatchScope.FOLDERS
+            submitted = submit_rows(context, rows, Batch(known.id, query_id, skip_if_replay, scope)).submitted
+        if submitted or not known.is_recorded:
             known.record(rows.total, rows.digest, query_id)
+
+    def _folder_ids(self, context: LakeContext, names: set[str]) -> set[str]:
+        return context.current().values(validation.targets(context, self._org, self._store, names, self._at), "folder")
