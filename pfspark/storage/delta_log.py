@@ -182,7 +182,8 @@ def parse_commit(text: bytes) -> dict[str, list[Any]] | None:
                 actions.setdefault(kind, []).append(action)
         for action in (*actions["add"], *actions["remove"]):
             action["path"] = unquote(action["path"])
-        is_complete = text and all("size" in each for each in actions["add"]) and not _is_cut_short(commit_info(actions), actions)
+        has_sizes = all(isinstance(each["size"], int) for each in actions["add"])
+        is_complete = text and has_sizes and not _is_cut_short(commit_info(actions), actions)
     except (ValueError, AttributeError, KeyError, TypeError):  # not JSON, or not Delta's
         return None
     return actions if is_complete else None
@@ -207,8 +208,15 @@ def _is_cut_short(info: Mapping[str, Any], actions: Mapping[str, list[Any]]) -> 
     return (
         any(len(actions[kind]) < int(metrics.get(name, 0)) for kind, names in _FILE_COUNTS.items() for name in names)
         or (int(metrics.get("numOutputRows", 0)) > 0 and not actions["add"])
+        or (len(actions["add"]) < int(metrics.get("numFiles", 0)) and _lacks_rows(metrics, actions["add"]))
         or (operation == "CREATE TABLE" and not actions.keys() >= {"protocol", "metaData"})
     )
+
+
+def _lacks_rows(metrics: Mapping[str, Any], added: list[Any]) -> bool:
+    """Spark's `numFiles` may count empty files, which the commit omits, so only the rows show that a file is missing."""
+    rows = [json.loads(each.get("stats") or "{}").get("numRecords") for each in added]
+    return None not in rows and sum(rows) < int(metrics.get("numOutputRows", 0))
 
 
 def _checkpoint_files(path: Path) -> Iterator[tuple[str, int]]:

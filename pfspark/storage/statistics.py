@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -17,12 +18,13 @@ Bounds: TypeAlias = tuple[Any, Any, int | None]
 
 
 def guarantee(bounds: Mapping[pa.Field, Bounds]) -> pc.Expression:
-    """Return what holds for every row. Spark truncates the latest time of a file to milliseconds."""
+    """Return what holds for every row. Writers may truncate an upper bound: a time to milliseconds, and text to a prefix."""
     result = pc.scalar(True)
     for column, (low, high, nulls) in bounds.items():
         if low is not None and high is not None and nulls == 0:
             with suppress(OverflowError, TypeError, ValueError):  # a bound that does not fit its column guarantees nothing
                 high = high + timedelta(milliseconds=1) if isinstance(high, datetime) else high
+                high = high + chr(sys.maxunicode) if isinstance(high, str) else high
                 value = pc.field(column.name)
                 result &= value.is_valid() & (value >= pa.scalar(low, column.type)) & (value <= pa.scalar(high, column.type))
     return result

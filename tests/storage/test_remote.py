@@ -1,6 +1,7 @@
 """The log and the data files of a remote table give the same rows as delta-rs, with few requests."""
 
 import itertools
+import json
 import os
 import random
 import shutil
@@ -9,16 +10,18 @@ from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
 import pytest
 
 from pfspark.errors import DamageError
 from pfspark.spark.conversion import rows_of, schema_of
 from pfspark.spark.relation import Relation
 from pfspark.spark.watchdog import Watched
-from pfspark.storage.delta_log import commit_name
+from pfspark.storage.delta_log import commit_name, parse_commit
+from pfspark.storage.remote import log as remote_log
 from pfspark.storage.remote import parquet, scan
 from pfspark.storage.remote.files import HadoopFiles, MountedFiles
-from pfspark.storage.remote.log import FollowedLog, IncompleteViewError
+from pfspark.storage.remote.log import DataFile, FollowedLog, IncompleteViewError
 from tests.support.peers import hidden, opened_paths
 
 deltalake = pytest.importorskip("deltalake")
@@ -85,6 +88,8 @@ def test_incomplete_commit_is_not_taken_for_an_empty_one(tmp_path, cut):
     log, commit = follow(tmp_path), tmp_path / "content" / commit_name(1)
     commit.write_bytes(cut(whole := commit.read_bytes()))
     assert log.latest().number == 0
+    with pytest.raises(IncompleteViewError):
+        log.require_end(0)
     log.expect(1)
     with pytest.raises(IncompleteViewError):
         log.latest()
@@ -111,6 +116,45 @@ def test_damaged_commit_before_others_is_reported_until_a_checkpoint_covers_it(t
     with pytest.raises(IncompleteViewError):
         log.latest()
     assert len(log.latest().files) == 3
+
+
+@pytest.mark.data_loss
+def test_lost_commit_is_not_taken_for_the_end_of_the_log(tmp_path, monkeypatch):
+    monkeypatch.setattr(remote_log, "GAP_CHECK_INTERVAL_S", 0)
+    append(tmp_path, row(0))
+    (running := follow(tmp_path)).latest()
+    append(tmp_path, row(1))
+    append(tmp_path, row(2))
+    for log in (follow(tmp_path), running):
+        with hidden(tmp_path / "content" / commit_name(1)), pytest.raises(IncompleteViewError, match=commit_name(1)):
+            log.latest()
+        assert log.latest().number == 2
+
+
+@pytest.mark.data_loss
+@pytest.mark.parametrize("empty_files", [0, 1])
+def test_commit_of_spark_needs_all_its_files_that_have_rows(empty_files):
+    info = {"operation": "WRITE", "operationMetrics": {"numFiles": str(2 + empty_files), "numOutputRows": "6"}}
+    added = ({"add": {"path": name, "size": 1, "stats": '{"numRecords":3}'}} for name in "ab")
+    lines = [json.dumps(each).encode() for each in ({"commitInfo": info}, *added)]
+    assert [bool(parse_commit(b"\n".join(lines[:count]))) for count in (1, 2, 3)] == [False, False, True]
+
+
+@pytest.mark.data_loss
+def test_upper_bound_of_text_may_be_a_prefix(tmp_path):
+    append(tmp_path, row(1))
+    table, digest = selection(tmp_path), row(1)["hash"]
+    table.files[0].stats["minValues"]["hash"] = table.files[0].stats["maxValues"]["hash"] = digest[:32]
+    assert table.fetch(pc.field("hash") == digest, ["hash"]).num_rows == 1
+
+
+def test_page_checksums_protect_a_table_without_digests(tmp_path):
+    (tmp_path / "stores").mkdir()
+    rows, file = pa.table({"site": ["paris"]}), tmp_path / "stores" / "rows.parquet"
+    pq.write_table(rows, file, compression="none", write_page_checksum=True)
+    size = file.write_bytes(file.read_bytes().replace(b"paris", b"parts"))
+    with pytest.raises(DamageError):
+        parquet.ParquetReader(MountedFiles(str(tmp_path))).read(DataFile("stores/rows.parquet", size, {}), rows.schema)
 
 
 def test_incomplete_checkpoint_is_replaced_by_its_commits(tmp_path):

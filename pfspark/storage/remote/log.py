@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import re
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NoReturn
@@ -28,6 +30,8 @@ logger = logging.getLogger(__name__)
 KEPT_VERSIONS = 4
 MAX_REPLAYED = 200
 """The number of new commits above which it is cheaper to start from a checkpoint."""
+GAP_CHECK_INTERVAL_S = 300.0
+"""How often a log that seems unchanged is checked for a lost commit, which takes one more request."""
 _CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\.(?:[\w.-]+\.)?(?:parquet|json)")
 _CHECKPOINT_COLUMNS = [
     "add.path", "add.size", "add.stats", "protocol.minReaderVersion", "metaData.partitionColumns",
@@ -82,6 +86,7 @@ class FollowedLog:
         self._files, self._table = files, table
         self._versions: Mapping[int, TableVersion] = {}
         self._expected = UNKNOWN_VERSION
+        self._next_gap_check = -math.inf
 
     def expect(self, number: int) -> None:
         """Note that the table has reached a version, so that `latest` never returns an older one."""
@@ -96,11 +101,27 @@ class FollowedLog:
         return self._remember(self._replay(base, self._required(base.number, number)))
 
     def latest(self) -> TableVersion:
-        """Return the last complete version. Raises `IncompleteViewError` if that is older than expected."""
-        base = self._verified(max((each for each in self._versions if self._expected - each <= MAX_REPLAYED), default=None))
-        base = base or self._checkpoint(None)
+        """Return the last complete version. Raises `IncompleteViewError` if that is older than expected, or a commit is lost."""
+        known = self._verified(max((each for each in self._versions if self._expected - each <= MAX_REPLAYED), default=None))
+        base = known or self._checkpoint(None)
         base = self._replay(base, self._required(base.number, self._expected))
-        return self._remember(self._replay(base, self._following(base.number)))
+        version = self._replay(base, self._following(base.number))
+        if known is None or (version is known and time.monotonic() >= self._next_gap_check):
+            self._require_no_gap(version.number)
+        return self._remember(version)
+
+    def require_end(self, last: int) -> None:
+        """Raise `IncompleteViewError` if the commit after `last` is lost or incomplete."""
+        if (following := self._commit(last + 1)).status and not following.actions:
+            self._fail_at(last + 1)
+        self._require_no_gap(last)
+
+    def _require_no_gap(self, last: int) -> None:
+        """Raise `IncompleteViewError` if the log only seems to end at `last`, because the next commit is lost."""
+        # In this order, commits that are made in the meantime do not look like a gap.
+        if self._files.status(self._commit_path(last + 2)) and not self._files.status(self._commit_path(last + 1)):
+            self._fail_at(last + 1)
+        self._next_gap_check = time.monotonic() + GAP_CHECK_INTERVAL_S
 
     def operations_after(self, number: int) -> Iterator[str]:
         """Yield the operation of each later commit."""
@@ -167,10 +188,10 @@ class FollowedLog:
     def _data_file(self, added: Mapping[str, Any]) -> DataFile:
         try:
             stats = json.loads(added.get("stats") or "{}")
-        except ValueError as error:
+        except (TypeError, ValueError) as error:
             logger.info("Ignoring the statistics of %s: %r", added["path"], error)
             stats = {}
-        return DataFile(f"{self._table}/{added['path']}", added["size"], stats)
+        return DataFile(f"{self._table}/{added['path']}", added["size"], stats if isinstance(stats, dict) else {})
 
     def _checkpoint(self, up_to: int | None) -> TableVersion:
         """Return the version from which to replay commits. The log is listed only if its pointer to a checkpoint is of no use."""
@@ -199,6 +220,8 @@ class FollowedLog:
             actions: dict[str, list[Any]] = {"add": [], "remove": []}
             actions |= {name: rows[name].drop_null().to_pylist() for name in rows.column_names}
             for added in actions["add"]:
+                if not (isinstance(added.get("path"), str) and isinstance(added.get("size"), int)):
+                    raise ValueError("a file has no path or size")
                 added["path"] = unquote(added["path"])
             return self._replay(TableVersion(), [_Commit(number, status, actions)])
         return None

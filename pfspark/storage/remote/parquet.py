@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from threading import Lock
 from typing import TYPE_CHECKING, NamedTuple
@@ -31,6 +31,8 @@ PART_BYTES = 2 << 20
 """A longer range is read in concurrent parts. One reader of a mount is limited by the round trips, not by the bandwidth."""
 MAX_CACHED_RANGE = 1 << 20
 READ_AHEAD_BYTES = 2 * limits.MAX_BYTES
+VERIFIED_BY_CONTENT = ("content", "changes", "messages", "rounds")
+"""The tables whose rows a pull verifies itself. A page's checksum would make it refuse the intact rows of that page too."""
 
 
 class RowGroup(NamedTuple):
@@ -118,8 +120,9 @@ class ParquetReader:
                 copy[start:end] = content
         with self._parsing(file):
             source = pq.ParquetFile(
-                pa.BufferReader(copy), metadata=group.footer, coerce_int96_timestamp_unit="us", pre_buffer=False
-            )
+                pa.BufferReader(copy), metadata=group.footer, coerce_int96_timestamp_unit="us", pre_buffer=False,
+                page_checksum_verification=file.path.partition("/")[0] not in VERIFIED_BY_CONTENT,
+            )  # fmt: skip
             return delta_rs.conform(source.read_row_group(group.number, schema.names, use_threads=False), schema)
 
     def _range(self, file: DataFile, start: int, end: int) -> bytes:
@@ -163,8 +166,18 @@ def _zeros(size: int) -> mmap.mmap:
 def _validate(footer: pq.FileMetaData, size: int) -> None:
     """Raise an error for a footer that is inconsistent. Arrow's accessors of a column would abort the process instead.
 
-    A buffered read makes the same checks safely, before it finds that its source is closed.
+    A buffered read makes the same checks safely before it uses its source. Without one, it must fail as for an intact footer.
     """
+    if (failure := _failure_without_source(footer, size)) not in (None, _expected_failure()):
+        raise ValueError(failure)
+    declared = [(each.path, each.physical_type) for each in map(footer.schema.column, range(footer.num_columns))]
+    for group in map(footer.row_group, range(footer.num_row_groups)):
+        chunks = map(group.column, range(group.num_columns))
+        if group.num_columns != len(declared) or [(each.path_in_schema, each.physical_type) for each in chunks] != declared:
+            raise ValueError("a row group does not match the schema")
+
+
+def _failure_without_source(footer: pq.FileMetaData, size: int) -> str | None:
     import pyarrow.parquet as pq
 
     with pa.BufferReader(_zeros(size)) as source:
@@ -172,13 +185,18 @@ def _validate(footer: pq.FileMetaData, size: int) -> None:
     try:
         file.read(use_threads=False)
     except (OSError, pa.ArrowInvalid) as error:
-        if "closed" not in str(error):
-            raise
-    declared = [(each.path, each.physical_type) for each in map(footer.schema.column, range(footer.num_columns))]
-    for group in map(footer.row_group, range(footer.num_row_groups)):
-        chunks = map(group.column, range(group.num_columns))
-        if group.num_columns != len(declared) or [(each.path_in_schema, each.physical_type) for each in chunks] != declared:
-            raise ValueError("a row group does not match the schema")
+        return repr(error)
+    return None
+
+
+@cache
+def _expected_failure() -> str | None:
+    """Return how this version of Arrow reports the closed source of an intact file."""
+    import pyarrow.parquet as pq
+
+    pq.write_table(pa.table({"value": [0]}), sink := pa.BufferOutputStream())
+    content = sink.getvalue()
+    return _failure_without_source(pq.read_metadata(pa.BufferReader(content)), content.size)
 
 
 def _ranges(chunks: Sequence[pq.ColumnChunkMetaData]) -> list[tuple[int, int]]:
