@@ -10,17 +10,15 @@ from typing import NamedTuple
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.model.constants import RoundKind
 from pfspark.query.paging import ALL_ROUNDS, paged
 from pfspark.replication.loading import scan
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.rules.history_invariants import withdrawals
 from pfspark.spark import limits
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage import legacy_digests, sha256_digests
-from pfspark.storage.digests import EMPTY_DIGEST, digests, row_hashes
+from pfspark.storage.digests import EMPTY_DIGEST, digests, last_rewrites, row_hashes
 from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import TableIO
@@ -81,7 +79,7 @@ def stored_rounds(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -
 
 def _verify_digests(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) -> list[Mismatch]:
     ledger = scan(snapshot, LEDGER).node
-    rewrites, legacy = evaluator.run(_last_rewrites(ledger)), evaluator.run(_legacy_rounds(ledger))
+    rewrites, legacy = evaluator.run(last_rewrites(ledger)), evaluator.run(_legacy_rounds(ledger))
     rows = [scan(snapshot, name).node for name in names]
     compare = partial(_mismatched, *rows, names=tuple(names), ledger=ledger, rewrites=rewrites.node)
     comparisons = [compare()]
@@ -120,12 +118,6 @@ def _per_table(rounds: DataFrame) -> DataFrame:
     return rounds.groupBy("table").agg(F.min("round").alias("round"), F.count(F.lit(1)).alias("rounds"))
 
 
-@rule(TABLE_ROUND)
-def _last_rewrites(ledger: DataFrame) -> DataFrame:
-    maintained = _recorded_digests(ledger.where(F.col("kind") == RoundKind.MAINTAINED)).select("table", "round")
-    return maintained.unionByName(withdrawals(ledger)).groupBy("table").agg(F.max("round").alias("round"))
-
-
 @rule("round bigint, facts map<string,string>")
 def _legacy_rounds(ledger: DataFrame) -> DataFrame:
     return ledger.where(F.col("format").isin(*legacy_digests.FORMATS)).select("round", "facts")
@@ -144,10 +136,10 @@ def _mismatched(
 
     A row whose round is not in the ledger is a mismatch in the current format.
     """
-    last_rewrites, named = rewrites.withColumnRenamed("round", "rewritten"), zip(names, tables, strict=True)
+    rewritten, named = rewrites.withColumnRenamed("round", "rewritten"), zip(names, tables, strict=True)
 
     def by_covering_round(hashes: Iterable[DataFrame]) -> DataFrame:
-        return union_all(*hashes).join(last_rewrites, "table", "left").withColumn("round", F.greatest("round", "rewritten"))
+        return union_all(*hashes).join(rewritten, "table", "left").withColumn("round", F.greatest("round", "rewritten"))
 
     if last_sha256_round is None:
         is_compared = F.col("format") > sha256_digests.FORMAT
@@ -157,9 +149,7 @@ def _mismatched(
         is_compared, is_early = F.col("format") == sha256_digests.FORMAT, f"coalesce(round, 0) <= {last_sha256_round}"
         covered = by_covering_round(sha256_digests.row_hashes(rows.where(is_early), table=name) for name, rows in named)
         actual = sha256_digests.digests(covered.join(ledger.where(is_compared).select("round"), "round", "left_semi"))
-    recorded = (
-        _recorded_digests(ledger.where(is_compared)).where(F.col("table").isin(*names)).join(last_rewrites, "table", "left")
-    )
+    recorded = _recorded_digests(ledger.where(is_compared)).where(F.col("table").isin(*names)).join(rewritten, "table", "left")
     both = recorded.where("round >= coalesce(rewritten, 0)").join(actual, ["table", "round"], "full")
     return _per_table(both.where(F.coalesce("digest", F.lit(EMPTY_DIGEST)) != F.coalesce("expected", F.lit(EMPTY_DIGEST))))
 

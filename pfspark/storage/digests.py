@@ -19,7 +19,9 @@ from pyspark.sql import functions as F
 from pyspark.sql.types import ArrayType, DataType, MapType, StructField, StructType
 
 from pfspark import aliases
+from pfspark.model.constants import RoundKind
 from pfspark.rules.dataframe_ops import union_all
+from pfspark.rules.history_invariants import withdrawals
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
@@ -47,6 +49,15 @@ def digests(hashes: DataFrame, *, per_round: bool) -> DataFrame:
     combined = F.expr(f"sha2(concat(string(count(1)), ':', string({total})), 256)")
     number = F.col("round") if per_round else F.expr("cast(null as bigint) as round")
     return hashes.select("table", number, "hash").groupBy("table", "round").agg(combined.alias("digest"))
+
+
+@rule("table string, round bigint")
+def last_rewrites(ledger: DataFrame) -> DataFrame:
+    """Return the last round that rewrote each table. Its digest covers the rows of all rounds up to it."""
+    maintained = ledger.where(F.col("kind") == RoundKind.MAINTAINED).select(
+        F.explode(F.map_keys("facts")).alias("table"), "round"
+    )
+    return maintained.unionByName(withdrawals(ledger)).groupBy("table").agg(F.max("round").alias("round"))
 
 
 def table_digests(evaluator: Evaluator, tables: Mapping[str, Relation], run: Run | None = None) -> dict[str, str]:

@@ -161,9 +161,11 @@ def irregular(two_hosts_template, tmp_path_factory):
     from deltalake import DeltaTable
 
     with two_hosts_template.copy(tmp_path_factory.mktemp("irregular")) as sites:
-        sites.post("PFS1", "/Sales", "draft", "rowless")
+        sites.post("PFS1", "/Sales", "draft")
         sites["redmond"].modify("PFS1", "/Sales", "draft", b"final", at=sites.now + timedelta(seconds=1))
         sites.step("redmond")
+        sites.post("PFS1", "/Sales", "rowless")
+        sites.step("redmond")  # the other changes of its round would be refused too
         replace_body(sites["redmond"], b"draft", None)
         DeltaTable(sites.path("redmond") / "changes").delete("name = 'rowless'")
         sites["redmond"].store("PFS9", "redmond", host="redmond")
@@ -330,6 +332,7 @@ def test_failure_of_a_spark_job_is_attributed_to_the_lake_that_caused_it(two_hos
         read_peer(local, peer, local_bodies.toArrow)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_host_that_cannot_read_a_peers_format_says_so_and_catches_up(two_hosts, caplog, monkeypatch):
     """Paris runs a version that predates the format of Redmond's lake."""

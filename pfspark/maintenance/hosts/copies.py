@@ -15,6 +15,7 @@ from pfspark.replication import losses, resubmission
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import READ_ERRORS
+from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
 from pfspark.replication.state import ReplicationState
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.relation import Relation
@@ -49,6 +50,8 @@ def read_copies(head: Head, org: str, read_peers: PeerSource) -> PeerCopies:
     for peer in read_peers():
         try:
             for peer_state in readable_states(head.state, org, [peer]).values():
+                assert peer.snapshot is not None
+                require_intact(head.state.evaluator, peer.snapshot, (*CNSET_TABLES, "in_flight", "changes"))
                 # The peer's cursor and state come from one round, so each message is counted exactly once.
                 copies = _copies(peer_state, unpulled(head, org, peer.host, peer.acknowledged))
                 by_host[peer.host] = head.state.evaluator.run(copies).node, peer_state.node("changes")

@@ -23,6 +23,7 @@ from pfspark.model.units import counted
 from pfspark.query import store_state
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.polling import READ_ERRORS
+from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
 from pfspark.replication.loading import load_state, scan
 from pfspark.replication.runner import Runner
 from pfspark.rules import rollback
@@ -135,6 +136,7 @@ def _at_peers(repaired: Runner, head: Head) -> tuple[list[DataFrame], list[DataF
     for peer in repaired.exchange.peers(head):
         try:
             if peer.snapshot is not None and not peer.is_retired:
+                require_intact(head.state.evaluator, peer.snapshot, (*CNSET_TABLES, "changes"))
                 held.append(
                     head.state.evaluator.run(store_state.content(load_state(peer.snapshot, head.state.materializer))).node
                 )

@@ -123,7 +123,7 @@ _FAILURE_ADVICE = {
     Reason.DAMAGED_BODY: "The body at the sender's host is damaged. Run `pfspark audit --repair-plan` there.",
     Reason.MISSING_BODY: "The sender's host no longer has the body. Run `pfspark audit` there.",
     Reason.NO_SPACE: "The file does not fit on the disk of the recipient's lake. Free some space there.",
-    Reason.MISSING_CHANGE: "The sender's host has no row for the change. Run `pfspark audit` there.",
+    Reason.MISSING_CHANGE: "The sender's host has no intact row for the change. Run `pfspark audit` there.",
     Reason.WRONG_HOST: "The message came from a lake that does not run its sender. Apply the same file at every host.",
 }
 _RETIRED = "{store} is retired. To reactivate it, run `pfspark store set {store} --not-retired`."

@@ -18,6 +18,7 @@ from pfspark.replication.hosts import rejoining
 from pfspark.replication.hosts.access import PeerError, PostponedError, committed_state, read_peer, unfinished_read
 from pfspark.replication.hosts.peers import Peer, PeerReader, postponed, unreachable
 from pfspark.replication.hosts.pull import MESSAGES, Pulled, Puller
+from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
 from pfspark.replication.scheduling import PeerWork
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.rules import state as state_rules
@@ -249,5 +250,6 @@ def _confirmed_ranges(
 
 def _live_ranges(snapshot: Snapshot, materializer: Materializer, folders: Relation) -> Relation:
     state = committed_state(snapshot, materializer).restricted(folders)
+    require_intact(state.evaluator, snapshot, CNSET_TABLES)
     own_entries = state_rules.own_rows(state.node("state"), replicas=status.live_replicas(state.node("replicas")))
     return state.evaluator.run(state_rules.ranges_of(own_entries, entry=Entry.APPLIED))

@@ -161,7 +161,7 @@ class PeerReader:
         self._tables.start_session_for(peer.lake for peer in peers)  # the time to start Spark does not count against a peer
         attempts = [
             self._poller(peer).start(
-                peer.record.cursor.round if peer.record.cursor else 1,
+                peer.record.cursor,
                 is_gone=peer.is_retired and peer.record.is_gone,
                 is_continuous=is_continuous,
             )

@@ -5,23 +5,27 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
 
+import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
 from pfspark.errors import LakeError
+from pfspark.model.schemas import TABLES
 from pfspark.model.units import parse_duration
 from pfspark.replication.directory import DIRECTORY, directory
 from pfspark.spark.arrow_keys import TablesByName
 from pfspark.spark.watchdog import Watched
+from pfspark.storage.cursors import Cursor
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
-from pfspark.storage.ledger import LEDGER
+from pfspark.storage.ledger import LEDGER, LedgerRow
 from pfspark.storage.remote.files import concurrently
-from pfspark.storage.remote.tables import open_peer
+from pfspark.storage.remote.tables import forget, open_peer, require_whole_ledger
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
@@ -35,6 +39,9 @@ PATIENCE_S, FIRST_PATIENCE_S = 3.0, 15.0
 """How long a continuous run waits for a silent peer before it goes on without it. The first read can reveal lost rounds."""
 READ_ERRORS = (LakeError, OSError, *SPARK_ERRORS)
 """The errors of a peer that is missing, damaged or unreachable."""
+INVALID_VALUE_ERRORS = (OverflowError, TypeError, ValueError)
+"""What Python raises for a damaged value that Parquet still decodes: a time out of range, a null or invalid UTF-8."""
+REMEDY = "Run `pfspark audit` there, and see `pfspark docs hosts` for the repair"
 
 
 def peer_timeout() -> timedelta:
@@ -57,7 +64,7 @@ class Poller:
     def __init__(self, local: Tables, org: str, host: str, lake: str) -> None:
         self._local, self._org, self._host, self._lake = local, org, host, lake
         self._tables: Tables | None = None
-        self._digests = KnownDigests()
+        self._verified: tuple[object, Mapping[int, str]] | None = None
         self._directories: dict[bool, tuple[object, TablesByName]] = {}
         self._overdue: Watched[PeerLedger] | None = None
         self._patience_s = FIRST_PATIENCE_S
@@ -65,7 +72,7 @@ class Poller:
         self._request_patience_s = FIRST_PATIENCE_S
         """Its wait for a request. It doubles with each late result, so that a very slow peer is read too."""
 
-    def start(self, cursor_round: int, *, is_gone: bool, is_continuous: bool) -> tuple[Watched[PeerLedger], float]:
+    def start(self, cursor: Cursor | None, *, is_gone: bool, is_continuous: bool) -> tuple[Watched[PeerLedger], float]:
         """Return an attempt, and the seconds for which to wait without progress. A late result is dropped, as it may be old."""
         earlier, self._overdue = self._overdue, None
         if earlier is not None and not earlier.future.done():
@@ -76,7 +83,7 @@ class Poller:
                 return earlier, RETRY_TIMEOUT_S
             self._request_patience_s *= 2
         limits = [peer_timeout().total_seconds(), *[RETRY_TIMEOUT_S] * has_failed, *[self._patience_s] * is_continuous]
-        return Watched(None, partial(self._read, cursor_round, is_continuous)), min(limits)
+        return Watched(None, partial(self._read, cursor, is_continuous)), min(limits)
 
     def wait(self, attempt: Watched[PeerLedger], seconds: float, *, is_continuous: bool) -> bool:
         """Wait for the result of `start`, and return whether it is there."""
@@ -86,15 +93,41 @@ class Poller:
         self._overdue = attempt
         return False
 
-    def _read(self, cursor_round: int, is_continuous: bool) -> PeerLedger:
+    def _read(self, cursor: Cursor | None, is_continuous: bool) -> PeerLedger:
         started = time.monotonic()
         tables = self._tables = self._tables or open_peer(self._local.session, self._lake)
-        snapshot = tables.snapshot()
-        digests = self._digests.of(snapshot, {1, cursor_round})
-        committed = self._committed_directory(snapshot) if is_continuous or not tables.is_directory else None
-        ledger = PeerLedger(snapshot, committed or self._directory(snapshot, None), digests)
+        try:
+            snapshot = tables.snapshot()
+            digests = self._verified_digests(snapshot, cursor)
+            committed = self._committed_directory(snapshot) if is_continuous or not tables.is_directory else None
+            entries = committed or self._directory(snapshot, None)
+        except INVALID_VALUE_ERRORS as error:
+            logger.info("Cannot interpret the ledger or directory of host %s", self._host, exc_info=True)
+            forget(tables, LEDGER, *DIRECTORY)
+            raise LakeError(f"its ledger or directory has an invalid value ({short_cause(error)}). {REMEDY}") from error
+        if not self._is_host(entries):
+            forget(tables, "organizations")
+            self._directories = {}
         self._patience_s = max(PATIENCE_S, 3 * (time.monotonic() - started))
-        return ledger
+        return PeerLedger(snapshot, entries, digests)
+
+    def _verified_digests(self, snapshot: Snapshot, cursor: Cursor | None) -> Mapping[int, str]:
+        """Verify the last row, and return `PeerLedger.digests`. Damage must not pass for a rollback or for another lake."""
+        row = snapshot.row
+        if cursor and cursor.round > row.round:
+            require_whole_ledger(snapshot.tables)
+        if self._verified is None or self._verified[0] != (row, cursor):
+            expected = {1: cursor.lake, cursor.round: cursor.digest} if cursor else {1: ""}
+            digests = ledger_digests(snapshot, {*expected, row.round - 1})
+            suspects = {number for number, digest in expected.items() if number <= row.round and digests.get(number) != digest}
+            if row.sealed(digests.get(row.round - 1, "")) != row:
+                raise _ledger_damage(snapshot, row.round)
+            require_sealed(snapshot, suspects)
+            self._verified = (row, cursor), digests
+        return self._verified[1]
+
+    def _is_host(self, entries: TablesByName) -> bool:
+        return any((row["org"], row["host"]) == (self._org, self._host) for row in entries["organizations"].to_pylist())
 
     def _committed_directory(self, snapshot: Snapshot) -> TablesByName | None:
         """Return the directory as of the peer's last round, or None if the latest versions must be looked up.
@@ -106,8 +139,7 @@ class Poller:
         except READ_ERRORS as error:
             logger.info("Cannot read the directory of host %s as of its last round: %s", self._host, short_cause(error))
             return None
-        is_host = any((row["org"], row["host"]) == (self._org, self._host) for row in entries["organizations"].to_pylist())
-        return entries if is_host else None
+        return entries if self._is_host(entries) else None
 
     def _directory(self, snapshot: Snapshot, pinned: Mapping[str, int] | None) -> TablesByName:
         """Return the directory at the `pinned` versions, or at the latest."""
@@ -115,7 +147,10 @@ class Poller:
         versions = dict(zip(DIRECTORY, numbers, strict=True))
         key, fingerprint = pinned is None, (snapshot.row.digest, versions)  # versions can repeat after a rollback
         if key not in self._directories or self._directories[key][0] != fingerprint:
-            self._directories[key] = fingerprint, directory(replace(snapshot, user_table_versions=versions))
+            entries = directory(replace(snapshot, user_table_versions=versions))
+            for rows in entries.values():
+                rows.validate(full=True)
+            self._directories[key] = fingerprint, entries
         return self._directories[key][1]
 
 
@@ -137,8 +172,36 @@ class KnownDigests:
 
 def ledger_digests(snapshot: Snapshot, rounds: Collection[int]) -> dict[int, str]:
     """Return the digests of those of the given rounds that the ledger has."""
-    numbers, columns = sorted(rounds), ["round", "digest"]
+    return {row["round"]: row["digest"] for row in _ledger_rows(snapshot, rounds, ["round", "digest"]).to_pylist()}
+
+
+def sealed_rounds(snapshot: Snapshot, rounds: Collection[int]) -> list[LedgerRow]:
+    """Return the ledger rows of these rounds that match their own digest."""
+    if not rounds:
+        return []
+    sealed, rows = [], _ledger_rows(snapshot, rounds, TABLES[LEDGER].names)
+    previous = _ledger_rows(snapshot, {number - 1 for number in rounds}, ["round", "digest"])
+    digests = dict(zip(previous["round"].to_pylist(), previous["digest"], strict=True))
+    for index in range(rows.num_rows):
+        with suppress(*INVALID_VALUE_ERRORS):
+            row = LedgerRow.read(rows.slice(index, 1).to_pylist()[0])
+            if row.sealed(digests.get(row.round - 1, pa.scalar("")).as_py()) == row:
+                sealed.append(row)
+    return sealed
+
+
+def require_sealed(snapshot: Snapshot, rounds: Collection[int]) -> None:
+    """Raise `LakeError` if the ledger row of one of these rounds is missing or damaged."""
+    if damaged := {*rounds} - {row.round for row in sealed_rounds(snapshot, rounds)}:
+        raise _ledger_damage(snapshot, min(damaged))
+
+
+def _ledger_damage(snapshot: Snapshot, number: int) -> LakeError:
+    forget(snapshot.tables, LEDGER)
+    return LakeError(f"its ledger is damaged at round {number}. {REMEDY}")
+
+
+def _ledger_rows(snapshot: Snapshot, rounds: Collection[int], columns: Sequence[str]) -> pa.Table:
+    numbers = sorted(rounds)
     rows = snapshot.arrow(LEDGER, pc.field("round").isin(numbers), columns)
-    if rows is None:
-        rows = snapshot.read(LEDGER).where(F.col("round").isin(numbers)).select(*columns).toArrow()
-    return {row["round"]: row["digest"] for row in rows.to_pylist()}
+    return snapshot.read(LEDGER).where(F.col("round").isin(numbers)).select(*columns).toArrow() if rows is None else rows

@@ -10,8 +10,10 @@ from functools import partial
 
 from pyspark.sql import DataFrame
 
+from pfspark.errors import DamageError, LakeError
 from pfspark.model import blocks
 from pfspark.model.constants import MAX_TIME, Entry, Flag, MessageType, Reason
+from pfspark.model.keys import MESSAGE_KEY
 from pfspark.replication.hosts.access import PeerError, is_local_failure, read_peer
 from pfspark.replication.hosts.bodies import (
     HASHES,
@@ -23,8 +25,9 @@ from pfspark.replication.hosts.bodies import (
     stored_hashes,
 )
 from pfspark.replication.hosts.peers import Peer
-from pfspark.replication.hosts.polling import READ_ERRORS
+from pfspark.replication.hosts.polling import READ_ERRORS, REMEDY, sealed_rounds
 from pfspark.replication.hosts.topology import Hosts
+from pfspark.replication.hosts.verification import Rounds, Verified, intact_rows, rounds_of
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.replication.stored_blocks import hashes_of, in_pages, lacking_blocks, listed_blocks
@@ -93,14 +96,14 @@ class Puller:
         """Read a peer's unread messages. Raises one of `READ_ERRORS` if either lake fails."""
         assert peer.snapshot is not None
         peer_stores = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
-        unread = _rounds_after(peer.snapshot, "messages", peer.unread_after).node
-        messages = self._evaluator.run(transfer.addressed_to_local(unread, local=self._local, hosted=peer_stores))
+        unread = self._unread_messages(peer)
+        messages = self._evaluator.run(transfer.addressed_to_local(unread.node, local=self._local, hosted=peer_stores))
         own_entries = state_rules.own_rows(self._state.node("state"), replicas=self._state.node("replicas"))
         applied = state_rules.ranges_of(own_entries, entry=Entry.APPLIED)
         ranges = receiving.new_ranges(transfer.carried_ranges(messages.node), applied=applied)
         wanted = self._evaluator.run(ranges)
         hierarchy = self._evaluator.run(of_hierarchy(wanted.node))
-        announced = self._evaluator.run(self._offered_changes(peer, hierarchy))
+        announced = self._evaluator.run(self._offered_changes(peer, hierarchy).rows.node)
         return Offer(peer, peer.snapshot, messages, wanted, announced)
 
     def copy_offer(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
@@ -109,22 +112,26 @@ class Puller:
         Args:
             offer: The offer.
             offers: All offers of the round, whose hierarchy changes may add replicas.
-            sources: The other readable peers, which may have a body that a backfill response lacks.
+            sources: The other readable peers, which may have a row or body that a backfill response lacks.
         """
         evaluator, state = self._evaluator, self._state
         announced = union_all(*(each.announced.node for each in offers))
         replicas = transfer.receiving_replicas(state.node("replicas"), announced, local=self._local)
         needed = evaluator.run(transfer.at_replicas(offer.wanted.node, replicas=replicas))
-        known = self._changes_in(state.relation("changes"), needed)
-        offered = self._offered_changes(offer.peer, needed)
-        if not needed.is_empty:  # a large result is written to scratch storage only once, as `new`
-            offered = evaluator.view(offered).node
-        rows = evaluator.run_all({"known": known, "new": transfer.new_changes(offered, known=known, clocks=self._clocks)})
-        changes = rows["new"].union(rows["known"]).node
-        is_bulk = rows["new"].rows is None and rows["new"].estimated_rows > PUSHED_KEYS  # then a later shuffle removes repeats
+        known = evaluator.run(self._changes_in(state.relation("changes"), needed))
+        lacking = needed if known.is_empty else self._lacking(needed, known)
+        offered, damage = self._offered_changes(offer.peer, lacking)
+        if damage:
+            logger.warning("Refusing changes from host %s: %s. %s.", offer.peer.host, damage, REMEDY)
+        added = from_sender = evaluator.run(transfer.new_changes(offered.node, known=known.node, clocks=self._clocks))
+        if sources and not lacking.is_empty and self._has_responses(offer):
+            for peer in sources:
+                added = added.union(self._changes_if_readable(peer, self._lacking(lacking, added), known))
+        changes = added.union(known).node
+        is_bulk = added.rows is None and added.estimated_rows > PUSHED_KEYS  # then a later shuffle removes repeats
         hashes = evaluator.plan(transfer.referenced_hashes(changes)) if is_bulk else evaluator.run(transfer.body_hashes(changes))
         # The bodies of known changes are usually stored already, however recently the peer added them.
-        new = needed if rows["known"].is_empty else None
+        new = needed if known.is_empty and added.count == from_sender.count else None
         failed = self._copy_bodies(offer, hashes, sources, new)
         failed = union_all(failed, self._copy_large_bodies(offer, changes, sources, new).node)
         without_replica = transfer.outside_replicas(offer.wanted.node, needed=needed.node)
@@ -133,25 +140,85 @@ class Puller:
             refused=self._refused_ranges(needed.node, changes, failed),
         )
         messages = evaluator.run(transfer.mark_arrived(checked, stale=self._stale_replies(offer), clocks=self._clocks))
-        return Pulled(messages.select(MESSAGES), rows["new"])
+        return Pulled(messages.select(MESSAGES), added)
+
+    def _unread_messages(self, peer: Peer) -> Relation:
+        """Return the intact messages after the cursor. An unreadable file fails the pull, because the peer can repair that."""
+        assert peer.snapshot is not None
+        rounds = Rounds(peer.unread_after + 1, peer.snapshot.row.round)
+        try:
+            unread, damage = intact_rows(self._evaluator, peer.snapshot, "messages", rounds)
+        except READ_ERRORS as error:
+            if (unreadable := self._damage_at(peer.snapshot, "messages", error)) is None:
+                raise
+            raise LakeError(f"its file messages/{unreadable.file} is missing or corrupt. {REMEDY}") from None
+        if damage:  # waiting would hold up all later messages, and the protocol recovers from lost ones
+            logger.warning("Refusing messages from host %s: %s. Their changes will be backfilled. %s.", peer.host, damage, REMEDY)
+        return unread
 
     def _changes_in(self, changes: Relation, ranges: Relation) -> DataFrame:
         """Select by ranges. The input is narrowed here, so that cached rows and lazy plans benefit too."""
         return in_ranges(narrowed(changes.select(SCHEMAS["changes"]), ranges, BY_RANGES).node, ranges.node)
 
-    def _offered_changes(self, peer: Peer, ranges: Relation) -> DataFrame:
-        """Select a peer's changes. Most are sent as soon as they are made, and then no file of an older round is opened."""
+    def _lacking(self, ranges: Relation, changes: Relation) -> Relation:
+        """Return the parts of the ranges that have no row in `changes`."""
+        incomplete = transfer.incomplete_ranges(ranges.node, changes=changes.node)
+        return self._evaluator.run(transfer.without_changes(incomplete, changes=changes.node)).select(ranges.columns)
+
+    def _has_responses(self, offer: Offer) -> bool:
+        """The source ranking knows nothing about damage, so every retry of a backfill could choose the same damaged copy."""
+        kinds = MessageType.CONTENT_RESPONSE, MessageType.HIERARCHY_RESPONSE
+        responses = union_all(*(transfer.of_type(offer.messages.node, type=kind) for kind in kinds))
+        return not self._evaluator.run(responses).is_empty
+
+    def _offered_changes(self, peer: Peer, ranges: Relation) -> Verified:
+        """Select a peer's intact changes. A large result is a plan, so that only the new changes go to scratch storage."""
         assert peer.snapshot is not None
-        if ranges.is_empty:
-            return Relation.empty(SCHEMAS["changes"]).node
-        changes = peer.snapshot.relation("changes")
+        evaluator, nothing = self._evaluator, Relation.empty(SCHEMAS["changes"])
+        try:
+            if ranges.is_empty or (rounds := rounds_of(evaluator, self._locate(peer, ranges))) is None:
+                return Verified(nothing, None)
+            rows, damage = intact_rows(evaluator, peer.snapshot, "changes", rounds)
+        except READ_ERRORS as error:
+            if (unreadable := self._damage_at(peer.snapshot, "changes", error)) is None:
+                raise
+            return Verified(nothing, f"its file changes/{unreadable.file} is missing or corrupt")
+        # A filter on `rows` would read them from the peer again.
+        return Verified(evaluator.view(in_ranges(rows.node, ranges.node)).select(SCHEMAS["changes"]), damage)
+
+    def _locate(self, peer: Peer, ranges: Relation) -> Relation:
+        """Find the rounds of a peer's changes. Most are sent as soon as they are made, and then no older file is opened."""
+        assert peer.snapshot is not None
+        changes = peer.snapshot.relation("changes").select(CHANGE_ROUNDS)
         if changes.can_fetch:
-            unread = changes.where(lambda column: column("round") > peer.unread_after).select(SCHEMAS["changes"])
+            unread = changes.where(lambda column: column("round") > peer.unread_after)
             if (recent := narrowed(unread, ranges, BY_RANGES).fetched()).is_cached:
                 found = self._evaluator.run(in_ranges(recent.node, ranges.node))
                 if self._evaluator.run(transfer.incomplete_ranges(ranges.node, changes=found.node)).is_empty:
-                    return found.node
-        return in_ranges(narrowed(changes.select(SCHEMAS["changes"]), ranges, BY_RANGES).fetched().node, ranges.node)
+                    return found
+        return self._evaluator.view(in_ranges(narrowed(changes, ranges, BY_RANGES).fetched().node, ranges.node))
+
+    def _changes_if_readable(self, peer: Peer, ranges: Relation, known: Relation) -> Relation:
+        def read() -> Relation:
+            offered = self._offered_changes(peer, ranges).rows
+            return self._evaluator.run(transfer.new_changes(offered.node, known=known.node, clocks=self._clocks))
+
+        try:
+            if not ranges.is_empty:
+                return read_peer(self._snapshot.tables, peer, read)
+        except PeerError as error:
+            logger.info("Cannot take changes from host %s instead: %s", peer.host, error)
+        return Relation.empty(SCHEMAS["changes"])
+
+    def _damage_at(self, source: Snapshot, table: str, error: Exception) -> DamageError | None:
+        """Return the damage that an error shows in this table of a peer, or None if it has another cause."""
+        damage = as_damage_error(error, table)
+        if damage is None or damage.table != table or is_inaccessible(error):
+            return None
+        if is_local_failure(error, self._snapshot.tables, source.tables):
+            return None
+        source.tables.last_round()  # fails if the file is missing only because the whole lake is
+        return damage
 
     def _copy_bodies(self, offer: Offer, hashes: Relation, sources: Sequence[Peer], new: Relation | None) -> DataFrame:
         """Copy the bodies that this lake lacks. Return the hashes of those that could not be copied, each with the reason.
@@ -166,18 +233,14 @@ class Puller:
                 hashes = self._copy_recent(offer, hashes, new)
             failed = self._copy(offer.snapshot, lacking_hashes(evaluator, self._snapshot, hashes))
             offered = evaluator.run(stored_hashes(evaluator, offer.snapshot, failed).node)
-        except READ_ERRORS as error:
-            damage, source = as_damage_error(error, "content"), offer.snapshot.tables
-            if damage is None or damage.table != "content" or is_inaccessible(error):
+        except (*READ_ERRORS, OverflowError) as error:
+            invalid_time = f"a time in its `content` or ledger is out of range. {REMEDY}."
+            damage = invalid_time if isinstance(error, OverflowError) else self._damage_at(offer.snapshot, "content", error)
+            if damage is None:
                 raise
-            if is_local_failure(error, self._snapshot.tables, source):
-                raise
-            source.last_round()  # fails if the file is missing only because the whole lake is
             logger.warning("Refusing bodies from host %s as %s: %s", offer.peer.host, Reason.DAMAGED_BODY, damage)
             failed = offered = lacking_hashes(evaluator, self._snapshot, hashes)
-        # The source ranking knows nothing about damage, so every retry could choose the same damaged copy.
-        responses = transfer.of_type(offer.messages.node, type=MessageType.CONTENT_RESPONSE)
-        if not failed.is_empty and not evaluator.run(responses).is_empty:
+        if not failed.is_empty and self._has_responses(offer):
             for peer in sources:
                 failed = self._copy_if_readable(peer, failed)
         return transfer.failure_reasons(failed.select(HASHES).node, offered=offered.node)
@@ -231,7 +294,7 @@ class Puller:
         assert peer.snapshot is not None
         try:
             return read_peer(self._snapshot.tables, peer, partial(self._copy, peer.snapshot, hashes))
-        except PeerError as error:
+        except (PeerError, OverflowError) as error:
             logger.info("Cannot take bodies from host %s instead: %s", peer.host, error)
             return hashes
 
@@ -248,11 +311,9 @@ class Puller:
 
     def _stale_replies(self, offer: Offer) -> DataFrame:
         replies = self._evaluator.run(transfer.of_type(offer.messages.node, type=MessageType.STATUS, flag=Flag.DELETE_PENDING))
-        ledger = (
-            Relation.empty(schema_of(LEDGER))
-            if replies.is_empty
-            else _rounds_after(offer.snapshot, LEDGER, offer.peer.unread_after)
-        )
+        # A reply whose ledger row is damaged has no echo, and counts as stale.
+        rounds = {row["round"] for row in self._evaluator.records(replies, MESSAGE_KEY)}
+        ledger = Relation.of((row.to_dict() for row in sealed_rounds(offer.snapshot, rounds)), schema_of(LEDGER))
         echo_key = cursors.key("echo", self._org, self._hosts.local)
         return transfer.stale_replies(replies.node, ledger=ledger.node, echo_key=echo_key, replicas=self._state.node("replicas"))
 
@@ -261,8 +322,3 @@ def copy_from(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: 
     """Run `copy_bodies` as part of a step of `access.read_peer`."""
     report_progress()  # a step that was cancelled must not begin to write
     return copy_bodies(evaluator, source, target, hashes, dry_run=dry_run)
-
-
-def _rounds_after(snapshot: Snapshot, name: str, after: int) -> Relation:
-    """Return the committed rows of the rounds after `after`."""
-    return snapshot.relation(name).where(lambda column: column("round") > after).fetched()

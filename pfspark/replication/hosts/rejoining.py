@@ -22,7 +22,8 @@ from pfspark.replication import losses, recovery, tree_rebuild
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.access import PeerError, committed_state, is_local_failure, read_peer
 from pfspark.replication.hosts.peers import Peer
-from pfspark.replication.hosts.polling import READ_ERRORS
+from pfspark.replication.hosts.polling import READ_ERRORS, REMEDY
+from pfspark.replication.hosts.verification import Rounds, intact_rows, require_intact, require_intact_restores, table_damage
 from pfspark.replication.loading import rebuild, scan
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
 from pfspark.rules import hierarchy, intake, rollback, transitions
@@ -42,6 +43,8 @@ INCARNATION_EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 """While a peer is unreachable, the incarnations that it knows are unknown. The seconds since this time exceed them all."""
 LABEL_COLUMNS = {"changes": ("origin",), "state": ("about", "origin"), "peer_incarnations": ("peer",), "replicas": ("store",)}
 """The columns of the replication state that name incarnations."""
+NO_DIGEST = "damaged"
+"""Matches no rows."""
 
 
 @dataclass(frozen=True)
@@ -131,7 +134,16 @@ def _examine_peer(
 ) -> _PeerFindings:
     """Read one peer. A lake that has lost no rounds knows all its incarnations by itself."""
     assert peer.snapshot is not None
-    peer_changes = scan(peer.snapshot, "changes") if peer.is_ahead else Relation.empty(schema_of("changes"))
+    peer_changes = Relation.empty(schema_of("changes"))
+    if peer.is_ahead:
+        peer_changes, damage = intact_rows(head.state.evaluator, peer.snapshot, "changes", Rounds(1, peer.snapshot.row.round))
+        if damage:  # this peer may have the only copy of everything else
+            logger.warning(
+                "Recovering without some changes of host %s: %s. %s. Then run `pfspark audit --peers` here.",
+                peer.host,
+                damage,
+                REMEDY,
+            )
     return _PeerFindings(
         head.state.evaluator.run(rollback.numbered_by(peer_changes.node, stores=local_stores)),
         [*_withdrawals(head, peer, changes)],
@@ -143,10 +155,14 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
     """Yield the local changes that each unread withdrawal of a peer removed."""
     if not peer.withdrawn or peer.snapshot is None:
         return
+    require_intact_restores(head.state.evaluator, peer.snapshot)
     tables = open_peer(peer.snapshot.tables.session, peer.lake)
     for number in sorted(each for each in peer.snapshot.restores if peer.last_read_round < each <= peer.withdrawn):
         try:
-            before, after = (scan(tables.snapshot(each), "changes").node for each in (number - 1, number))
+            snapshots = [tables.snapshot(each) for each in (number - 1, number)]
+            for each in snapshots:
+                require_intact(head.state.evaluator, each, ["changes"])
+            before, after = (scan(each, "changes").node for each in snapshots)
             yield head.state.evaluator.run(rollback.withdrawn_by_peer(changes, before=before, after=after))
         except READ_ERRORS as error:
             if is_local_failure(error, head.snapshot.tables, tables) or is_inaccessible(error):
@@ -251,8 +267,12 @@ def _remove_changes(head: Head, withdrawn: Relation) -> str:
     """Rewrite `changes` without the withdrawn rows, and return its digest. The next writer undoes an uncommitted rewrite."""
     snapshot, evaluator = head.snapshot, head.state.evaluator
     remaining = evaluator.run(rollback.except_by(scan(snapshot, "changes").node, others=withdrawn.node, key=CHANGE_KEY))
+    damage = table_damage(evaluator, snapshot, "changes")
     snapshot.tables.rewrite("changes", remaining.frame(evaluator.spark), snapshot.row.round + 1)
     head.state.replace("changes", remaining)
+    if damage:  # a digest of the remaining rows would certify the damage to peers and audits
+        logger.warning("This lake is damaged: %s. See `pfspark docs hosts` for the repair.", damage)
+        return NO_DIGEST
     return table_digests(evaluator, {"changes": remaining})["changes"]
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Collection, Sequence
 from itertools import takewhile
 from pathlib import Path
@@ -25,8 +27,11 @@ from pfspark.storage.remote.log import DataFile, FollowedLog, IncompleteViewErro
 from pfspark.storage.remote.parquet import ParquetReader
 from pfspark.storage.remote.scan import RemoteScan, Selection
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import MAINTENANCE_OPERATIONS, POLLED_TABLES
+from pfspark.storage.table_io import MAINTENANCE_OPERATIONS, POLLED_TABLES, TableIO
 from pfspark.storage.tables import Tables
+
+REREAD_INTERVAL_S = 60.0
+"""The shortest time between two reads of a table that stays damaged. A whole ledger is too much for every poll."""
 
 
 def open_peer(spark: Session, where: str) -> Tables:
@@ -37,6 +42,18 @@ def open_peer(spark: Session, where: str) -> Tables:
     tables = Tables(spark, where)
     files = tables.url_files if tables.local_dir is None else MountedFiles(tables.where)
     return tables if files is None else RemoteTables(spark, where, files)
+
+
+def forget(tables: TableIO, *names: str) -> None:
+    """Make a later snapshot of a peer read these damaged tables again, because their files may be replaced with intact copies."""
+    if isinstance(tables, RemoteTables):
+        tables.suspects |= {*names}
+
+
+def require_whole_ledger(tables: TableIO) -> None:
+    """Raise `IncompleteViewError` if a damaged commit hides a peer's later rounds. Spark checks this in every read."""
+    if isinstance(tables, RemoteTables):
+        tables.require_ledger_end()
 
 
 class RemoteTables(Tables):
@@ -52,6 +69,9 @@ class RemoteTables(Tables):
         self._reader, self._lasting_reader = ParquetReader(files), ParquetReader(files)
         self._ledger_version = TableVersion()
         self._ledger: CachedLedger | None = None
+        self.suspects: frozenset[str] = frozenset()
+        """See `forget`."""
+        self._next_reread = -math.inf
 
     def _log(self, name: str) -> FollowedLog:
         return self._logs.setdefault(name, FollowedLog(self._files, name))
@@ -65,9 +85,23 @@ class RemoteTables(Tables):
 
     def snapshot(self, as_of: AsOf = None, org: str | None = None) -> Snapshot:
         """See `Tables`. If the ledger is unchanged, this opens no file."""
+        self._drop_suspects()
         self._follow_ledger()
         self._reader = ParquetReader(self._files)  # a damaged file may have been replaced
         return super().snapshot(as_of, org)
+
+    def _drop_suspects(self) -> None:
+        if not self.suspects or time.monotonic() < self._next_reread:
+            return
+        suspects, self.suspects, self._next_reread = self.suspects, frozenset(), time.monotonic() + REREAD_INTERVAL_S
+        self._logs = {name: log for name, log in self._logs.items() if name not in suspects}
+        self._lasting_reader = ParquetReader(self._files)
+        if LEDGER in suspects:
+            self._ledger_version, self._results = TableVersion(), {}
+
+    def require_ledger_end(self) -> None:
+        """See `require_whole_ledger`."""
+        self._log(LEDGER).require_end(self._ledger_version.number)
 
     def _follow_ledger(self) -> None:
         log = self._log(LEDGER)
