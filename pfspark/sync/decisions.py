@@ -26,7 +26,8 @@ FOUND = f"{_KEY}, uid bigint, content string, hash string, stamp string, is_new 
 
 `doubt` is why the entry is unknown, unless the target has listed that already.
 """
-ITEMS = "items array<struct<folder:string,item:string,base:string,pending_at:timestamp>>"
+ITEM = "struct<folder:string,item:string,base:string,pending_at:timestamp,source:string>"
+ITEMS = f"items array<{ITEM}>"
 """The undeleted items that stand for an entry, lowest ID first. Sites that post it independently create one each."""
 SHOWN = f"{_KEY}, status string, is_pending boolean, content string, edit_id string, {ITEMS}"
 """An entry as the store shows it. `status` is a `Status`."""
@@ -39,12 +40,16 @@ ARRIVALS = "content string"
 
 
 class ItemRef(TypedDict):
-    """One of the `ITEMS`. `base` names the version that the entry stands for, and `pending_at` is the time of its last edit."""
+    """One of the `ITEMS`. `base` names the version that the entry stands for, and `pending_at` is the time of its last edit.
+
+    Only the version of a file has a `source`. See `sync.sources`.
+    """
 
     folder: str
     item: str
     base: str
     pending_at: datetime | None
+    source: str | None
 
 
 class RecordKey(TypedDict):

@@ -12,7 +12,7 @@ from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
 from pfspark.model.edit_rows import EditRow
 from pfspark.model.units import counted
 from pfspark.spark.relation import Relation
-from pfspark.sync import decisions
+from pfspark.sync import decisions, sources
 from pfspark.sync.activity import Event
 from pfspark.sync.decisions import Decision, ItemRef, SyncAction
 from pfspark.sync.mass_loss import apply_limit
@@ -82,4 +82,4 @@ class Deletions:
 def deletion_edit(sync: SyncPass, item: ItemRef, batch: str | None = None) -> EditRow:
     """Return the edit that deletes an item. Other hosts learn the `batch` from its ID."""
     edit_id = SYNC_DELETION_PREFIX + (f"{batch}#" if batch else "") + uuid.uuid4().hex
-    return sync.revision(Action.DELETE, edit_id, item) | {"batch_id": batch}
+    return sync.revision(Action.DELETE, sources.tagged(edit_id, sources.REPLACES, item["source"]), item) | {"batch_id": batch}

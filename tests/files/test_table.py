@@ -17,10 +17,11 @@ pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.filter
 
 NAMES = ["Büro", unicodedata.normalize("NFD", "Büro"), "büro", os.fsdecode(b"B\xfcro"), "100%uDCFC", "a%2Fb", " x "]
 JUNK = ["~$plan.docx", ".~lock.plan.odt#", ".DS_Store", "._plan", "Thumbs.db", "desktop.ini"]
-CONFLICTS = ("both", "resolved", "split", "split copy")
+CONFLICTS = ("both", "resolved", "split", "split copy", "saved and resolved", "both split")
 FIRST = {
     **dict.fromkeys(("plain/edited", "plain/deleted", "plain/touched", "plain/same size", "plain/private"), "old"),
     **dict.fromkeys(("saved/renamed over", "saved/renamed away", "later/f", "stale/f", "edit/f"), "old"),
+    **dict.fromkeys(("displaced/deleted", "displaced/edited"), "old"),
     **dict.fromkeys(("gone/edited", "gone/other"), "old"),
     **{f"{directory}/f.txt": "old" for directory in CONFLICTS},
     **{f"moved/{number}": f"moved {number}" for number in range(5)},
@@ -71,6 +72,8 @@ def story(spark, tmp_path_factory):
         put(a, {"saved/renamed away": "new", "to file": "now a file", "to directory/f": "inner 2", "same/edited": "new"})
         put(a, {f"{directory}/f.txt": "at a" for directory in CONFLICTS} | {"later/f": "at a", "to link/new": "new"})
         put(b, {f"{directory}/f.txt": "at b" for directory in CONFLICTS} | {"edit/f": "at b", "gone/edited": "at b"})
+        for root in (a, b):
+            put(root / "displaced", {name: f"{name} at {root.name}" for name in ("deleted", "edited")})
         shutil.rmtree(b / "to link")
         (b / "to link").symlink_to(outside)
         sync(lake, b, "B", delete=True, **options)
@@ -78,16 +81,23 @@ def story(spark, tmp_path_factory):
         sync(lake, a, "A", delete=True, **options)
         lake.run(flush=True)
         put(b, {"later/f": "at b", "stale/f": "at b"})  # the store has the other edits, and the directory does not
+        put(b, {"displaced/edited": "again at b"})
+        (b / "displaced/deleted").unlink()
         exchange(lake, targets, **options)
         seen.second, seen.second_items = [contents(a), contents(b)], items(lake)
 
         next((a / "resolved").glob("*conflict*")).unlink()
         put(a, {"split/f.txt": "merged"})
         next((b / "split copy").glob("*conflict*")).write_text("copy edited")
+        next((a / "saved and resolved").glob("*conflict*")).unlink()
+        next((a / "both split").glob("*conflict*")).write_text("copy edited")
+        put(b, {"saved and resolved/f.txt": "saved", "both split/f.txt": "saved"})
         put(a, {"edit/f": "again", "removed/back": "back"})
         (a / "gone/edited").unlink()
         (b / "to link").unlink()
         seen.last_passes = exchange(lake, targets, **options | {"max_delete": 5})
+        lake.export_files("A", "/Shared/saved and resolved", home / "export")
+        seen.export = contents(home / "export")
         seen.third, seen.third_items = [contents(a), contents(b)], items(lake)
     return seen
 
@@ -147,7 +157,18 @@ def test_deleting_the_conflict_copy_resolves_and_an_edit_splits(story):
     assert below(story.third, "resolved") == {"f.txt": winner}
     assert below(story.third, "split") == {"f.txt": "merged", "f (conflict ID).txt": loser}
     assert below(story.third, "split copy") == {"f.txt": winner, "f (conflict ID).txt": "copy edited"}
-    assert [name for name, found in story.third_items.items() if found[0][2]] == ["both/f.txt", "later/f"]
+    withdrawn = {"saved and resolved/f.txt", "both split/f.txt"}  # these conflict only with a deletion
+    conflicts = {name for name, found in story.third_items.items() if found[0][2]}
+    assert conflicts == {"both/f.txt", "later/f", "displaced/edited", "displaced/deleted", *withdrawn}
+
+
+def test_concurrent_splits_bring_no_old_text_back(story):
+    assert below(story.third, "saved and resolved") == story.export == {"f.txt": "saved"}
+    assert below(story.third, "both split") == {"f.txt": "saved", "f (conflict ID).txt": "copy edited"}
+
+
+def test_removed_text_does_not_return_as_a_conflict_copy(story):
+    assert sorted(below(story.second, "displaced").values()) == ["again at b", "deleted at a", "edited at a"]
 
 
 def test_refused_edit_is_posted_under_a_conflict_name(story):

@@ -47,6 +47,7 @@ class Comparison:
         versions: The `plan.versions` of the store.
         named: The live ones, with the names of their files.
         records: The records that apply.
+        all_records: The same with those of excluded files.
         decided: The result of `decisions.decide`.
         unsaved: The files that could not be read, and those of directories without a pair.
     """
@@ -65,10 +66,14 @@ class Comparison:
         versions, records = self.versions.node, self.records.node
         names = evaluator.spooled(self._file_names(evaluator.run(plan.contents(versions))), plan.NAMES)
         named = plan.named(versions, names=names.node)
-        self.named = evaluator.run(plan.with_recorded_names(named, records=records, listing=listed.node))
+        deleted = plan.deleted_files(records, listing=listed.node)
+        displaced = plan.displaced(deleted, named=named, versions=versions, records=records)
+        results = evaluator.run_all({"named": plan.with_recorded_names(named, displaced=displaced), "displaced": displaced})
+        self.named = results["named"]
         matched = Relation.of(({"pair": each.id} for each in sync.active.values() if each.first_new == MATCHING), "pair string")
         found = plan.found(listed.node, records=records, hashes=hashes.node, versions=versions, matched=matched.node)
-        self.decided = decisions.decide(records, found, plan.shown(self.named.node, records, found, versions=versions))
+        decided = decisions.decide(records, found, plan.shown(self.named.node, records, found, versions=versions))
+        self.decided = plan.with_displaced_deletions(decided, displaced=results["displaced"].node)
 
     def _listed(self, pair: Pair, unread: Collection[str]) -> Iterator[JsonRecord]:
         key, directory, patterns = {"pair": pair.id, "occurrence": 1}, pair.name or "", self._sync.options.exclude
@@ -115,7 +120,7 @@ class Comparison:
                 renamed[pair.id, name] = row | {"local_name": local_name}
             elif sync.patterns.dropped and is_file_excluded(pair, file_name(name), sync.patterns.dropped):
                 readmitted.append(row)
-        records = sync.discard(Relation.of(readmitted, plan.REVIEWED), among=records)
+        self.all_records = records = sync.discard(Relation.of(readmitted, plan.REVIEWED), among=records)
         return evaluator.run(plan.with_local_names(records.node, names=Relation.of(renamed.values(), plan.LOCAL_NAMES).node))
 
     def _changed_while_excluded(self, hashes: Relation) -> Relation:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime
 from functools import cached_property
 from typing import cast
@@ -21,6 +21,7 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.spark import limits
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.relation import Relation
+from pfspark.sync import sources
 from pfspark.sync.activity import Event
 from pfspark.sync.decisions import KEY, Decision, ItemRef, Shown, SyncAction
 from pfspark.sync.deletions import deletion_edit
@@ -41,25 +42,38 @@ class Edits:
         self._sync, self._disk, self._comparison = sync, disk, comparison
         self._successors: dict[tuple[str, str], ItemRef] = {}
         """The item that has taken over each version of a split conflict, by folder and version."""
+        self._replaced_sources: set[str | None] = set()
 
     @cached_property
     def _conflicts(self) -> dict[tuple[str, str], list[plan.Version]]:
         """The `plan.contested` versions of the items that are not split yet, by folder and item, the winner first."""
-        contested = plan.contested(self._comparison.named.node, records=self._comparison.records.node)
+        contested = plan.contested(self._comparison.named.node, records=self._comparison.all_records.node)
         conflicts = defaultdict(list)
         for version in self._sync.evaluator.records(contested, ["folder", "item", "precedence"]):
             conflicts[version["folder"], version["item"]].append(cast(plan.Version, version))
         return conflicts
 
+    def withdraw_repetitions(self, pairs: Collection[str]) -> None:
+        """Delete the obsolete repetitions that this store has made, so that other readers of the lake do not see them either."""
+        sync = self._sync
+        obsolete = sync.lookup.records(self._comparison.versions, withdrawing_store=sync.store.name, pair=pairs)
+        if edits := [deletion_edit(sync, cast(ItemRef, each)) for each in obsolete]:
+            sync.submit(edits)
+
+    def has_replaced(self, row: Decision) -> bool:
+        """Return whether this pass has overwritten or deleted the version that a decision would write."""
+        return any(each["source"] in self._replaced_sources for each in row["items"] or ())
+
     def submit(self, actions: Relation) -> None:
         """Submit the posts and modifications in batches."""
-        sync = self._sync
+        sync, comparison = self._sync, self._comparison
         changed = sync.lookup.where(actions, action=(SyncAction.POST, SyncAction.MODIFY))
         batch: list[tuple[plan.Save, FileContent]] = []
         size = 0
-        for row in sync.evaluator.records(
-            plan.with_recorded_versions(changed.node, versions=self._comparison.versions.node), KEY
-        ):
+        saves = plan.with_recorded_versions(
+            changed.node, versions=comparison.versions.node, named=comparison.named.node, records=comparison.all_records.node
+        )
+        for row in sync.evaluator.records(saves, KEY):
             if sync.options.dry_run:
                 sync.count(sync.active[row["pair"]].path, "pulled")
             elif content := self._content_of(row):
@@ -111,8 +125,14 @@ class Edits:
 
     def _modification(self, row: plan.Save) -> list[EditRow]:
         """Modify the lowest of the items that the file stands for, and delete the others."""
-        first, *others = self.separate(row) if row["shown"] == Shown.UNCHANGED else [row["version"]]
-        return [self._sync.revision(Action.MODIFY, _edit_id(), first), *(deletion_edit(self._sync, each) for each in others)]
+        if row["shown"] == Shown.UNCHANGED:
+            first, *others = self.separate(row["items"])
+        elif row["needs_new_item"]:
+            return [self._post(row)]
+        else:
+            first, *others = self.separate(row["current_items"]) or [row["version"]]
+        edit_id = sources.tagged(_edit_id(), sources.REPLACES, first["source"])
+        return [self._sync.revision(Action.MODIFY, edit_id, first), *(deletion_edit(self._sync, each) for each in others)]
 
     def _post(self, row: Decision) -> EditRow:
         """A file that has another content than the store shows under its name, and no base, becomes a conflict copy."""
@@ -124,10 +144,11 @@ class Edits:
         edit = edit_row(store.org, store.name, Action.POST, folder, _edit_id(), sync.post_time(folder), time.time_ns())
         return edit | {"name": name, "written": datetime.now(UTC)}
 
-    def separate(self, row: Decision) -> list[ItemRef]:
-        """Return the items that a file stands for. A conflict among them is split first, so that each has one file."""
+    def separate(self, members: Sequence[ItemRef] | None) -> list[ItemRef]:
+        """Return the items to revise for a file. A conflict among them is split first, so that each has one file."""
         items = {}
-        for shown in row["items"] or ():
+        for shown in members or ():
+            self._replaced_sources.add(shown["source"])
             if versions := self._conflicts.pop((shown["folder"], shown["item"]), None):
                 self._split(versions)
             item = self._successors.get((shown["folder"], shown["base"]), shown)
@@ -149,10 +170,13 @@ class Edits:
         seen = [*(each["base"] for each in versions), *versions[0]["deletions"]]
         edits = resolution_rows(self._sync.revision(Action.MODIFY, _edit_id(), versions[0]), seen=seen, kept=kept, copies=copies)
         by_file = dict(zip(contents, edits, strict=True))
+        repeated = {each["identity"]: each["source"] for each in versions}
+        for name, edit in by_file.items():
+            edit["edit_id"] = sources.tagged(edit["edit_id"], sources.REPEATS, repeated[name])
         for version in versions:
-            edit = by_file[version["identity"]]
+            edit, source = by_file[version["identity"]], repeated[version["identity"]]
             base = f"@{edit['edit_id']}"
-            successor = ItemRef(folder=edit["folder"], item=edit["item"] or base, base=base, pending_at=edit["at"])
+            successor = ItemRef(folder=edit["folder"], item=edit["item"] or base, base=base, pending_at=edit["at"], source=source)
             self._successors[version["folder"], version["base"]] = successor
         self._sync.submit(edits)
 
@@ -169,4 +193,4 @@ def _properties(earlier: Iterable[tuple[str, str]], content: FileContent) -> lis
 
 
 def _edit_id() -> str:
-    return f"sync-file:{uuid.uuid4().hex}"
+    return sources.FILE_EDIT_PREFIX + uuid.uuid4().hex

@@ -55,6 +55,9 @@ class Files(Entries):
             self._marker.begin_changes()
         if options.pulls:
             sync.prepare_posts(totals[SyncAction.POST])
+            # A withdrawal would make the bases of a user's edit stale. The round that ingests the edit causes another pass.
+            edited = {*totals[SyncAction.MODIFY], *(totals[SyncAction.DELETE] if options.delete else ())}
+            self._edits.withdraw_repetitions(sync.active.keys() - edited)
         if not options.pushes:
             writes = sync.lookup.records(actions, "pair", "is_present", action=SyncAction.WRITE)
             self._outdated = {row["pair"] for row in writes if row["is_present"]}
@@ -103,7 +106,7 @@ class Files(Entries):
 
     def separate(self, decision: Decision) -> Sequence[ItemRef]:
         """Split a conflict first, so that its other files stay."""
-        return self._edits.separate(decision)
+        return self._edits.separate(decision["items"])
 
     def write(self, actions: Relation) -> None:
         """Write files, in batches that share their commits."""
@@ -145,7 +148,7 @@ class Files(Entries):
                 directory, file_name(row["identity"]), content, replaced, self._originals.of_file(row)
             )
 
-        sync = self._sync
+        sync, batch = self._sync, [row for row in batch if not self._edits.has_replaced(row)]
         sync.intend(batch)
         written = self._change(batch, write, found_hash=lambda row: row["replaced_hash"])
         for row in written:

@@ -7,14 +7,15 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.documents import EXECUTABLE, MTIME
-from pfspark.model.constants import Action
+from pfspark.model.constants import Action, MappingKind
 from pfspark.model.keys import CHANGE_KEY, ITEM_KEY
 from pfspark.query.documents import id_order, is_mail
 from pfspark.query.imap_mapping import Recorded
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items
 from pfspark.spark.dag import rule
-from pfspark.sync.decisions import DECISIONS, FOUND, KEY, RECORDS, SHOWN, Decision, ItemRef, Status
+from pfspark.sync import sources
+from pfspark.sync.decisions import DECISIONS, FOUND, ITEM, ITEMS, KEY, RECORDS, SHOWN, Decision, ItemRef, Status, SyncAction
 from pfspark.sync.files.disk import Stream
 
 FOLDERS = "folder string, pair string, store string"
@@ -31,11 +32,14 @@ _PROPERTIES = "properties map<string,string>"
 VERSIONS = (
     "pair string, folder string, item string, base string, edit_id string, name string, hash string, size bigint, "
     f"{_PROPERTIES}, made_at timestamp, label string, is_live boolean, is_loser boolean, is_contested boolean, "
-    "is_pending boolean, pending_at timestamp, precedence int, deletions array<string>, undeleted_at timestamp"
+    "is_pending boolean, pending_at timestamp, precedence int, deletions array<string>, undeleted_at timestamp, "
+    "source string, is_duplicate boolean, withdrawing_store string"
 )
 """`item` and `base` are `@EDIT_ID` while they are pending. `label` is the ID that a file name needs to be unique.
 
-The winner of an item has the `precedence` 1. `deletions` names the item's deletions that no version supersedes.
+The winner of an item has the `precedence` 1. `deletions` names the item's deletions and obsolete repetitions (see
+`sync.sources`) that no version supersedes. Such a repetition is not live, and the store that made it is its `withdrawing_store`.
+Sites can repeat one source under different names. All get one `name`, and a version that had another `is_duplicate`.
 """
 _CONTENT, _FILE = ["pair", "name", "hash"], ["pair", "identity"]
 Properties = list[tuple[str, str]] | None
@@ -55,6 +59,8 @@ class Save(Decision):
     """A row of `with_recorded_versions`."""
 
     version: ItemRef
+    current_items: list[ItemRef] | None
+    needs_new_item: bool | None
     properties: Properties
 
 
@@ -85,16 +91,24 @@ def history(changes: DataFrame, pending: DataFrame, *, held: DataFrame, folders:
 def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
     """Return the versions of files that the store has, or that it has successors of. Mail is left out."""
     item, is_pending = Window.partitionBy(*ITEM_KEY), F.col("is_pending")
-    is_head, reference = ~F.col("dominated"), F.concat(F.lit("@"), "edit_id")
-    number, is_loser = cnset.number_of("origin", "cn"), F.col("precedence") > 1
+    is_head, reference, edit_id = ~F.col("dominated"), F.concat(F.lit("@"), "edit_id"), F.col("original_id")
+    number, is_loser, is_obsolete = cnset.number_of("origin", "cn"), F.col("precedence") > 1, F.col("is_obsolete")
+    is_replaced = F.count("replaces").over(Window.partitionBy("pair", F.coalesce("replaces", "source"))) > 0
     known = (
-        items.versions(history).where("is_held or dominated").withColumn("base", F.when(is_pending, reference).otherwise(number))
+        items.versions(history)
+        .where("is_held or dominated")
+        .join(F.broadcast(folders.select("folder", "pair")), "folder")
+        .withColumns({"base": F.when(is_pending, reference).otherwise(number), "original_id": original_id("edit_id")})
+        .withColumns({"source": sources.of_version(edit_id, number), "replaces": sources.named_by(edit_id, sources.REPLACES)})
+        .withColumn("is_obsolete", is_head & sources.named_by(edit_id, sources.REPEATS).isNotNull() & is_replaced)
+        .withColumn("is_live", is_head & ~is_obsolete & (F.col("action") != Action.DELETE))
     )
     marked = known.withColumns(
         {
             "item": F.coalesce(F.max(F.when(is_pending & (F.col("action") == Action.POST), reference)).over(item), "object"),
-            "precedence": F.row_number().over(item.orderBy("dominated", *items.winners_first())),
-            "deletions": F.collect_list(F.when(is_head & (F.col("action") == Action.DELETE), F.col("base"))).over(item),
+            "precedence": F.row_number().over(item.orderBy(F.desc("is_live"), *items.winners_first())),
+            "deletions": F.collect_list(F.when(is_head & ~F.col("is_live"), F.col("base"))).over(item),
+            "withdrawing_store": F.when(is_obsolete, cnset.store_of("origin")),
             "undeleted_at": F.max(F.when(F.col("action") == Action.UNDELETE, F.col("made_at"))).over(item),
             "is_contested": F.count_if(is_head).over(item) > 1,
             "pending_at": F.max(F.when(is_pending, F.col("made_at"))).over(item),
@@ -102,11 +116,13 @@ def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
         }
     )
     is_file = (F.col("action") != Action.DELETE) & F.col("hash").isNotNull() & ~is_mail(F.map_keys("properties"))
+    preference = F.struct(is_loser, F.length("name"), "name")
+    name = F.min_by("name", preference).over(Window.partitionBy("pair", "source", "is_live"))
     return (
         marked.where(is_file)
-        .join(F.broadcast(folders.select("folder", "pair")), "folder")
-        .withColumns({"is_loser": is_loser, "edit_id": original_id("edit_id")})
-        .withColumns({"is_live": is_head, "label": F.when(is_loser, number).otherwise(F.col("object"))})
+        .withColumns({"is_loser": is_loser, "edit_id": edit_id, "label": F.when(is_loser, number).otherwise(F.col("object"))})
+        .withColumn("shared_name", F.when(F.col("is_live"), name).otherwise(F.col("name")))
+        .withColumns({"is_duplicate": F.col("name") != F.col("shared_name"), "name": F.col("shared_name")})
     )
 
 
@@ -132,6 +148,7 @@ def _member_order() -> list[Column]:
     is_pending = F.col("item").startswith("@")
     return [
         F.col("is_loser"),
+        F.col("is_duplicate"),
         is_pending.alias("is_new"),
         origin.alias("origin"),
         number.alias("cn"),
@@ -140,25 +157,75 @@ def _member_order() -> list[Column]:
     ]
 
 
+def _item() -> Column:
+    return F.struct("folder", "item", "base", "pending_at", "source")
+
+
+def _members() -> Column:
+    return F.sort_array(F.collect_list(F.struct(*_member_order(), _item().alias("member"), F.col("edit_id"))))
+
+
+def _files_by_source(named: DataFrame) -> DataFrame:
+    """Return the `current_name` and the `current_items` of the file that shows each source."""
+    files = named.groupBy("pair", F.col("identity").alias("current_name")).agg(_members()["member"].alias("current_items"))
+    return files.withColumn("source", F.explode(F.array_distinct("current_items.source")))
+
+
 @rule(f"{VERSIONS}, identity string, is_excluded boolean")
 def named(versions: DataFrame, *, names: DataFrame) -> DataFrame:
     """Return the live versions with the names of their files."""
     return versions.where("is_live").join(names, _CONTENT)
 
 
-@rule(amends="named", needs=("named", "records"))
-def with_recorded_names(named: DataFrame, *, records: DataFrame, listing: DataFrame) -> DataFrame:
-    """Keep the recorded name of a version whose file a user has deleted, so that it does not return under its new name."""
-    name = ["pair", "identity"]
-    unrecorded = named.join(records, name, "left_anti").select(*name, "edit_id")
-    deleted = records.join(listing, name, "left_anti").join(named, name, "left_anti")
-    old_names = (
-        deleted.select("pair", "edit_id", F.col("identity").alias("old_name"))
-        .join(unrecorded, ["pair", "edit_id"])
-        .groupBy(*name)
-        .agg(F.min("old_name").alias("old_name"))
+_DELETED = (
+    "pair string, identity string, occurrence bigint, content string, recorded_stamp string, edit_id string, "
+    "records array<struct<kind:string,uid:bigint>>"
+)
+
+
+@rule(_DELETED)
+def deleted_files(records: DataFrame, *, listing: DataFrame) -> DataFrame:
+    """Return the absent files that no pass was about to write or remove, so that a user must have deleted them."""
+    absent = records.join(listing, _FILE, "left_anti").groupBy(*KEY)
+    files = absent.agg(
+        F.max_by(F.struct("content", F.col("stamp").alias("recorded_stamp"), "edit_id"), "at").alias("latest"),
+        F.sort_array(F.collect_list(F.struct("kind", "uid"))).alias("records"),
+        F.bool_and(F.col("recorded") == Recorded.SYNCHRONIZED).alias("is_certain"),
     )
-    return named.join(old_names, name, "left").withColumn("identity", F.coalesce("old_name", "identity")).select(*named.columns)
+    return files.where("is_certain").select(*KEY, "latest.*", "records")
+
+
+@rule(f"{_DELETED}, {ITEMS}, current_name string, is_taken boolean")
+def displaced(deleted: DataFrame, *, named: DataFrame, versions: DataFrame, records: DataFrame) -> DataFrame:
+    """Return the deleted files whose version now has a name under which the directory has not had it.
+
+    The old name `is_taken` if the store shows another file under it.
+    """
+    had = records.select("pair", F.col("identity").alias("current_name"), "content")
+    others = named.groupBy(*_FILE).agg(F.min("hash").alias("other_content"))
+    return (
+        deleted.join(versions.select("pair", "edit_id", F.col("hash").alias("content"), "source"), ["pair", "edit_id", "content"])
+        .join(_files_by_source(named), ["pair", "source"])
+        .join(had, ["pair", "current_name", "content"], "left_anti")
+        .join(others, _FILE, "left")
+        .where("not other_content <=> content")
+        .withColumns({"items": F.col("current_items"), "is_taken": F.col("other_content").isNotNull()})
+    )
+
+
+@rule(amends="named", needs=("displaced",))
+def with_recorded_names(named: DataFrame, *, displaced: DataFrame) -> DataFrame:
+    """Keep the recorded name of a version whose file a user has deleted, so that it does not return under its new name."""
+    free = displaced.where("not is_taken").withColumnsRenamed({"identity": "old_name"})
+    old_names = free.groupBy("pair", F.col("current_name").alias("identity")).agg(F.min("old_name").alias("old_name"))
+    return named.join(old_names, _FILE, "left").withColumn("identity", F.coalesce("old_name", "identity")).select(*named.columns)
+
+
+@rule(amends="decided", needs=("displaced",))
+def with_displaced_deletions(decided: DataFrame, *, displaced: DataFrame) -> DataFrame:
+    """Add the deletion of each file whose name is taken. The decision for that name concerns the other file."""
+    deletions = displaced.where("is_taken").withColumns({"action": F.lit(str(SyncAction.DELETE)), "is_present": F.lit(False)})
+    return decided.unionByName(deletions, allowMissingColumns=True).select(*decided.columns)
 
 
 @rule("pair string, identity string, stamp string")
@@ -225,12 +292,10 @@ def shown(named: DataFrame, records: DataFrame, found: DataFrame, *, versions: D
     A name counts as deleted if the store has its recorded version but shows that no longer, or under another name. If the store
     lacks that version, as during a backfill, it shows nothing that could replace the file.
     """
-    item = F.struct("folder", "item", "base", "pending_at")
-    members = F.sort_array(F.collect_list(F.struct(*_member_order(), item.alias("member"), F.col("edit_id"))))
     live = (
         named.where("not is_excluded")
         .groupBy("pair", "identity")
-        .agg(F.first("hash").alias("content"), members.alias("members"), F.bool_or("is_pending").alias("is_pending"))
+        .agg(F.first("hash").alias("content"), _members().alias("members"), F.bool_or("is_pending").alias("is_pending"))
     )
     by_edit = versions.groupBy("pair", "edit_id").agg(F.bool_or(F.col("pending_at").isNotNull()).alias("is_waiting"))
     is_known = F.col("is_waiting").isNotNull() | (F.col("recorded") == Recorded.KEPT)
@@ -254,15 +319,32 @@ def shown(named: DataFrame, records: DataFrame, found: DataFrame, *, versions: D
     ).where("status is not null")  # fmt: skip
 
 
-@rule(f"{DECISIONS}, version struct<folder:string,item:string,base:string,pending_at:timestamp>, {_PROPERTIES}")
-def with_recorded_versions(actions: DataFrame, *, versions: DataFrame) -> DataFrame:
-    """Add the version that each file's author saw, and its properties."""
+@rule(f"{DECISIONS}, version {ITEM}, {_PROPERTIES}, current_items array<{ITEM}>, needs_new_item boolean")
+def with_recorded_versions(actions: DataFrame, *, versions: DataFrame, named: DataFrame, records: DataFrame) -> DataFrame:
+    """Add the version that each file's author saw, its properties, and the items that now have its source.
+
+    If the store no longer shows that version under the file's name, the file `needs_new_item` in two cases:
+
+    - The version is superseded, and another file of the directory stands for its item. A store can continue only one of them.
+    - The version is live, but a killed pass may have replaced the file, so that the author overwrote another one.
+    """
     latest = F.struct("is_pending", "made_at")
     seen = versions.groupBy("pair", F.col("edit_id").alias("recorded_edit_id")).agg(
-        F.max_by(F.struct("folder", "item", "base", "pending_at"), latest).alias("version"),
-        F.max_by("properties", latest).alias("properties"),
+        F.max_by(_item(), latest).alias("version"), F.max_by("properties", latest).alias("properties")
     )
-    return actions.join(seen, ["pair", "recorded_edit_id"], "left")
+    had = versions.join(records.where(F.col("recorded") != Recorded.INTENDED), ["pair", "edit_id"], "left_semi")
+    with_files = named.join(had.select("pair", "source"), ["pair", "source"], "left_semi").select("folder", "item").distinct()
+    rows = (
+        actions.join(seen, ["pair", "recorded_edit_id"], "left")
+        .select("*", "version.folder", "version.item", "version.source")
+        .join(_files_by_source(named), ["pair", "source"], "left")
+        .join(with_files.withColumn("has_file", F.lit(True)), ["folder", "item"], "left")
+    )
+    inode, recorded_inode = (F.get(F.split(each, ":"), 2) for each in ("stamp", "recorded_stamp"))
+    is_same_file = inode.eqNullSafe(recorded_inode) & (inode != "0")
+    may_be_replaced = F.array_contains("records.kind", str(MappingKind.INTENTION)) & ~is_same_file
+    needs_new_item = F.when(F.col("current_items").isNull(), F.col("has_file")).otherwise(may_be_replaced)
+    return rows.withColumn("needs_new_item", needs_new_item)
 
 
 @rule(f"{DECISIONS}, size bigint, mtime_ns bigint, is_executable boolean, replaced_stamp string, replaced_hash string")

@@ -158,6 +158,7 @@ def copies(identified: DataFrame) -> DataFrame:
         "item",
         "base",
         F.when(F.col("is_pending"), F.col("changed_at")).alias("pending_at"),
+        F.lit(None).cast("string").alias("source"),
     )
     return (
         rows.withColumn("is_alive", is_alive)

@@ -1,0 +1,34 @@
+"""Follow a saved text through the splits of conflicts.
+
+A split repeats each version as a new one. A concurrent edit or deletion of the original does not supersede that repetition, so
+the old text would return. Each version therefore has a *source*, which a repetition takes from its original. A repetition is
+*obsolete* once any edit has replaced its source.
+
+Both facts are suffixes of edit IDs. Those replicate even for a deletion, and an undeletion does not inherit them. Predecessor
+lists cannot serve instead: after a split, they also include the versions that live on in other items.
+"""
+
+from __future__ import annotations
+
+from pyspark.sql import Column
+from pyspark.sql import functions as F
+
+FILE_EDIT_PREFIX = "sync-file:"
+REPEATS, REPLACES = ":repeats:", ":replaces:"
+_DIGITS = 24
+
+
+def tagged(edit_id: str, tag: str, source: str | None) -> str:
+    """Return the ID for an edit that `REPEATS` or `REPLACES` a source."""
+    return f"{edit_id}{tag}{source}" if source else edit_id
+
+
+def named_by(edit_id: Column, tag: str) -> Column:
+    """Return the source with which an ID was `tagged`, or null."""
+    return F.nullif(F.regexp_extract(edit_id, f"^sync-.*{tag}([0-9a-f]{{{_DIGITS}}})$", 1), F.lit(""))
+
+
+def of_version(edit_id: Column, number: Column) -> Column:
+    """Return the source of a version. Only the sync's own edit IDs are unique without the change number."""
+    unique = F.when(edit_id.startswith(FILE_EDIT_PREFIX), edit_id).otherwise(F.concat_ws(" ", edit_id, number))
+    return F.coalesce(named_by(edit_id, REPEATS), F.substring(F.sha2(unique, 256), 1, _DIGITS))
