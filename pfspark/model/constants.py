@@ -148,7 +148,9 @@ class MappingKind(StrEnum):
     PATTERN = "pattern"
     """A pattern whose matches a pass has left out."""
     ACCESS = "access"
-    """Who could use a file that a sync has removed."""
+    """Who could use a version of a file."""
+    DIRECTORY_ACCESS = "directory_access"
+    """Who could use a directory."""
     BODY = "body"
     LEASE = "lease"
 

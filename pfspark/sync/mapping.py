@@ -35,6 +35,7 @@ _PER_CONTAINER = (
     MappingKind.MARKER,
     MappingKind.MOUNT,
     MappingKind.PATTERN,
+    MappingKind.DIRECTORY_ACCESS,
 )
 
 

@@ -151,12 +151,22 @@ class MountRecord(Record):
 
 @dataclass(frozen=True, kw_only=True)
 class AccessRecord(Record):
-    """Who could use a removed file with the hash `id`, as a JSON array for the file and then each of its ancestors."""
+    """Who could use a file while it had the hash `id`, as a JSON array. Earlier releases added the file's ancestors to it."""
 
     KIND = MappingKind.ACCESS
     root: str
     directory: str = _stored_as("mailbox")
     name: str = _stored_as("identity")
+    access: str = _stored_as("stamp")
+
+
+@dataclass(frozen=True, kw_only=True)
+class DirectoryAccessRecord(Record):
+    """Who could use a directory when a pass last saw it, as JSON. Like the folder, it outlasts the directory."""
+
+    KIND = MappingKind.DIRECTORY_ACCESS
+    root: str
+    directory: str = _stored_as("mailbox")
     access: str = _stored_as("stamp")
 
 

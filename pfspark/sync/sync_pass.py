@@ -24,7 +24,7 @@ from pfspark.sync.decisions import Decision, ItemRef, RecordKey, SyncAction
 from pfspark.sync.mapping import MappingTable
 from pfspark.sync.options import Options, Reports
 from pfspark.sync.patterns import PatternHistory
-from pfspark.sync.records import EntryRecord, IntentionRecord, PairRecord, Tombstone
+from pfspark.sync.records import EntryRecord, IntentionRecord, PairRecord, Record, Tombstone
 from pfspark.sync.store import Bodies, Store
 from pfspark.sync.survey import FolderPath, Pair
 
@@ -155,9 +155,12 @@ class SyncPass:
                 new.append(self._record_of(row, IntentionRecord, row["intention"]))
         self.mapping.write(new)
 
-    def record(self, rows: Iterable[Decision]) -> None:
-        """Replace the records of these decisions' keys with one that both sides have the entry. A missing UID is made up."""
-        new: list[EntryRecord | Tombstone] = []
+    def record(self, rows: Iterable[Decision], others: Iterable[Record] = ()) -> None:
+        """Replace the records of these decisions' keys with one that both sides have the entry. A missing UID is made up.
+
+        The `others` share the commit.
+        """
+        new: list[Record | Tombstone] = [*others]
         for row in rows:
             new += [*_tombstones(row), self._record_of(row, EntryRecord, row["uid"] or secrets.randbits(62))]
         self.mapping.write(new)

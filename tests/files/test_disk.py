@@ -3,14 +3,16 @@
 import errno
 import fcntl
 import os
+import struct
 from contextlib import contextmanager
 from hashlib import sha256
+from pathlib import Path
 
 import pytest
 
 from pfspark.sync.files import events, mounts
 from pfspark.sync.files.access import Access, AccessError
-from pfspark.sync.files.disk import Content, Disk, Expected, StaleStampError
+from pfspark.sync.files.disk import Content, Disk, Expected, StaleStampError, Stream
 from pfspark.sync.files.in_use import InUseError
 from tests.support.file_sync import access, acl, make_private
 from tests.support.unprivileged import IS_ROOT
@@ -57,6 +59,50 @@ def test_file_in_use_is_left_alone(file, how, removes):
     with using(file, "open for reading"):
         change(file, removes=removes)
     assert [each.read_bytes() for each in file.parent.iterdir()] == ([] if removes else [b"new"])
+
+
+def test_lock_file_is_found_where_access_ignores_capabilities(file, monkeypatch):
+    monkeypatch.setattr(os, "access", lambda *args, **options: False)
+    with using(file, "~$Quarterly.docx"), pytest.raises(InUseError):
+        change(file)
+
+
+def test_name_that_is_too_long_for_a_lock_file_can_be_replaced(file):
+    change(file := file.rename(file.with_name("n" * 255)))
+    assert file.read_bytes() == b"new"
+
+
+def test_two_writers_in_one_directory_keep_their_bytes(file):
+    def blocks():
+        yield b"ot"
+        change(file)
+        yield b"her"
+
+    with (disk := Disk(bytes(file.parent))).changing(".") as directory:
+        disk.write(directory, b"other", Content(Stream(5, blocks()), None, None), None, None)
+    assert {each.name: each.read_bytes() for each in file.parent.iterdir()} == {file.name: b"new", "other": b"other"}
+
+
+@pytest.mark.parametrize("call", ["rename", "unlink"])
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_only_a_local_file_is_open_while_it_loses_its_name(file, monkeypatch, call, is_remote):
+    original, was_open = getattr(os, call), []
+
+    def observed(*args, **directories):
+        was_open.append(str(file) in map(os.path.realpath, Path("/proc/self/fd").iterdir()))
+        original(*args, **directories)
+
+    monkeypatch.setattr(mounts.Mounts, "is_remote", lambda *_: is_remote)
+    monkeypatch.setattr(os, call, observed)
+    change(file, removes=call == "unlink")
+    assert was_open == [not is_remote]
+
+
+def test_broken_hard_link_is_logged(file, caplog):
+    (link := file.with_name("link")).hardlink_to(file)
+    change(file)
+    assert (file.read_bytes(), link.read_bytes()) == (b"new", b"old")
+    assert file.name in caplog.text and f"-inum {link.stat().st_ino}" in caplog.text
 
 
 def test_file_that_is_opened_during_the_write_is_left_alone(file, monkeypatch):
@@ -130,6 +176,18 @@ def test_without_the_privilege_a_copy_needs_only_be_readable(file, monkeypatch):
         Access(4001, os.getgid(), 0o644, {}, is_for_copy=True).apply(copy.fileno())
         with pytest.raises(AccessError, match="its owner"):
             Access(4001, os.getgid(), 0o600, {}, is_for_copy=True).apply(copy.fileno())
+
+
+def test_nfs4_acl_counts_only_if_it_names_a_user_or_group(file, monkeypatch):
+    def with_acl(*principals):
+        entries = (struct.pack(">4I", 0, 0, 7, len(each)) + each + bytes(-len(each) % 4) for each in principals)
+        return Access(4001, 4100, 0o666, {"system.nfs4_acl": struct.pack(">I", len(principals)) + b"".join(entries)})
+
+    monkeypatch.setattr(os, "fchown", refuse)
+    with file.open() as new:
+        with_acl(b"OWNER@", b"GROUP@", b"EVERYONE@").apply(new.fileno())
+        with pytest.raises(AccessError, match="on the file server"):
+            with_acl(b"OWNER@", b"ann@example.org", b"EVERYONE@").apply(new.fileno())
 
 
 def test_mount_that_refuses_all_metadata_can_be_written(file, monkeypatch):

@@ -116,7 +116,7 @@ def test_faults_of_single_files_block_no_others_and_lose_nothing(lake, tree, mon
         sum("Permission denied" in reason for _, reason in reported) == 2
         and ("/Shared", "'full': No space left on device") in reported
     )
-    assert (contents(tree)["full"], contents(tree)["fine"]) == ("old", "new fine") and ".pfspark.tmp" not in os.listdir(tree)
+    assert (contents(tree)["full"], contents(tree)["fine"]) == ("old", "new fine") and not any(tree.glob(".pfspark.*"))
     for _ in range(2):  # the round refuses the edits of the files that a client of the same store has changed
         sync(lake, tree, delete=True)
         lake.round()

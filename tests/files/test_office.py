@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from pfspark import cli
+from pfspark.errors import RefusedError
 from pfspark.sync.files.entries import Files
 from tests.support.connect_story import logged
 from tests.support.file_sync import access, contents, make_private, put
@@ -29,14 +30,18 @@ NFC, NFD = (unicodedata.normalize(form, "Büro") for form in ("NFC", "NFD"))
 FILES = (
     "open/edited", "open/deleted", "owned/f", "owned/conflict.txt", "owned/copied", "hr/old/deep/f", "hr/old/deep/edited",
     "early/old/f", "thumbs/old/f", "skipped/f", "skipped/reused", "pattern/f.log", "undo/deleted", "undo/moved", "undo/reused",
-    "run/script", f"converted/{NFC}/{NFC}", "dated/pay", "dated/draft",
+    "run/script", f"converted/{NFC}/{NFC}", "dated/pay", "dated/draft", "renamed/HR/pay", "deleted/HR/pay",
+    "alone/moved", "retitled/old",
 )  # fmt: skip
 PRIVATE = {
     "owned/f": "owned/f", "owned/copied": "owned/copy", "hr/old": "hr/new", "hr/old/deep/f": "hr/new/deep/f",
     "hr/old/empty": "hr/new/empty", "early/old": "early/new", "undo/deleted": "undo/deleted",
     "hr/old/deep/edited": "hr/new/deep/edited", "dated/draft": "dated/pay (2026-12)",
+    "alone/moved": "moved", "retitled/old": "retitled/new",
 }  # fmt: skip
 """What is private at B, and where it ends up."""
+RETURNING = ("renamed/HR", "renamed/HR/pay", "deleted/HR", "deleted/HR/pay", "undo/deleted", "undo/reused")
+"""What is private at A, and returns after a user has removed it there."""
 
 
 @pytest.fixture(scope="module")
@@ -49,10 +54,13 @@ def story(spark, tmp_path_factory):
     for name in ("hr/old/empty", "early/new"):  # the second stands for a directory that arrives before its files
         (a / name).mkdir()
     (a / "run/script").chmod(0o755)
+    seen.returning = {name: make_private(a / name) for name in RETURNING}
+    put(a, {"run/.pfspark.0123.tmp": "left by a killed pass", "run/.pfspark.tmp": "left by an earlier release"})
     with lake_with_stores(home / "lake", spark) as lake:
         exchange(lake, {"A": a, "B": b})
         seen.private = {name: make_private(b / name) for name in (*PRIVATE, "owned/conflict.txt")}
         put(b, {"thumbs/old/Thumbs.db": "cache", "owned/conflict.txt": "at b"})
+        put(b, {"renamed/HR/pay": "raised", "deleted/HR/pay": "lowered"})
         os.renames(b / "converted" / NFC / NFC, b / "converted" / NFD / NFD)  # as HFS+ returns the names
         excluding = {"exclude": ["skipped", "*.log"], "left_out": lambda *each: seen.notices.append(each), "delete": True}
         sync(lake, b, "B", **excluding)
@@ -65,6 +73,10 @@ def story(spark, tmp_path_factory):
         for directory in ("hr", "early", "thumbs"):
             (a / directory / "old").rename(a / directory / "new")
         (a / "dated/draft").rename(a / "dated/pay (2026-12)")  # which looks like a suffix
+        (a / "renamed/HR").rename(a / "renamed/People")
+        shutil.rmtree(a / "deleted/HR")
+        for name in ("alone/moved", "retitled/old"):
+            (a / name).rename(a / PRIVATE[name]).write_text(f"second {name}")
         (a / "undo/moved").rename(a / "undo/moved here")
         for name in ("open/deleted", "undo/deleted", "undo/reused"):
             (a / name).unlink()
@@ -88,6 +100,14 @@ def story(spark, tmp_path_factory):
         lake.export_files("B", "/Shared", home / "export", recursive=True)
         seen.export = home / "export"
         seen.recorded = lake.sql("SELECT store, name, state FROM sync_entries WHERE container = './run' ORDER BY store").collect()
+
+        seen.refusals, seen.nested = [], []
+        for root in (a / "run", home):
+            with pytest.raises(RefusedError) as refusal:
+                sync(lake, root)
+            seen.refusals.append((str(refusal.value), (root / ".pfspark").exists()))
+        shutil.copy(b / ".pfspark", a / "run")
+        seen.nested_counts = sync(lake, a, delete=True, left_out=lambda *each: seen.nested.append(each))
     return seen
 
 
@@ -110,6 +130,22 @@ def test_open_file_is_left_alone_and_its_save_survives(story):
 @pytest.mark.parametrize("name", PRIVATE)
 def test_replaced_moved_copied_and_undeleted_files_keep_their_access(story, name):
     assert access(story.b / PRIVATE[name]) == story.private[name]
+
+
+@pytest.mark.parametrize("name", RETURNING)
+def test_what_a_user_removed_returns_with_its_access(story, name):
+    [path] = story.a.glob("undo/reused (*" if name == "undo/reused" else name)
+    assert access(path) == story.returning[name]
+
+
+def test_nested_root_is_refused_and_one_that_appears_later_is_skipped(story):
+    assert [("must not be nested" in message, has_marker) for message, has_marker in story.refusals] == [(True, False)] * 2
+    assert story.nested_counts.keys() == {"known", "unkept"}
+    assert [(path, "root of another sync" in reason) for path, reason in story.nested] == [("/Shared/run", True)]
+
+
+def test_temporary_files_of_killed_passes_are_removed(story):
+    assert at_both(story, "run") == {"script": "first run/script"}
 
 
 def test_conflict_copy_gets_the_access_of_its_file(story):

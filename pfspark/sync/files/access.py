@@ -7,6 +7,7 @@ import logging
 import os
 import pwd
 import stat
+import struct
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -15,7 +16,10 @@ logger = logging.getLogger(__name__)
 
 REFUSALS = (errno.EPERM, errno.EACCES, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 """The errors of a process that lacks a privilege, and of a file system that lacks a feature."""
-_ACLS = ("system.posix_acl_access", "system.posix_acl_default", "system.nfs4_acl", "security.NTACL", "user.NTACL")
+_NFS4_ACL = "system.nfs4_acl"
+_NFS4_ENTRY = struct.Struct(">12xI")
+"""The type, flags and mask of an entry, and the length of the principal that follows (RFC 7530, `nfsace4`)."""
+_ACLS = ("system.posix_acl_access", "system.posix_acl_default", _NFS4_ACL, "security.NTACL", "user.NTACL")
 _LABELS = ("security.selinux", "security.SMACK64")
 """The extended attributes that control access. Of the others, only `user.*` is copied: the rest vouch for the old content."""
 
@@ -24,14 +28,16 @@ class AccessError(OSError):
     """A new file or directory cannot get the access of its original."""
 
     def __init__(self, part: str, capability: str) -> None:
-        remedy = f"Give the sync the capability {capability} (see `pfspark docs permissions`)"
-        super().__init__(errno.EPERM, f"its {part} cannot be kept, which would change who may use it. {remedy}")
+        remedy = f"Give the sync the capability {capability} or, on a mounted share, run it on the file server"
+        problem = f"its {part} cannot be kept, which would change who may use it"
+        super().__init__(errno.EPERM, f"{problem}. {remedy} (see `pfspark docs permissions`)")
 
 
 class Access(NamedTuple):
     """The owner, group, mode and extended attributes of a file or directory.
 
-    If it `is_for_copy`, the original stays. The copy may then have another owner, as long as the original's owner can read it.
+    If it `is_for_copy`, the sync takes no original away. The copy may then have another owner, as long as the original's owner
+    can read it.
     """
 
     owner: int
@@ -47,21 +53,26 @@ class Access(NamedTuple):
         mode = status.st_mode & (0o7777 if stat.S_ISDIR(status.st_mode) else 0o777)
         return cls(status.st_uid, status.st_gid, mode, _attributes(descriptor))
 
+    @property
+    def openness(self) -> tuple[int, int]:
+        """The rights of everybody and those of the group."""
+        return self.mode & 0o007, self.mode & 0o070
+
     def to_json(self) -> dict[str, Any]:
         """Return a value to store. It has only the attributes that control access, because others may hold users' data."""
         kept = {name: value.hex() for name, value in self.attributes.items() if name in _ACLS + _LABELS}
-        return {"owner": self.owner, "group": self.group, "mode": self.mode, "attributes": kept}
+        return {"owner": self.owner, "group": self.group, "mode": self.mode, "attributes": kept, "is_for_copy": self.is_for_copy}
 
     @classmethod
     def from_json(cls, stored: Mapping[str, Any]) -> Access:
         """Reverse `to_json`."""
         attributes = {name: bytes.fromhex(value) for name, value in stored["attributes"].items()}
-        return cls(stored["owner"], stored["group"], stored["mode"], attributes)
+        return cls(stored["owner"], stored["group"], stored["mode"], attributes, stored.get("is_for_copy", False))
 
     @property
     def has_acl(self) -> bool:
         """Whether the mode alone does not say who has access."""
-        return not self.attributes.keys().isdisjoint(_ACLS)
+        return any(_is_acl(*each) for each in self.attributes.items())
 
     @property
     def initial_mode(self) -> int:
@@ -107,7 +118,7 @@ class Access(NamedTuple):
             is_done = (
                 attempt(os.removexattr, descriptor, name) if value is None else attempt(os.setxattr, descriptor, name, value)
             )
-            if not is_done and name in _ACLS + _LABELS:
+            if not is_done and (name in _LABELS or _is_acl(name, value) or _is_acl(name, inherited.get(name))):
                 raise AccessError(f"attribute {name}", "CAP_SYS_ADMIN" if name.startswith("security.") else "CAP_FOWNER")
 
     def _depends_on_group(self) -> bool:
@@ -137,6 +148,19 @@ def attempt(change: Callable[..., None], *args: object, **options: object) -> bo
         logger.info("The system refused %r: %r", change, error)
         return False
     return True
+
+
+def _is_acl(name: str, value: bytes | None) -> bool:
+    """NFSv4 lists an ACL for every file. It only restates the mode unless it names a user or a group."""
+    if value is None or name != _NFS4_ACL:
+        return value is not None and name in _ACLS
+    offset = 4  # after the number of entries
+    while offset + _NFS4_ENTRY.size <= len(value):
+        [length], start = _NFS4_ENTRY.unpack_from(value, offset), offset + _NFS4_ENTRY.size
+        if value[start : start + length] not in (b"OWNER@", b"GROUP@", b"EVERYONE@"):
+            return True
+        offset = start + length + -length % 4
+    return offset != len(value)
 
 
 def _attributes(descriptor: int) -> dict[str, bytes]:

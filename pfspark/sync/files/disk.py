@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import logging
 import os
 import stat
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Generic, NamedTuple, TypeVar
+from typing import BinaryIO, Generic, NamedTuple, TypeVar
 
 from pfspark.documents.names import decoded
 from pfspark.documents.reading import read_block, read_file
@@ -21,7 +22,9 @@ from pfspark.storage.durability import flush_descriptor
 from pfspark.sync.files import in_use
 from pfspark.sync.files.access import Access, attempt
 from pfspark.sync.files.mounts import Mounts
-from pfspark.sync.files.paths import TEMPORARY, file_name, is_cache
+from pfspark.sync.files.paths import file_name, is_cache, temporary_name
+
+logger = logging.getLogger(__name__)
 
 _FINE_TICK_S, _COARSE_TICK_S = 0.02, 2.0
 """How long a file system may give further changes the same time, if its times have fractions of a second and if not."""
@@ -156,9 +159,9 @@ class Disk:
             check: Callable[[], None] = partial(self._require_stamp, directory, name, None)
             if replaced:
                 old, check = stack.enter_context(self._claimed(directory, name, replaced))
-                access = Access.of(old)
+                access = Access.of(old.fileno())
             mode = access.initial_mode if access else 0o777 if content.is_executable else 0o666
-            file = stack.enter_context(
+            file, temporary = stack.enter_context(
                 temporary_file(directory, body if isinstance(body, bytes) else _checked(body.blocks, check), mode)
             )
             if content.mtime_ns is not None:
@@ -168,19 +171,35 @@ class Disk:
             os.fsync(file)
             before = os.fstat(file)
             check()
-            os.rename(TEMPORARY, name, src_dir_fd=directory, dst_dir_fd=directory)
+            if replaced:
+                self._report_links(old, name)
+                self._close_if_remote(old)
+            os.rename(temporary, name, src_dir_fd=directory, dst_dir_fd=directory)
             after = os.fstat(file)
         return self.mounts.stamp(after) if (before.st_size, before.st_mtime_ns) == (after.st_size, after.st_mtime_ns) else None
 
     def remove(self, directory: int, name: bytes, expected: Expected) -> None:
         """Remove a file that is as expected."""
-        with self._claimed(directory, name, expected) as (_, check):
+        with self._claimed(directory, name, expected) as (file, check):
             check()
+            self._close_if_remote(file)
             os.unlink(name, dir_fd=directory)
 
+    def _report_links(self, file: BinaryIO, name: bytes) -> None:
+        if (status := os.fstat(file.fileno())).st_nlink > 1:
+            logger.warning(
+                "Replacing %r below %r, whose other hard links keep the old content. Find them with `find -inum %d`.",
+                decoded(name), decoded(self.root), status.st_ino,
+            )  # fmt: skip
+
+    def _close_if_remote(self, file: BinaryIO) -> None:
+        """An SMB client fails to rename over an open file, and removes it. A local file stays open, which keeps its lease."""
+        if self.mounts.is_remote(os.fstat(file.fileno())):
+            file.close()
+
     @contextmanager
-    def _claimed(self, directory: int, name: bytes, expected: Expected) -> Iterator[tuple[int, Callable[[], None]]]:
-        """Yield the descriptor of a file that is as expected and not in use, and a function that checks this again.
+    def _claimed(self, directory: int, name: bytes, expected: Expected) -> Iterator[tuple[BinaryIO, Callable[[], None]]]:
+        """Yield a file that is as expected and not in use, and a function that checks this again.
 
         The file is opened and hashed, because an NFS client may report the status that it had a minute ago.
         """
@@ -203,7 +222,7 @@ class Disk:
                     self._renew()
             if found.hexdigest() != expected.hash:
                 raise StaleStampError
-            yield file.fileno(), check
+            yield file, check
 
     def _require_stamp(self, directory: int, name: bytes, stamp: str | None) -> None:
         status = _status(directory, name)
@@ -225,9 +244,9 @@ class Disk:
             if access is None:
                 os.mkdir(file_name(name), dir_fd=descriptor)
                 return
-            with temporary_directory(descriptor, 0o700) as new:
+            with temporary_directory(descriptor, 0o700) as (new, temporary):
                 access.apply(new)
-                _rename(descriptor, TEMPORARY, descriptor, file_name(name))
+                _rename(descriptor, temporary, descriptor, file_name(name))
 
     def remove_directory(self, directory: str) -> None:
         """Remove a directory that has nothing but the caches of file managers."""
@@ -255,34 +274,33 @@ def _checked(parts: Iterable[bytes], check: Callable[[], None]) -> Iterator[byte
 
 
 @contextmanager
-def temporary_file(directory: int, body: bytes | Iterable[bytes], mode: int) -> Iterator[int]:
-    """Yield the descriptor of a new file, which is removed unless the block renames it."""
-    remove_temporary(directory)
+def temporary_file(directory: int, body: bytes | Iterable[bytes], mode: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the descriptor and name of a new file, which is removed unless the block renames it."""
+    name = temporary_name()
     try:
-        with open(os.open(TEMPORARY, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=directory), "wb") as file:
+        with open(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=directory), "wb") as file:
             file.writelines([body] if isinstance(body, bytes) else body)
             file.flush()
-            yield file.fileno()
+            yield file.fileno(), name
     finally:
-        remove_temporary(directory)
+        remove_temporary(directory, name)
 
 
 @contextmanager
-def temporary_directory(parent: int, mode: int) -> Iterator[int]:
-    """Yield the descriptor of a new directory, which is removed unless the block renames it."""
-    remove_temporary(parent)
-    os.mkdir(TEMPORARY, mode, dir_fd=parent)
+def temporary_directory(parent: int, mode: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the descriptor and name of a new directory, which is removed unless the block renames it."""
+    os.mkdir(name := temporary_name(), mode, dir_fd=parent)
     with ExitStack() as stack:
-        stack.callback(remove_temporary, parent)
-        stack.callback(os.close, descriptor := os.open(TEMPORARY, _DIRECTORY, dir_fd=parent))
-        yield descriptor
+        stack.callback(remove_temporary, parent, name)
+        stack.callback(os.close, descriptor := os.open(name, _DIRECTORY, dir_fd=parent))
+        yield descriptor, name
 
 
-def remove_temporary(directory: int) -> None:
-    """Remove the temporary file or directory, if there is one."""
-    if status := _status(directory, TEMPORARY):
+def remove_temporary(directory: int, name: bytes) -> None:
+    """Remove a temporary file or directory if it exists. If another process is still writing it, its rename fails."""
+    if status := _status(directory, name):
         with suppress(FileNotFoundError):
-            (os.rmdir if stat.S_ISDIR(status.st_mode) else os.unlink)(TEMPORARY, dir_fd=directory)
+            (os.rmdir if stat.S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=directory)
 
 
 def _rename(source: int, old: bytes, target: int, new: bytes) -> None:

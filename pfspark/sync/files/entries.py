@@ -49,10 +49,13 @@ class Files(Entries):
         """The pairs with files that only a push could update."""
 
     def prepare(self, actions: Relation, totals: Totals) -> None:
-        """Advance the marker, and find the originals of new files while they still exist."""
+        """Advance the marker, record the access of changed files, and find the originals of new files while they still exist."""
         sync, options = self._sync, self._sync.options
         if options.reset or any(totals[each] for each in SyncAction if each not in (SyncAction.NONE, SyncAction.WAIT)):
             self._marker.begin_changes()
+        kinds = SyncAction.RECORD, SyncAction.KEEP, *(SyncAction.POST, SyncAction.MODIFY) * options.pulls
+        for rows in () if options.dry_run else sync.pages(actions, *kinds, pairs={id for each in kinds for id in totals[each]}):
+            sync.mapping.write(self._originals.history.records_for(rows))
         if options.pulls:
             sync.prepare_posts(totals[SyncAction.POST])
             # A withdrawal would make the bases of a user's edit stale. The round that ingests the edit causes another pass.
@@ -157,7 +160,7 @@ class Files(Entries):
             sync.count(pair.path, "pushed")
             is_conflict = not row["is_present"] and re.search(CONFLICT_PATTERN, row["identity"])
             sync.note(Event.CONFLICT if is_conflict else Event.WRITTEN, row)
-        sync.record(written)
+        sync.record(written, self._originals.history.records_for(written))
 
     def remove(self, decisions: Sequence[Decision]) -> Iterable[Decision]:
         """Remove the files that are still as they were found, and not in use."""
@@ -195,5 +198,6 @@ class Files(Entries):
         return MATCHED if is_matched else pair.first_new, self._listing.container(pair.name or "", MATCHED)
 
     def finish(self) -> None:
-        """See `Marker.end_changes`."""
+        """Record the new directories that got no file, and advance the marker."""
+        self._sync.mapping.write(self._originals.history.records_for(()))
         self._marker.end_changes()

@@ -10,7 +10,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 from pfspark.documents.names import item_name
-from pfspark.sync.files.paths import MARKER, ROOT, TEMPORARY
+from pfspark.sync.files.paths import MARKER, ROOT, is_temporary
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +50,7 @@ class Events:
             pause = min(max(2 * pause, FIRST_PAUSE_S), LAST_PAUSE_S)
 
     def _report(self, paths: Iterable[bytes]) -> None:
-        relevant = (each for each in paths if os.path.basename(each) not in (MARKER, TEMPORARY))
+        relevant = (each for each in paths if (name := os.path.basename(each)) != MARKER and not is_temporary(item_name(name)))
         if names := {ROOT + item_name(each[len(self._root) :]).rstrip("/") for each in relevant}:
             self._names.put(names)
 

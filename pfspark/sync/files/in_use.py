@@ -40,7 +40,7 @@ def claim(directory: int, name: bytes, file: int, *, is_remote: bool) -> Callabl
 
     def check() -> None:
         for lock_file in _lock_files(name):
-            if os.access(lock_file, os.F_OK, dir_fd=directory, effective_ids=True):
+            if _exists(directory, lock_file):
                 raise InUseError(f"the lock file {decoded(lock_file)!r} exists")
         if _is_locked(file):
             raise InUseError("locked")
@@ -49,6 +49,17 @@ def claim(directory: int, name: bytes, file: int, *, is_remote: bool) -> Callabl
 
     check()
     return check
+
+
+def _exists(directory: int, name: bytes) -> bool:
+    """Unlike `os.access`, this uses the capabilities of the process on every system."""
+    try:
+        os.lstat(name, dir_fd=directory)
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENAMETOOLONG, errno.EINVAL):  # the last two: no file can have this name
+            raise
+        return False
+    return True
 
 
 def _lock_files(name: bytes) -> set[bytes]:

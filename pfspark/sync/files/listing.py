@@ -10,6 +10,8 @@ from pfspark.sync.files import paths
 from pfspark.sync.files.scanner import Scan
 from pfspark.sync.survey import Container
 
+OTHER_ROOT = "it is the root of another sync. Exclude it, or delete its marker .pfspark if it is a copy or that sync has ended"
+
 
 class Listing:
     """The entries that are not excluded. A pass keeps it up to date with its own changes.
@@ -20,20 +22,26 @@ class Listing:
         skipped: The reason for each entry that cannot be synchronized, by directory and name.
         hidden: Those of them that may stand for a directory, by their whole name.
         mount_points: The directories at which a volume is mounted.
-        with_leftovers: The directories in which a pass that was killed has left its temporary entry.
+        leftovers: The directory and name of each temporary entry that a killed pass has left.
+        accesses: The `Scan.access` of each directory, as the pass found it.
+        other_roots: The hidden directories that have a marker of their own.
     """
 
     def __init__(self, scans: Mapping[str, Scan]) -> None:
-        readable = {name: scan for name, scan in scans.items() if scan.error is None}
+        readable = {name: scan for name, scan in scans.items() if scan.error is None and not scan.is_other_root}
         self.directories = {*readable}
-        self.mount_points = {name for name, scan in readable.items() if scan.is_mount_point}
-        self.with_leftovers = {name for name, scan in readable.items() if scan.has_leftover}
+        self.mount_points = {name for name, scan in scans.items() if scan.is_mount_point and scan.error is None}
+        self.leftovers = [(name, each) for name, scan in readable.items() for each in scan.leftovers]
+        self.accesses = {name: scan.access for name, scan in readable.items() if scan.access}
+        self.other_roots = {name for name, scan in scans.items() if scan.is_other_root}
         self.stamps = defaultdict[str, dict[str, str | None]](dict, {name: {**scan.stamps} for name, scan in readable.items()})
         self.skipped = defaultdict[str, dict[str, str]](dict, {name: {**scan.too_large} for name, scan in readable.items()})
         self.hidden: dict[str, str] = {}
         for name, scan in scans.items():
             if scan.error:
                 self.hide(name, f"unreadable: {scan.error}")
+            if scan.is_other_root:
+                self.hide(name, OTHER_ROOT)
             for entry, reason in scan.hidden.items():
                 self.hide(f"{name}/{entry}", reason)
 

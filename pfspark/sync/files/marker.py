@@ -6,11 +6,13 @@ import json
 import logging
 import os
 import uuid
+from collections.abc import Collection
+from pathlib import Path
 
 from pfspark.errors import RefusedError
 from pfspark.mail.files import open_regular
 from pfspark.sync.files.disk import Disk, temporary_file
-from pfspark.sync.files.paths import MARKER, ROOT, TEMPORARY
+from pfspark.sync.files.paths import MARKER, ROOT
 from pfspark.sync.records import MarkerRecord
 from pfspark.sync.sync_pass import SyncPass
 
@@ -36,8 +38,24 @@ class Marker:
             raise self._refusal(f"{problem}, so nothing was synchronized")
         self.tree = record.tree if record else found or uuid.uuid4().hex
         self._number, self._has_changes = max(number, record.number if record else 0), False
-        if record is None or (record.directory != self._path and not sync.options.reset):
-            self._advance()
+        self._is_new = record is None or (record.directory != self._path and not sync.options.reset)
+
+    def claim(self, roots_below: Collection[str]) -> None:
+        """Mark a new root, or raise RefusedError if it is above or below that of another sync.
+
+        A root that is in use is not refused, because any user could then stop the sync by copying a marker.
+        """
+        self.check()
+        if not self._is_new:
+            return
+        root = Path(os.fsdecode(os.path.realpath(self._disk.root)))
+        above = [each for each in root.parents if os.path.isfile(each / MARKER.decode())]
+        if others := [*above, *(root / each for each in sorted(roots_below))]:
+            raise RefusedError(
+                f"Cannot synchronize {self._path}, because {str(others[0])!r} is the root of another sync, and roots must not be "
+                "nested. Choose another directory. If that sync has ended, delete its marker .pfspark."
+            )
+        self._advance()
 
     def _read(self) -> tuple[str | None, int]:
         try:
@@ -78,10 +96,10 @@ class Marker:
         self._number += 1
         body = json.dumps({"tree": self.tree, "pass": self._number}).encode()
         try:
-            with self._disk.changing(ROOT) as root, temporary_file(root, body, 0o666) as file:
+            with self._disk.changing(ROOT) as root, temporary_file(root, body, 0o666) as (file, temporary):
                 os.fsync(file)
                 self.check()
-                os.rename(TEMPORARY, MARKER, src_dir_fd=root, dst_dir_fd=root)
+                os.rename(temporary, MARKER, src_dir_fd=root, dst_dir_fd=root)
         except OSError as error:
             raise RefusedError(
                 f"Cannot write the marker {self._path}/.pfspark: {error.strerror}. Check the permissions and the free space."

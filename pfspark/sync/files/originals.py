@@ -5,8 +5,9 @@ Access is not replicated, and a move arrives as a new item and a deletion. The o
 1. A file takes after one with the same content, preferably one that this pass removes.
 2. A conflict copy takes after the file without its suffix. So does another file with a suffix, if its content is new.
 3. A directory takes after the one from which most of its files come.
+4. What returns to a place takes after what was there, unless that would give it more access.
 
-The deletion can arrive first, or the pass can be killed after it. So the access of a file is recorded before it is removed.
+An original may be gone by then, because a user removed it or the deletion arrived first. `AccessHistory` still has its access.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from pfspark.documents.names import CONFLICT_PATTERN, SUFFIX_PATTERN, item_name
 from pfspark.spark.relation import Relation
 from pfspark.sync.decisions import Decision, SyncAction
 from pfspark.sync.files.access import Access
+from pfspark.sync.files.access_history import AccessHistory
 from pfspark.sync.files.disk import Disk, temporary_directory
 from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.paths import ROOT, directory_name, folder_path, upward
@@ -41,12 +43,15 @@ _SUFFIX = re.compile(rf" \([^()]+{SUFFIX_PATTERN}(?=[^()]*\Z)")
 class Originals:
     """The originals of one pass."""
 
-    def __init__(self, sync: SyncPass, disk: Disk, listing: Listing, survey: Survey) -> None:
+    def __init__(self, sync: SyncPass, disk: Disk, listing: Listing, survey: Survey, history: AccessHistory) -> None:
+        self.history = history
         self._sync, self._disk, self._listing, self._survey = sync, disk, listing, survey
         self._files: dict[tuple[str, str], Place] = {}
         """The original of each new file, by pair and name."""
+        self._former: dict[tuple[str, str], Place] = {}
+        """The removed file whose name a new file has, apart from suffixes."""
         self._directories: dict[FolderPath, Place] = {}
-        self._places = Places(sync, disk, listing, survey)
+        self._places = Places(history, disk, listing, survey)
         self._obstacles: dict[str, OSError] = {}
         """Why the existing directory of a pair cannot get the access of its original."""
 
@@ -54,14 +59,25 @@ class Originals:
         """Return the access for a new file that has an original. Raise OSError if the file must wait."""
         if error := self._obstacles.get(row["pair"]):
             raise error
-        return self._inherited(self._files.get((row["pair"], row["identity"])))
+        key, places = (row["pair"], row["identity"]), self._places
+        original = self._files.get(key)
+        recorded = original and places.versions.get((original, row["content"]))  # another file may have its name by now
+        former = None if original in places.leaving else self._former.get(key)
+        return _most_private(self._inherited(original), recorded, self._inherited(former))
 
     def of_directory(self, path: FolderPath) -> Access | None:
         """Return the access for a new directory that has an original. Raise OSError if that could not be read."""
-        return self._inherited(self._directories.get(path))
+        original, name = self._directories.get(path), self._places.directory_at(path)
+        former = self._places.access(Place(name))._replace(is_for_copy=True) if name else None
+        if original and original.directory != name and self._places.is_gone(original):
+            return _most_private(self._inherited(original), former)
+        return _most_private(former, self._inherited(original))
 
     def _inherited(self, original: Place | None) -> Access | None:
-        return original and self._places.access(original)._replace(is_for_copy=not self._places.is_gone(original))
+        if original is None:
+            return None
+        access = self._places.access(original)
+        return access if self._places.is_gone(original) else access._replace(is_for_copy=True)
 
     def find(self, actions: Relation) -> None:
         """Find and read the originals of what the actions create."""
@@ -81,13 +97,50 @@ class Originals:
             if place:
                 self._files[pair.id, name] = place
         self._match_directories(Counter(pair.path[:depth] for pair, _, _ in new for depth in range(len(pair.path) + 1)))
-        self._places.recall(mailbox={place.directory for place in self._directories.values()})
-        for pair, name, _ in new:  # a file may have been edited as well as moved with its directory
-            if (old := self._directories.get(pair.path)) and self._places.is_known(namesake := Place(old.directory, name)):
-                self._files[pair.id, name] = namesake
+        self._match_names([(pair, name) for pair, name, _ in new])
+        self._match_edited_moves([each for each in new if (each[0].id, each[1]) not in self._files])
         for place in (*self._files.values(), *self._directories.values()):
             self._places.read(place)
         self._adjust_existing_directories()
+
+    def _match_names(self, new: Sequence[tuple[Pair, str]]) -> None:
+        """Find the files that had the names of the new ones, in their own directories and in the originals of those."""
+        places = self._places
+        own = {path: name for path in {pair.path for pair, _ in new} if (name := places.directory_at(path))}
+        originals = (*self._files.values(), *self._directories.values())  # a later version may have had another access
+        names = {each for _, name in new for each in _with_fewer_suffixes(name)} | {each.name for each in originals if each.name}
+        places.recall(mailbox={*own.values(), *(each.directory for each in originals)}, identity=names)
+
+        def namesake(directory: str, name: str) -> Place | None:
+            return next(filter(places.is_known, (Place(directory, each) for each in _with_fewer_suffixes(name))), None)
+
+        for pair, name in new:
+            key = pair.id, name
+            # A file may have been edited as well as moved with its directory.
+            moved = (old := self._directories.get(pair.path)) and namesake(old.directory, name)
+            if moved and (key not in self._files or (moved.name == name and places.exists(moved))):
+                self._files[key] = moved
+            if former := namesake(own[pair.path], name) if pair.path in own else None:
+                if not places.exists(former):
+                    self._former[key] = former
+                else:
+                    self._files.setdefault(key, former)
+
+    def _match_edited_moves(self, new: Sequence[tuple[Pair, str, str]]) -> None:
+        """Match a file with the only private one that is leaving and has its name, or that it alone succeeds in its directory."""
+        places, records = self._places, []
+        by_name, by_directory = defaultdict[str, list[Place]](list), defaultdict[str | None, list[Place]](list)
+        for place in places.leaving - {*self._files.values()} if new else ():
+            if place.name and isinstance(access := places.read(place), Access) and access.openness[0] == 0:
+                by_name[place.name].append(place)
+                by_directory[place.directory].append(place)
+        amounts = Counter(pair.id for pair, _, _ in new)
+        for pair, name, content in new:
+            similar = by_name[name] or (by_directory[pair.name] if amounts[pair.id] == 1 else [])
+            if len(similar) == 1 and (pair.id, name) not in self._former:
+                self._files[pair.id, name] = old = similar[0]
+                records.append(self.history.file_record(old.directory, old.name or "", content, places.access(old)))
+        self._sync.mapping.write(records)  # the pass may be killed between the removal and the write
 
     def _without_suffix(self, pair: Pair, name: str) -> Place | None:
         plain = _SUFFIX.sub("", name)
@@ -96,11 +149,12 @@ class Originals:
     def _candidates(self, hashes: Collection[str]) -> dict[tuple[str, ...], list[Place]]:
         """Index the present and removed files with these contents by `(hash,)`, `(hash, name)` and `(hash, name, parent)`."""
         sync, lookup, index = self._sync, self._sync.lookup, defaultdict[tuple[str, ...], list[Place]](list)
-        pairs, places = sync.active | sync.skipped, self._places.recall(id=hashes)
+        pairs, places = sync.active | sync.skipped, {*self._places.recall(id=hashes)}
         if ids := lookup.values(sync.mapping.stored, "id", hash=hashes) & pairs.keys():
             for row in lookup.records(sync.records(ids), "pair", "identity", "hash", hash=hashes):
                 if self._places.exists(place := Place(pairs[row["pair"]].name or "", row["identity"])):
-                    places.append((row["hash"], place))
+                    places.add((row["hash"], place))
+                    self._places.versions.pop((place, row["hash"]), None)  # its present access counts
         for content, place in sorted(places, key=lambda each: (each[1] not in self._places.leaving, each)):
             key = content, place.name or "", os.path.basename(place.directory)
             for length in (1, 2, 3):
@@ -143,7 +197,8 @@ class Originals:
                 is_ancestor = (old_path := folder_path(old)) == path[: min(len(old_path), depth - 1)]
                 if is_ancestor or (self._survey.shows(path[:depth]) and not self._awaits_files_of(path[:depth], Place(old))):
                     break
-                votes[path[:depth]][Place(old)] += amount
+                if self._places.is_known(Place(old)):
+                    votes[path[:depth]][Place(old)] += amount
         for path, amounts in votes.items():
             ranked = (
                 (not self._places.is_gone(each), -amount, self._places.openness(each), each) for each, amount in amounts.items()
@@ -164,7 +219,7 @@ class Originals:
         or has the same name. A wrong guess thus opens it to nobody outside the group of that directory.
         """
         if parent := self._directories.get(path[:-1]):
-            name = self._survey.name_of((*folder_path(parent.directory), path[-1]))
+            name = self._places.directory_at((*folder_path(parent.directory), path[-1]))
             return Place(name) if name else None
         similar = [place for place, old in private.items() if old[:-1] == path[:-1] or old[-1:] == path[-1:]]
         return similar[0] if len(similar) == 1 else None
@@ -177,7 +232,7 @@ class Originals:
         if self._survey.has_children(path) and any(files and each.startswith(f"{name}/") for each, files in stamps.items()):
             return False
         try:
-            with self._disk.entered(os.path.dirname(name)) as parent, temporary_directory(parent, 0o777) as new:
+            with self._disk.entered(os.path.dirname(name)) as parent, temporary_directory(parent, 0o777) as (new, _):
                 # Any other access is an administrator's choice.
                 return self._places.read(Place(name)) in (Access.of(new), self._places.read(old))
         except OSError as error:
@@ -191,6 +246,7 @@ class Originals:
                     self._places.try_out(place)  # a change that fails midway would look like that of an administrator
                     with self._disk.changing(name) as directory:
                         self._places.access(place).apply(directory)
+                    self.history.note_directory(name)
                 except OSError as error:
                     self._obstacles |= {id: error for id, pair in self._sync.active.items() if pair.path[: len(path)] == path}
 
@@ -207,9 +263,22 @@ class Originals:
             try:
                 for each in needed.intersection(with_ancestors(place)) if place in needed else ():
                     self._places.try_out(each)
-                records.append(self._places.record_of(place, row["content"]))
+                records.append(
+                    self.history.file_record(place.directory, row["identity"], row["content"], self._places.access(place))
+                )
                 released.append(row)
             except OSError as error:
                 sync.leave_out(pair, f"{place.name!r} is not removed: {error.strerror}")
         sync.mapping.write(records)
         return released
+
+
+def _with_fewer_suffixes(name: str) -> list[str]:
+    """Return a name, and what remains of it as its suffixes are removed one by one."""
+    plain = _SUFFIX.sub("", name)
+    return [name] if plain == name else [name, *_with_fewer_suffixes(plain)]
+
+
+def _most_private(*accesses: Access | None) -> Access | None:
+    """Return the first of those that grant the least."""
+    return min(filter(None, accesses), key=lambda each: each.openness, default=None)

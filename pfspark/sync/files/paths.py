@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import secrets
 from collections.abc import Sequence
 from fnmatch import translate
 
@@ -13,18 +14,27 @@ from pfspark.sync.survey import FolderPath, Pair
 
 ROOT = "."
 """The name of the root. That of another directory is its path from there, with the levels as `item_name` gives them."""
-MARKER, TEMPORARY = b".pfspark", b".pfspark.tmp"
+MARKER = b".pfspark"
+_TEMPORARIES = (".pfspark.*.tmp", ".pfspark.tmp")
+"""The second is the name that earlier releases used."""
 
 CACHES = (".DS_Store", "._*", "Thumbs.db", "desktop.ini")
 """What file managers keep about a directory. It is removed with the directory."""
 _LOCK_FILES = ("~$*", ".~lock.*#")
 _OF_SERVERS = (".nfs*", ".smbdelete*", ".snapshot", "#recycle", "$RECYCLE.BIN", "@eaDir", "lost+found")
-EXCLUDED = (*CACHES, *_LOCK_FILES, *_OF_SERVERS, MARKER.decode(), TEMPORARY.decode())
+EXCLUDED = (*CACHES, *_LOCK_FILES, *_OF_SERVERS, MARKER.decode(), *_TEMPORARIES)
 """The names that are always left out. The manual lists them."""
 
-is_cache, is_system_name = (re.compile("|".join(map(translate, each))).match for each in (CACHES, EXCLUDED))
+is_cache, is_temporary, is_system_name = (
+    re.compile("|".join(map(translate, each))).match for each in (CACHES, _TEMPORARIES, EXCLUDED)
+)
 _RESERVED = re.compile(r"%(2F|00)|\A%(2E)(?=\.?\Z)")
 """The escapes with which `file_names` writes the names that no directory can have."""
+
+
+def temporary_name() -> bytes:
+    """Return a name that no other process uses."""
+    return f".pfspark.{secrets.token_hex(8)}.tmp".encode()
 
 
 def file_name(name: str) -> bytes:

@@ -1,20 +1,20 @@
-"""The access of the files and directories that a tree has, or had until a sync removed them."""
+"""The access of the files and directories that a tree has or had."""
 
 from __future__ import annotations
 
 import json
 import os
+from functools import cached_property
 from typing import NamedTuple
 
-from pfspark.model.constants import MappingKind
 from pfspark.query.lookup import Match
 from pfspark.sync.files.access import Access
+from pfspark.sync.files.access_history import AccessHistory
 from pfspark.sync.files.disk import Disk, temporary_directory, temporary_file
 from pfspark.sync.files.listing import Listing
-from pfspark.sync.files.paths import ROOT, upward
-from pfspark.sync.records import AccessRecord, digest
-from pfspark.sync.survey import Survey
-from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.files.paths import ROOT, folder_path, upward
+from pfspark.sync.spellings import normalized
+from pfspark.sync.survey import FolderPath, Survey
 
 
 class Place(NamedTuple):
@@ -29,30 +29,38 @@ class Places:
 
     Attributes:
         leaving: The files whose items are deleted, and the directories whose folders are marked as removed.
+        versions: The recalled access that a place had while it had a hash.
     """
 
-    def __init__(self, sync: SyncPass, disk: Disk, listing: Listing, survey: Survey) -> None:
-        self._sync, self._disk, self._listing, self._survey = sync, disk, listing, survey
+    def __init__(self, history: AccessHistory, disk: Disk, listing: Listing, survey: Survey) -> None:
+        self._history, self._disk, self._listing, self._survey = history, disk, listing, survey
         self._accesses: dict[Place, Access | OSError] = {}
         self._feasible: set[tuple[bool, str]] = set()
         self.leaving: set[Place] = set()
-
-    def record_of(self, file: Place, content: str) -> AccessRecord:
-        """Return the record for a file that has this hash. Raise OSError if its access cannot be read."""
-        root, stored = self._sync.root_key, json.dumps([self.access(each).to_json() for each in with_ancestors(file)])
-        uid = int(digest(root, file)[:15], 16)
-        return AccessRecord(id=content, uid=uid, root=root, directory=file.directory, name=file.name or "", access=stored)
+        self.versions: dict[tuple[Place, str], Access] = {}
 
     def recall(self, **matches: Match) -> list[tuple[str, Place]]:
-        """Load the recorded access of some removed files, and return their hashes and places."""
-        sync, places = self._sync, []
-        rows = sync.lookup.table(sync.mapping.stored, kind=MappingKind.ACCESS, root=sync.root_key, **matches)
-        for record in AccessRecord.all_of(rows.sort_by("at")):
+        """Load the recorded access of some files, and return their hashes and places."""
+        places = []
+        for record in self._history.files(**matches):
             places.append((record.id, place := Place(record.directory, record.name)))
-            for each, access in zip(with_ancestors(place), json.loads(record.access), strict=True):
-                if not self.exists(each):
-                    self._accesses[each] = Access.from_json(access)
+            accesses = [*map(Access.from_json, json.loads(record.access))]
+            self.versions[place, record.id] = accesses[0]
+            for each, access in zip(with_ancestors(place), accesses, strict=False):
+                if not (self.exists(each) or self._is_recorded_directory(each)):
+                    self._accesses[each] = access
         return places
+
+    def _is_recorded_directory(self, place: Place) -> bool:
+        return place.name is None and place.directory in self._history.directories
+
+    @cached_property
+    def _directories_by_path(self) -> dict[FolderPath, str]:
+        return {folder_path(normalized(name)): name for name in self._history.directories}
+
+    def directory_at(self, path: FolderPath) -> str | None:
+        """Return the directory that the tree has or had at a path."""
+        return self._survey.name_of(path) or self._directories_by_path.get(tuple(map(normalized, path)))
 
     def try_out(self, place: Place) -> None:
         """Raise OSError unless the sync can give the access of a place to a new file or directory."""
@@ -61,7 +69,7 @@ class Places:
             return
         with self._disk.entered(place.directory if self.exists(place) else ROOT) as parent:
             trial = temporary_directory(parent, 0o700) if place.name is None else temporary_file(parent, b"", access.initial_mode)
-            with trial as new:
+            with trial as (new, _):
                 access.apply(new)
         self._feasible.add(kind)
 
@@ -73,7 +81,7 @@ class Places:
 
     def is_known(self, place: Place) -> bool:
         """Return whether a place exists or was recalled."""
-        return self.exists(place) or place in self._accesses
+        return self.exists(place) or place in self._accesses or self._is_recorded_directory(place)
 
     def is_gone(self, place: Place) -> bool:
         """Return whether a place was removed or is `leaving`."""
@@ -82,10 +90,12 @@ class Places:
     def openness(self, place: Place) -> tuple[int, int]:
         """Return the rights of everybody and those of the group."""
         access = self.read(place)
-        return (0, 0) if isinstance(access, OSError) else (access.mode & 0o007, access.mode & 0o070)
+        return (0, 0) if isinstance(access, OSError) else access.openness
 
     def read(self, place: Place) -> Access | OSError:
         """Return the access of a place, or the reason why it cannot be read."""
+        if place not in self._accesses and self._is_recorded_directory(place) and not self.exists(place):
+            self._accesses[place] = Access.from_json(json.loads(self._history.directories[place.directory]))
         if place not in self._accesses:
             try:
                 self._accesses[place] = self._disk.access(*place)

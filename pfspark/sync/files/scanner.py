@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import logging
 import os
 import stat
 from collections.abc import Callable, Iterable, Sequence
@@ -12,9 +14,12 @@ from pfspark.documents.walking import root_error, why_skipped
 from pfspark.model import blocks
 from pfspark.spark.watchdog import report_progress
 from pfspark.sync.files import paths
+from pfspark.sync.files.access import Access
 from pfspark.sync.files.mounts import Mounts
-from pfspark.sync.files.paths import ROOT, TEMPORARY
+from pfspark.sync.files.paths import MARKER, ROOT
 from pfspark.sync.patterns import matches
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -26,7 +31,9 @@ class Scan:
         too_large: The reason for each file that exceeds the size limit.
         hidden: The reason for each other entry that cannot be synchronized. It may stand for a directory.
         subdirectories: The device of each directory.
-        has_leftover: Whether a pass that was killed has left its temporary entry.
+        leftovers: The temporary entries of passes that were killed.
+        access: The directory's own `Access` as JSON, if that could be read.
+        is_other_root: Whether the directory is below the root and has a marker. Its entries are then left out.
         error: Why the directory could not be listed, if so.
     """
 
@@ -35,7 +42,9 @@ class Scan:
     too_large: dict[str, str] = field(default_factory=dict)
     hidden: dict[str, str] = field(default_factory=dict)
     subdirectories: dict[str, int] = field(default_factory=dict)
-    has_leftover: bool = False
+    leftovers: set[bytes] = field(default_factory=set)
+    access: str | None = None
+    is_other_root: bool = False
     error: str | None = None
 
     @property
@@ -98,13 +107,16 @@ class Scanner:
         return scans
 
     def _scan_directory(self, directory: str, path: bytes, mounts: Mounts, is_mount_point: bool) -> Scan:
-        scan = Scan(is_mount_point)
+        scan = Scan(is_mount_point, access=_access(path))
         try:
             with os.scandir(path) as entries:
                 for entry in entries:
                     name = item_name(entry.name)
                     if paths.is_system_name(name):
-                        scan.has_leftover |= entry.name == TEMPORARY
+                        if entry.name == MARKER and directory != ROOT and entry.is_file():
+                            return Scan(is_mount_point, is_other_root=True)
+                        if paths.is_temporary(name):
+                            scan.leftovers.add(entry.name)
                     elif not (self._patterns and matches(self._patterns, paths.folder_path(f"{directory}/{name}"))):
                         self._add(scan, name, entry, mounts)
                     report_progress()
@@ -127,3 +139,15 @@ class Scanner:
             scan.subdirectories[name] = status.st_dev
         else:
             scan.hidden[name] = why_skipped(status)
+
+
+def _access(directory: bytes) -> str | None:
+    try:
+        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            return json.dumps(Access.of(descriptor).to_json(), sort_keys=True)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        logger.info("Cannot read the access of %r: %r", directory, error)
+        return None

@@ -11,6 +11,7 @@ from pfspark.documents.names import item_name
 from pfspark.errors import RefusedError, UsageError
 from pfspark.query.imap_mapping import DIRECTORY_ENDPOINT
 from pfspark.sync.files import paths
+from pfspark.sync.files.access_history import AccessHistory
 from pfspark.sync.files.comparison import MATCHED, MATCHING, Comparison
 from pfspark.sync.files.disk import Disk, remove_temporary
 from pfspark.sync.files.entries import Files
@@ -61,15 +62,19 @@ class _DirectoryTree(Tree):
     def __init__(self, sync: SyncPass, disk: Disk, monitor: Monitor) -> None:
         self._sync, self._disk, self._monitor, self._marker = sync, disk, monitor, Marker(sync, disk)
         self._listing = monitor.listing(disk.mounts)
-        self._marker.check()
+        self._marker.claim(self._listing.other_roots)
         sync.select_root(self._marker.tree)
         self._volumes = Volumes(sync, self._listing)
         self.survey = self._survey_of({each.name for each in sync.recorded_pairs})
-        self._originals = Originals(sync, disk, self._listing, self.survey)
-        for name in self._listing.with_leftovers if sync.options.pushes and not sync.options.dry_run else ():
+        self._history = AccessHistory(sync, disk, self._listing)
+        self._originals = Originals(sync, disk, self._listing, self.survey, self._history)
+        if sync.options.dry_run:
+            return
+        self._history.record_directories()
+        for name, leftover in self._listing.leftovers:
             try:
                 with disk.entered(name) as directory:
-                    remove_temporary(directory)
+                    remove_temporary(directory, leftover)
             except OSError as error:
                 logger.info("Cannot remove the temporary file in %r: %r", name, error)
 
@@ -99,6 +104,7 @@ class _DirectoryTree(Tree):
         self._marker.begin_changes()
         with self._changing(name):
             self._disk.make_directory(name, self._originals.of_directory(path))
+            self._history.note_directory(name)
         return name, self._listing.container(name, MATCHED)
 
     def rename(self, name: str, path: FolderPath) -> str:
@@ -109,7 +115,7 @@ class _DirectoryTree(Tree):
                 if not self.survey.shows(path[:depth]):
                     self.survey.add(self.create(path[:depth])[0])
             self._disk.rename_directory(name, new)
-        for each in (self._listing, self._volumes):
+        for each in (self._listing, self._volumes, self._history):
             each.rename(partial(renamed, old=name, new=new, delimiter="/"))
         return new
 
