@@ -7,6 +7,7 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.documents import EXECUTABLE, MTIME
+from pfspark.documents.names import CONFLICT_PATTERN
 from pfspark.model.constants import Action, MappingKind
 from pfspark.model.keys import CHANGE_KEY, ITEM_KEY
 from pfspark.query.documents import id_order, is_mail
@@ -239,11 +240,12 @@ def found(listing: DataFrame, *, records: DataFrame, hashes: DataFrame, versions
     """Add the content of each file. It is new unless its pair is being `matched` by content and an item once had it."""
     recorded = records.groupBy(*KEY, "stamp").agg(F.max_by("hash", "at").alias("recorded_hash"))
     earlier = versions.join(matched, "pair").select("pair", F.col("name").alias("identity"), "hash", F.lit(True).alias("is_old"))
+    copies = hashes.where(F.col("identity").rlike(CONFLICT_PATTERN)).join(earlier.drop("identity"), ["pair", "hash"])
     rows = (
         listing.join(recorded, [*KEY, "stamp"], "left")
         .join(hashes, ["pair", "identity"], "left")
         .withColumn("hash", F.coalesce("hash", "recorded_hash"))
-        .join(earlier.distinct(), ["pair", "identity", "hash"], "left")
+        .join(earlier.unionByName(copies).distinct(), ["pair", "identity", "hash"], "left")
     )
     return rows.withColumns(
         {

@@ -83,11 +83,13 @@ class _DirectoryTree(Tree):
         listing, survey = self._listing, Survey(paths.folder_path, "/")
         survey.skipped = {*map(survey.path, listing.hidden)}
         first_new = MATCHED if recorded and not self._sync.options.reset else MATCHING
+        dropped = self._sync.patterns.dropped
         for name in {*listing.directories, *recorded}:
             if reason := listing.why_hidden(name):
                 survey.unreadable[name] = reason
             elif name in listing.directories:
-                survey.containers[name] = listing.container(name, first_new)
+                was_excluded = dropped and self.is_excluded(survey.path(name), dropped)  # so it may be an old copy
+                survey.containers[name] = listing.container(name, MATCHING if was_excluded else first_new)
         for name in (*survey.containers, *survey.unreadable):
             survey.add(name)
         return survey
