@@ -130,7 +130,7 @@ class Originals:
         """Match a file with the only private one that is leaving and has its name, or that it alone succeeds in its directory."""
         places, records = self._places, []
         by_name, by_directory = defaultdict[str, list[Place]](list), defaultdict[str | None, list[Place]](list)
-        for place in places.leaving - {*self._files.values()} if new else ():
+        for place in places.leaving - {*self._files.values()} if new and self._sync.options.delete else ():
             if place.name and isinstance(access := places.read(place), Access) and access.openness[0] == 0:
                 by_name[place.name].append(place)
                 by_directory[place.directory].append(place)
