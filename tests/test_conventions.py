@@ -81,6 +81,7 @@ EDIT_WRITERS = {
     "pfspark.lake.edit_writer",
     # These are in layers below `lake`, and append no new edit of a user.
     "pfspark.replication.hosts.rejoining",
+    "pfspark.replication.redating",
     "pfspark.sim.lake_writer",
 }
 VAGUE_NAMES = {"base", "common", "core", "helper", "helpers", "manager", "util", "utils"}

@@ -145,6 +145,10 @@ class Head:
         work = self._pending_work().get(org)
         return work is not None and work.send is not None
 
+    def has_only_edits_after(self, moment: datetime) -> bool:
+        """Return whether some organization has pending edits, none of which is due by then."""
+        return any(due > moment for due in self._pending_edits().values())
+
     def time_of(self, org: str) -> datetime:
         """Return the time of the organization's last round, or its start time if it has had none."""
         return self.last_round_at.get(org) or self.policies[org].row["start"]

@@ -18,6 +18,7 @@ from pfspark.replication.head import Head
 from pfspark.replication.hosts import exchange
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.migration import migrate, upgrade_before_blocks
+from pfspark.replication.redating import corrected_edits, redate_edits
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.scheduling import PeerWork, round_times_at, round_times_of_flush, round_times_on_grid
 from pfspark.replication.state import Clocks, ReplicationState
@@ -121,7 +122,7 @@ class Runner:
             if self._writer is None and self._is_idle_until(now or until or MAX_TIME):
                 return
             on_grid = partial(round_times_on_grid, until=until, until_quiet=until_quiet, now=now, deadlines=deadlines)
-            while (result := self._run_selected(on_grid)).turns:
+            while (result := self._run_selected(on_grid, now=now)).turns:
                 yield result
             return
         last_reported: object = None
@@ -290,7 +291,7 @@ class Runner:
             is_host = cursors.has_peers(prefetched[0].row.cursors)
             if self._is_idle(*prefetched, at) and not (is_host and self._has_unread(self._refresh(prefetched))):
                 return RoundResult()
-        execute = self._dry_run if dry_run else self._run_selected
+        execute = self._dry_run if dry_run else partial(self._run_selected, now=at)
         return execute(partial(round_times_at, now=at, advance_clock=advance_clock), prefetched)
 
     @contextmanager
@@ -305,19 +306,26 @@ class Runner:
             self.close()  # rows written under this round number stay uncommitted; the next writer uses a new number
             raise
 
-    def _run_selected(self, select: RoundSelector, prefetched: LakeVersions | None = None, *, flush: bool = False) -> RoundResult:
-        """Run and commit a round for the organizations that `select` returns, if any."""
+    def _run_selected(
+        self, select: RoundSelector, prefetched: LakeVersions | None = None, *, flush: bool = False, now: datetime | None = None
+    ) -> RoundResult:
+        """Run and commit a round for the organizations that `select` returns, if any. `now` is the time that it uses."""
         began = datetime.now(UTC)
+        now = min(now or began, began)
         select = reporting_failures()(select)  # scheduling runs on Spark too
         with self._scratch:
             unlocked_head = self._refresh(prefetched) if self._writer is None else None
             peers = self.exchange.peers(unlocked_head) if unlocked_head else []
-            if unlocked_head and not select(
-                unlocked_head, exchange.peer_work(unlocked_head, peers)
+            if (
+                unlocked_head
+                and not select(unlocked_head, exchange.peer_work(unlocked_head, peers))
+                and corrected_edits(unlocked_head, now).is_empty
             ):  # idle: take no lock and keep the cached head
                 return RoundResult()
             with self._writing() as writer:
                 head = self._take_over(unlocked_head or self._refresh(), writer)
+                if redate_edits(head, now):
+                    head = self._refresh()
                 peers = peers if head is unlocked_head else self.exchange.peers(head)
                 round_times = select(head, exchange.peer_work(head, peers))
                 while self._recover(head, writer, peers, round_times):

@@ -12,9 +12,9 @@ from datetime import UTC, datetime, timedelta
 from pyspark.sql import functions as F
 
 from pfspark.errors import OtherWriterError
-from pfspark.model.constants import MappingKind
+from pfspark.model.constants import MIN_TIME, MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
-from pfspark.model.units import TICK
+from pfspark.model.units import MAX_AHEAD, TICK
 from pfspark.query.imap_mapping import current_rows
 from pfspark.spark.conversion import rows_of, to_arrow
 from pfspark.storage import table_creation
@@ -52,7 +52,7 @@ class _Lease:
         self._tables, self._account = tables, scope["endpoint"]
         holder = f"{socket.gethostname()}:{os.getpid()}"
         self._row = {**scope, **LeaseRecord(id=uuid.uuid4().hex, holder=holder).row()}
-        self._written = datetime.min.replace(tzinfo=UTC)
+        self._written = MIN_TIME
 
     @contextmanager
     def held(self) -> Iterator[Renew]:
@@ -69,13 +69,17 @@ class _Lease:
         self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{**self._row, "deleted": deleted, "at": self._written}]))
 
     def _renew(self) -> None:
+        if self._written > datetime.now(UTC) + LEASE:  # the clock was set back, and no row could replace the last one
+            self._write(deleted=True)
+            self._row, self._written = self._row | {"id": uuid.uuid4().hex}, MIN_TIME
         if datetime.now(UTC) - self._written < LEASE / 3:
             return
         self._write(deleted=False)
         is_lease = (F.col("kind") == MappingKind.LEASE) & (F.col("endpoint") == self._account)
         recent = self._tables.read_raw(IMAP_MAPPING).where(is_lease & (F.col("at") > F.lit(self._written - LEASE)))
         for other in to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist():
-            if other["id"] != self._row["id"] and not _has_exited(other["stamp"]):
+            is_misdated = other["at"] > self._written + MAX_AHEAD  # it would keep others out for as long as its clock was ahead
+            if other["id"] != self._row["id"] and not (is_misdated or _has_exited(other["stamp"])):
                 raise _running(self._account, f" (process {other['stamp']}, whose lease ends at {other['at'] + LEASE:%H:%M} UTC)")
 
 

@@ -1,0 +1,70 @@
+"""Give the present time to the pending edits that were submitted while the system clock was ahead.
+
+Such an edit is appended again with its ID. The round that ingests the copy drops the original as a duplicate.
+"""
+
+from __future__ import annotations
+
+import logging
+from datetime import UTC, datetime, timedelta
+
+from pyspark.sql import DataFrame, Window
+from pyspark.sql import functions as F
+
+from pfspark.model.keys import EDIT_KEY, EDIT_ORDER
+from pfspark.model.schemas import TABLES
+from pfspark.model.units import MAX_AHEAD, counted
+from pfspark.replication.execution import reporting_failures
+from pfspark.replication.head import Head
+from pfspark.replication.state import times
+from pfspark.spark.dag import rule
+from pfspark.spark.relation import Relation
+
+logger = logging.getLogger(__name__)
+
+MAX_SKEW = timedelta(minutes=10)
+"""How far the clock of a submitter may be ahead. Its edits then simply wait."""
+FOLLOWING = timedelta(seconds=1)
+"""An edit that depends on a pending one is dated a microsecond after it, so a chain of them ends within this span."""
+
+
+@reporting_failures()
+def corrected_edits(head: Head, now: datetime) -> Relation:
+    """Return the rows to append for a round at `now`. The `place` of an edit is its submitter's system time in nanoseconds."""
+    edits, limit = head.state.relation("edits"), datetime.now(UTC) + MAX_SKEW
+    # A large backlog is searched only once its due edits are ingested, which spares every bulk round a scan.
+    if edits.is_cached or head.has_only_edits_after(limit):
+        suspects = edits.where(lambda column: column("place") > int(limit.timestamp()) * 10**9)
+        clocks = times({org: max(now, head.last_round_at.get(org, now)) for org in head.policies})
+        if not suspects.is_empty:
+            return head.state.evaluator.run(_redated(suspects.node, edits=edits.node, clocks=clocks.node))
+    return Relation.empty(edits.columns)
+
+
+def redate_edits(head: Head, now: datetime) -> bool:
+    """Append the `corrected_edits`, and return whether there were any."""
+    if (edits := corrected_edits(head, now)).is_empty:
+        return False
+    head.snapshot.tables.append("edits", head.state.evaluator.writable(edits))
+    logger.warning(
+        "Gave the present time to %s from a clock that was ahead. Check the system time of the machines that use this lake.",
+        counted(edits.estimated_rows, "pending edit"),
+    )
+    return True
+
+
+@rule(TABLES["edits"].ddl)
+def _redated(suspects: DataFrame, *, edits: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Date `now`, in their order, the edits that have a wrong clock's time and those that follow them.
+
+    Edits that were deliberately dated ahead keep their time. So do those that already have a due copy, after an interruption.
+    """
+    submitted_at = F.timestamp_micros(F.expr("place div 1000"))
+    misdated = suspects.where(F.col("at").between(submitted_at - F.lit(MAX_AHEAD), submitted_at + F.lit(MAX_AHEAD)))
+    spans = misdated.groupBy("org").agg(F.min("at").alias("earliest"), (F.max("at") + F.lit(FOLLOWING)).alias("latest"))
+    ranked = edits.withColumn("rank", F.row_number().over(Window.partitionBy(*EDIT_KEY).orderBy(*EDIT_ORDER)))
+    waiting = ranked.join(spans, "org").join(clocks, "org").where("rank = 1 and at > now and at between earliest and latest")
+    position = F.row_number().over(Window.partitionBy("org").orderBy(*EDIT_ORDER))
+    unknown = dict.fromkeys(("batch_id", "query_id"), F.lit(None).cast("string"))
+    placed = waiting.withColumn("place", F.unix_micros("now") * 1000 + position)
+    return placed.withColumns({"at": F.col("now"), "written": F.col("now"), **unknown})
