@@ -147,6 +147,7 @@ def test_failed_appends_leave_one_copy_and_block_no_other_mail(lake, server, pro
     assert subjects(server) == items(lake) and items(lake)["Cut"] == ["Cut 2"] and sum(map(len, items(lake).values())) == 15
 
 
+@pytest.mark.exhaustive
 def test_moved_mail_above_the_append_limit_stays_in_later_passes(lake, server, proxy):
     server.append("Old", large := mail("large", b"x" * 3000))
     sync(lake, proxy)
@@ -158,6 +159,7 @@ def test_moved_mail_above_the_append_limit_stays_in_later_passes(lake, server, p
     assert [sync(lake, proxy, delete=True) for _ in range(2)] == [{"known": 1, "unkept": 2}] * 2
 
 
+@pytest.mark.exhaustive
 def test_read_only_mailbox_and_quota_of_dovecot_are_listed(lake):
     settings = """mail_plugins = acl quota
         plugin {

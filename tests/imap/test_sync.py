@@ -216,6 +216,7 @@ def test_moved_mail_stays_on_a_server_that_refuses_its_new_place(lake, server):
 
 
 @pytest.mark.data_loss
+@pytest.mark.exhaustive
 def test_expired_mail_that_a_user_puts_back_is_kept(lake, server, other):
     lake.folder_create("A", "/Shared/Old", ["A"], age_limit="1h")
     server.append("Old", mail("m"))
