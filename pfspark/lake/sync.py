@@ -37,6 +37,7 @@ class Sync:
         watch: bool = False,
         rounds: bool = True,
         on_pass: Callable[[dict[str, dict[str, int]]], object] | None = None,
+        wait: bool = True,
     ) -> dict[str, dict[str, int]]:
         """Synchronize a mailbox and its subtree with a folder and its subtree, in one pass that runs no rounds.
 
@@ -61,6 +62,8 @@ class Sync:
             watch: Repeat the pass whenever a side has changed, and run rounds, until interrupted or a callback raises.
             rounds: With `watch`, whether to run rounds.
             on_pass: Called with the counts of each pass.
+            wait: Leave out a first pass, counting its entries as `unkept`, until the store has caught up with its peers. With
+                False, an old copy can bring back what was deleted elsewhere.
 
         Returns:
             For each folder path, the counts `pulled`, `pushed`, `known` (on both sides already), `deleted` (items), `expunged`
@@ -75,7 +78,7 @@ class Sync:
         from pfspark.sync.imap.endpoint import Endpoint, Secret, tls_context
 
         endpoint = Endpoint.parse(url)
-        options = Options(direction, patterns(exclude), delete, delete_folders, max_delete, dry_run, reset, watch, rounds)
+        options = Options(direction, patterns(exclude), delete, delete_folders, max_delete, dry_run, reset, watch, rounds, wait)
         if find_spec("imapclient") is None:
             raise ImapError("A sync requires the `imap` extra. Run `pip install '.[imap]'` in a clone of the repository.")
         from pfspark.lake.sync_store import open_store
@@ -90,7 +93,7 @@ class Sync:
             return ImapTarget(endpoint.account, server)
 
         reports = Reports.of(left_out, progress, on_pass)
-        return synchronize(open_store(self._context, org, store, folder), open_target, options, reports)
+        return synchronize(open_store(self._context, org, store, folder, options), open_target, options, reports)
 
     def sync_files(
         self,
@@ -110,6 +113,7 @@ class Sync:
         watch: bool = False,
         rounds: bool = True,
         on_pass: Callable[[dict[str, dict[str, int]]], object] | None = None,
+        wait: bool = True,
     ) -> dict[str, dict[str, int]]:
         """Synchronize a directory tree with a folder and its subtree, in one pass that runs no rounds.
 
@@ -132,6 +136,8 @@ class Sync:
             watch: Repeat the pass whenever a side has changed, and run rounds, until interrupted or a callback raises.
             rounds: With `watch`, whether to run rounds.
             on_pass: Called with the counts of each pass.
+            wait: Leave out a first pass, counting its entries as `unkept`, until the store has caught up with its peers. With
+                False, an old copy can bring back what was deleted elsewhere.
 
         Returns:
             For each folder path, the counts `pulled` (new and changed files), `pushed` (written files), `known`, `deleted`
@@ -149,11 +155,11 @@ class Sync:
         from pfspark.sync.run import synchronize
 
         context = self._context
-        options = Options(direction, patterns(exclude), delete, delete, max_delete, dry_run, reset, watch, rounds)
+        options = Options(direction, patterns(exclude), delete, delete, max_delete, dry_run, reset, watch, rounds, wait)
         is_lake = context.tables.is_stored_at
         is_awaited = watch and os.fspath(directory) and not os.path.exists(directory)  # its volume may not be mounted yet
         root = os.fsencode(os.path.realpath(directory)) if is_awaited else Tree(directory, is_lake=is_lake).directories[0].path
         reports = Reports.of(left_out, progress, on_pass)
         return synchronize(
-            open_store(context, org, store, folder), lambda: DirectoryTarget(root, options, is_lake), options, reports
+            open_store(context, org, store, folder, options), lambda: DirectoryTarget(root, options, is_lake), options, reports
         )

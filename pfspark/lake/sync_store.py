@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import time
 import uuid
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
+from functools import partial
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
@@ -23,27 +25,68 @@ from pfspark.lake.recent_checks import reusing_checks
 from pfspark.lake.submission import duplicates
 from pfspark.lake.submission.bulk import writable_org
 from pfspark.model.blocks import Block, BlockList
-from pfspark.model.constants import NAME, PARENT, REMOVED, Action
+from pfspark.model.constants import HIERARCHY, NAME, PARENT, REMOVED, Action
 from pfspark.model.edit_rows import edit_row
 from pfspark.query.lookup import Lookup
+from pfspark.query.readiness import lags
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
 from pfspark.replication.round_result import RoundResult
 from pfspark.spark import limits
+from pfspark.sync.options import Options
 from pfspark.sync.store import Bodies, Store
+from pfspark.sync.watch import RETRY_INTERVAL_S, poll
+
+logger = logging.getLogger(__name__)
 
 COMMIT_BYTES = limits.MAX_BYTES
 """How much of a large file a sync holds in memory, and commits at once."""
 
 
-def open_store(context: LakeContext, org: str | None, store: str, folder: str) -> Store:
-    """Check that the store accepts edits and has the folder, and return it as a sync sees it."""
+class _NotReceivedError(UsageError):
+    """The folder is unknown at a store that has not caught up with the hierarchy."""
+
+
+def open_store(context: LakeContext, org: str | None, store: str, folder: str, options: Options) -> Store:
+    """Check that the store accepts edits and has the folder, and return it as a sync sees it.
+
+    A watching sync waits for a folder that may still arrive, as at a new or rebuilt host.
+    """
+    level = logging.WARNING
+    while True:
+        version = context.version() if options.watch else None
+        try:
+            return _open(context, org, store, folder)
+        except _NotReceivedError as error:
+            if not (options.watch and options.wait):
+                raise
+            logger.log(level, "%s The first pass waits.", error)
+        level = logging.INFO
+        _await_change(context, version, runs_rounds=options.rounds)
+
+
+def _open(context: LakeContext, org: str | None, store: str, folder: str) -> Store:
     with context.pinned():
         org = writable_org(context, org, store)
-        root = context.resolve_folder(org, store, folder)
+        try:
+            root = context.resolve_folder(org, store, folder)
+        except UsageError as error:
+            if lag := lags(context.current(), org, store, [HIERARCHY], context.runner.settled_stores).get(HIERARCHY):
+                cause = lag.describe(store, "the hierarchy")
+                raise _NotReceivedError(f"{error} {cause}, so rounds at all sites may still bring the folder.") from error
+            raise
         if StoreView(RelatedFolders(context.current(), org, store).of_folders([root]), store).path(root) is None:
             raise UsageError(f"Folder {folder} is deleted at {store}. Choose another folder.")
     return _LakeStore(context, org, store, root, folder)
+
+
+def _await_change(context: LakeContext, version: object, *, runs_rounds: bool) -> None:
+    runner, retry_at = context.runner, time.monotonic() + RETRY_INTERVAL_S
+    runner.release_writer()
+    with runner.exchange.continuously():
+        while context.version() == version and time.monotonic() < retry_at:
+            if not (runs_rounds and poll(runner, partial(warn_about_lost_posts, context))):
+                time.sleep(runner.poll_interval_s())
 
 
 class _LakeStore:

@@ -184,6 +184,13 @@ class Runner:
         """Return the state after the last round, with the edits and directory changes made since."""
         return self._refresh()
 
+    def settled_stores(self, org: str, last_round: int) -> Iterator[str]:
+        """Yield the stores of the hosts with which no message is outstanding, or none if the lake has a later round."""
+        head = self._refresh()
+        for peer in self.exchange.peers(head) if head.snapshot.row.round == last_round else ():
+            if peer.org == org and peer.has_copies and not (peer.is_awaited or peer.has_unread or peer.is_ahead):
+                yield from head.hosts[org].stores_of(peer.host)
+
     def last_snapshot(self) -> Snapshot:
         """Return the last round that this process has read or committed. Another writer may have committed since."""
         return self._head.snapshot if self._head else self.tables.recent_snapshot()

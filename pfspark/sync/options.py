@@ -31,6 +31,7 @@ class Options:
     reset: bool
     watch: bool
     rounds: bool
+    wait: bool = True
 
     def __post_init__(self) -> None:
         for is_wrong, message in (

@@ -8,6 +8,7 @@ from collections import Counter
 
 from pfspark.model.constants import MappingKind
 from pfspark.sync.folders import FolderTree
+from pfspark.sync.former_paths import former_pairs
 from pfspark.sync.records import PairRecord, Tombstone
 from pfspark.sync.renames import Renames
 from pfspark.sync.spellings import Spellings
@@ -17,6 +18,11 @@ from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Tree
 
 logger = logging.getLogger(__name__)
+
+
+def is_first_pass(sync: SyncPass) -> bool:
+    """Return whether no records apply to the target, which may therefore be an old copy."""
+    return sync.options.reset or not sync.recorded_pairs
 
 
 class Pairing:
@@ -55,7 +61,8 @@ class Pairing:
         for name in self._target.invalid(changed):
             self._replaced.append(matched.pop(name).id)
         self._replaced += [record.id for record in records if sync.options.reset]
-        self._keep(matched)
+        former = former_pairs(sync, tree, self.survey) if is_first_pass(sync) else {}
+        self._keep(matched | former)
         renames = Renames(sync, tree, target, self.pairs, self._refusal_to_create)
         if not sync.options.dry_run:
             self._left_alone = set(map(renames.follow(), self._left_alone))
@@ -63,9 +70,8 @@ class Pairing:
         self._keep_vanished(gone)
         self._pair_new_folders()
         to_save = [pair for pair in self.pairs.values() if pair.name and (pair.record is None or renames.is_changed(pair))]
-        sync.mapping.write(
-            [*(Tombstone(MappingKind.MAILBOX, each) for each in self._replaced), *map(sync.update_record, to_save)]
-        )
+        replaced = (Tombstone(MappingKind.MAILBOX, each) for each in self._replaced)
+        sync.mapping.write([*former.values(), *replaced, *map(sync.update_record, to_save)])
         self.pairs = {pair.id: pair for pair in self.pairs.values() if self._find_folders(pair)}
 
     def _match(self, records: list[PairRecord]) -> tuple[dict[str, PairRecord], list[PairRecord]]:
@@ -145,8 +151,8 @@ class Pairing:
         for path, reason in ({} if sync.options.dry_run else tree.create(new)).items():
             sync.report(path, f"the folder cannot be created: {reason.rstrip('.')}")
             del new[path]
-        if sync.options.pulls:
-            tree.mark(new, is_removed=False)
+        if sync.options.pulls and not is_first_pass(sync):  # an old copy still has the containers that were removed since
+            tree.mark((path for path in new if not self._target.is_excluded(path, sync.patterns.dropped)), is_removed=False)
         for pair in new.values():
             self._add(pair)
 

@@ -10,7 +10,8 @@ from functools import partial
 
 from pfspark.model.units import counted
 from pfspark.spark.relation import Relation
-from pfspark.sync import decisions
+from pfspark.sync import decisions, first_pass
+from pfspark.sync.clock import ClockWarnings
 from pfspark.sync.containers import Containers
 from pfspark.sync.decisions import SyncAction
 from pfspark.sync.deletions import Deletions
@@ -28,11 +29,13 @@ from pfspark.sync.watch import watch
 
 def synchronize(store: Store, open_target: Callable[[], Target], options: Options, reports: Reports) -> Counts:
     """See `Lake.sync_imap`."""
+    clock_warnings = ClockWarnings()
     with closing(open_target()) as target:
 
         def run_pass(renew: Renew, reports: Reports, deferred: Deferred) -> SyncPass:
             with store.new_pass():
                 sync = SyncPass(store, target.endpoint, target.traits, options, reports, renew)
+                clock_warnings.check(sync)
                 try:
                     _run(sync, target, deferred)
                 finally:
@@ -53,8 +56,11 @@ def synchronize(store: Store, open_target: Callable[[], Target], options: Option
 
 def _run(sync: SyncPass, target: Target, deferred: Deferred) -> None:
     folders, tree = FolderTree(sync), target.open(sync)
+    if first_pass.hold_tree(sync, folders, tree):
+        return
     summaries = Summaries(sync, folders, deferred)
     pairing = Pairing(sync, folders, tree, summaries)
+    first_pass.hold_pairs(sync, pairing, summaries)
     sync.skipped = {pair.id: pair for pair in summaries.skipped(pairing.pairs.values(), tree.survey.containers)}
     sync.active = {pair.id: pair for pair in pairing.pairs.values() if pair.id not in sync.skipped}
     containers, unread = Containers(sync, folders, tree, pairing), pairing.unread()

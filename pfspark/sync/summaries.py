@@ -45,6 +45,10 @@ class Summaries:
             for row in history.group_by("folder").aggregate([("round", "max"), ("at", "max")]).to_pylist():
                 self._last_rounds[row["folder"]].append(row)
 
+    def __contains__(self, folder_name: str) -> bool:
+        """Return whether the result of a pass over the folder is known."""
+        return folder_name in self._summaries
+
     def has_target_changed(self, folder_name: str, name: str, container: Container) -> bool:
         """Return whether a container differs from its summary, or has none."""
         summary = self._summaries.get(folder_name)

@@ -10,6 +10,7 @@ from typing import NoReturn
 
 from pfspark.errors import OtherWriterError
 from pfspark.replication.round_result import RoundResult
+from pfspark.replication.runner import Runner
 from pfspark.sync import activity
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.options import Reports
@@ -35,6 +36,8 @@ def watch(store: Store, target: Target, run_pass: RunPass, reports: Reports, ren
     has_news, is_unflushed, flushed_at = True, False, -math.inf
     runner.release_writer()
     activity.logger.info("Watching %s for folder %s of store %s.", target.lock_name, store.root_path, store.name)
+    if runs_rounds and store.org in runner.head().hosts:  # a first pass must see what the peers have sent meanwhile
+        poll(runner, store.warn_about_lost_posts)
     while True:
         renew()
         is_unflushed |= passes.run_if_due(has_news)
@@ -43,20 +46,30 @@ def watch(store: Store, target: Target, run_pass: RunPass, reports: Reports, ren
             pause = min(pause, remaining)
         elif runs_rounds:
             try:
-                pause = 0 if _run_rounds(store, runner.flush() if is_unflushed else runner.poll()) else pause
+                results = runner.flush() if is_unflushed else runner.poll()
+                pause = 0 if _run_rounds(runner, results, store.warn_about_lost_posts) else pause
                 is_unflushed, flushed_at = False, time.monotonic() if is_unflushed else flushed_at
             except OtherWriterError as error:
                 logger.info("Postponing the rounds: %s", error)
         has_news = target.wait(pause)
 
 
-def _run_rounds(store: Store, results: Iterable[RoundResult]) -> int:
+def poll(runner: Runner, on_round: Callable[[RoundResult], None]) -> bool:
+    """Run a round if one is due and no other process is writing. Return whether one ran."""
+    try:
+        return bool(_run_rounds(runner, runner.poll(), on_round))
+    except OtherWriterError as error:
+        logger.info("Postponing the rounds: %s", error)
+        return False
+
+
+def _run_rounds(runner: Runner, results: Iterable[RoundResult], on_round: Callable[[RoundResult], None]) -> int:
     count = 0
     try:
         for count, result in enumerate(results, 1):  # noqa: B007
-            store.warn_about_lost_posts(result)
+            on_round(result)
     finally:
-        store.runner.release_writer()
+        runner.release_writer()
     return count
 
 

@@ -1,4 +1,4 @@
-"""Three sites, each with a Dovecot server and a lake."""
+"""Several sites, each with a Dovecot server and a lake."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.support import imap_server
-from tests.support.hosts import THREE, Sites, declaration
+from tests.support.clocks import clock_ahead
+from tests.support.hosts import THREE, TWO, Sites, declaration
 from tests.support.syncs import mail, subjects, sync
 
 
@@ -73,3 +74,33 @@ def test_three_servers_agree_after_an_outage_a_deletion_and_lost_lakes(spark, tm
         sites.settle()
         assert sync_at(delete=True) == [{"known": 265}] * 3
         assert_agreement({"Archive": archive, "Sales/Office": sorted(THREE)})
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_old_copy_of_a_server_brings_nothing_back(spark, tmp_path, server, other):
+    for each in (server, other):
+        each.append("A", mail("deleted"), mail("moved"), mail("stays"))
+        for name in ("Before", "Before/Child", "Gone"):
+            each.append(name, mail(name))
+    start = datetime.now(UTC)
+    with Sites(spark, {**declaration(tmp_path, TWO, {"/Shared": ["PFS1"]}), "start": start}, start) as sites:
+        redmond, paris = map(sites.init, TWO)
+        sync(redmond, server, "PFS1")
+        server.expunge("A", "deleted")
+        server.move("A", "Before", "moved")
+        server.rename("Before", "After")
+        with clock_ahead():
+            sync(redmond, server, "PFS1", delete=True)
+        redmond.folder_delete("PFS1", "/Shared/Gone")
+        redmond.run(flush=True)
+        redmond.replica_add("PFS1", "/Shared", "PFS2", recursive=True)
+        for lake in (redmond, paris):
+            lake.run(flush=True)
+        assert sync(paris, other, "PFS2", delete=True) == {"unkept": 6}
+        sites.now = datetime.now(UTC)
+        sites.settle()
+        assert sync(paris, other, "PFS2", delete=True) == {"known": 5, "pushed": 1, "unkept": 1}
+        assert sync(paris, other, "PFS2", delete=True) == {"known": 6, "unkept": 1}
+        assert [each["waiting"] for each in paris.status_lines()] == [0]
+        assert subjects(other) == subjects(server) | {"A": ["deleted", "moved", "stays"]}

@@ -28,6 +28,7 @@ from pfspark.storage import table_creation
 from pfspark.storage.failures import as_damage_error
 from tests.support import imap_server, reads
 from tests.support.blocks import noise, small_blocks, stored_blocks
+from tests.support.clocks import clock_ahead
 from tests.support.connect_story import INTERVAL, After, feature, logged
 from tests.support.documents import contents, write_files
 from tests.support.syncs import mail, subjects
@@ -391,6 +392,19 @@ def imap_sync(story, seen):
         with mock.patch("pfspark.sync.bodies.PAGE_ROWS", 1):
             seen.second_push = sync(target)
         seen.subjects = subjects(target)
+
+
+@feature({"/Joined": ONE})
+def first_pass(story, seen):
+    """PFS2 gets a replica of a folder whose only item was posted under a wrong clock."""
+    lake, share, seen.notices = story.lake, write_files(story.directory / "old copy", {"d/a": b"a"}), []
+    with clock_ahead():
+        lake.post("PFS1", "/Joined", b"b", name="b")
+    yield After.ROUND_1
+    lake.replica_add("PFS1", "/Joined", "PFS2")
+    yield After.ROUND_3
+    lake.sync_files(share, "PFS2", "/Joined", dry_run=True, left_out=lambda _, reason: seen.notices.append(reason))
+    seen.forced = lake.sync_files(share, "PFS2", "/Joined", dry_run=True, wait=False)
 
 
 @feature({"/Files": ONE})

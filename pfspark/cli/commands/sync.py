@@ -39,6 +39,7 @@ def sync(
     watch: Annotated[bool, typer.Option("--watch", help="Keep synchronizing, and run rounds, until interrupted.")] = False,
     no_rounds: Annotated[bool, typer.Option("--no-rounds", help="With --watch, leave rounds to a scheduler.")] = False,
     reset: Annotated[bool, typer.Option("--reset", help="Pair both sides by content again. Deletes nothing.")] = False,
+    no_wait: Annotated[bool, typer.Option("--no-wait", help="Make a first pass before the store has caught up.")] = False,
     lake: options.LakeName = None, org: options.Org = None, json: options.Json = False,
 ) -> None:  # fmt: skip
     """Synchronize a folder tree with a directory or with the mailboxes of an IMAP server.
@@ -72,7 +73,7 @@ def sync(
             method = partial(opened.sync_imap, ca_file=ca_file, delete_folders=delete_folders) if is_url else opened.sync_files
             return method(
                 target, store, folder, direction=direction, exclude=exclude or (), delete=delete, max_delete=max_delete,
-                dry_run=dry_run, org=org, reset=reset, watch=watch, rounds=not no_rounds,
+                dry_run=dry_run, org=org, reset=reset, watch=watch, rounds=not no_rounds, wait=not no_wait,
                 on_pass=show if watch and not is_logged else None, progress=progress.update,
                 left_out=lambda path, reason: screen.note(f"Not synchronized: {path} ({reason})"),
             )  # fmt: skip

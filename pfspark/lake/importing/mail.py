@@ -21,6 +21,7 @@ from pfspark.lake.context import LakeContext, When
 from pfspark.lake.edit_writer import append_edits
 from pfspark.lake.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
+from pfspark.lake.importing.lag_warning import warn_if_behind
 from pfspark.lake.importing.mail_history import earlier_keys, stable_names
 from pfspark.mail import mail_ids
 from pfspark.model.constants import Action
@@ -92,6 +93,7 @@ class Imports:
         folders = list(dict.fromkeys([(), *discovered.folders]))
         mail_folders = list(dict.fromkeys(source.folder for source in discovered.sources))
         targets = _existing_targets(context, org, store, folder, mail_folders)
+        warn_if_behind(context, org, store, targets.values())
         posting = None
         if not dry_run:
             if folders[1:]:

@@ -1,0 +1,45 @@
+"""Warn about times in the lake that keep a sync's changes from replicating."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from pfspark.model.units import MAX_AHEAD
+from pfspark.replication.round_times import last_round_times
+from pfspark.sync.sync_pass import SyncPass
+
+logger = logging.getLogger(__name__)
+
+
+class ClockWarnings:
+    """Logs each problem once for as long as it lasts."""
+
+    def __init__(self) -> None:
+        self._logged: list[str] = []
+
+    def check(self, sync: SyncPass) -> None:
+        """Compare the lake with the system time."""
+        problems = [*_problems(sync)]
+        for problem in problems:
+            if problem not in self._logged:
+                logger.warning('%s See "A wrong clock" in `pfspark docs synchronization`.', problem)
+        self._logged = problems
+
+
+def _problems(sync: SyncPass) -> Iterator[str]:
+    store, lookup, limit = sync.store, sync.lookup, datetime.now(UTC) + MAX_AHEAD
+    snapshot = store.runner.last_snapshot()
+    if (snapshot.latest_round_time or limit) > limit and (clock := last_round_times(snapshot).get(store.org, limit)) > limit:
+        yield (
+            f"The clock of organization {store.org!r} is at {clock:%Y-%m-%d}, ahead of the system time. A flush still sends "
+            "changes, but cycles and backfill stall."
+        )
+    elif lookup.exists(
+        lookup.state.relation("edits").where(lambda column: column("at") > limit), org=store.org, store=store.name
+    ):
+        yield (
+            f"{store.name} has pending edits that are dated more than a day ahead, which `pfspark log edits` lists. Later "
+            "changes of their items wait for them. If the system clock was wrong, the next round corrects their time."
+        )
