@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from pfspark.config.file_modes import restrict_or_warn
 from pfspark.errors import MailError
 
 
@@ -31,6 +32,7 @@ def staged(target: str | os.PathLike[str]) -> Iterator[Path]:
             if root.is_symlink():
                 raise OSError(errno.ELOOP, "It is a symbolic link")
             _expect_entries(root, [])
+            restrict_or_warn(root)  # names are data too
             stage = Path(tempfile.mkdtemp(prefix=".", suffix=".half", dir=root))
             rollback.callback(shutil.rmtree, stage, ignore_errors=True)
         yield stage

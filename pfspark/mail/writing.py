@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import NamedTuple
 from urllib.parse import quote
 
+from pfspark.config.file_modes import restrict_or_warn
 from pfspark.errors import MailError
 from pfspark.mail import mbox
 from pfspark.mail.arrival import export_time
@@ -102,11 +103,12 @@ def write_eml(items: Iterable[Item], folder: Path) -> int:
     count, used = 0, Counter[str]()
     folder = os.path.abspath(folder)  # removes a trailing slash, which would make a link be followed
     with _write_errors(folder):
-        os.makedirs(folder, exist_ok=True)
+        os.makedirs(folder, 0o700, exist_ok=True)
     with _open_directory(folder, os.O_RDONLY | os.O_NOFOLLOW, target=folder) as dir_fd:
         with _write_errors(folder):
             if os.listdir(dir_fd):
                 raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY))
+            restrict_or_warn(folder)  # the file names show the subjects
         for message in as_messages(items):
             name = f"{_unique_name(_file_name(message.name), used)}.eml"
             with _new_file(name, dir_fd, target=folder, modified_at=message.arrival()) as write:

@@ -15,7 +15,7 @@ from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.polling import ledger_digests
 from pfspark.spark.checkpoint import Materializer
-from pfspark.storage import backup_rows, table_creation
+from pfspark.storage import backup_rows, copy_access, table_creation
 from pfspark.storage.backup_files import FileCopy, Manifest
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, short_cause
 from pfspark.storage.ledger import LEDGER
@@ -89,8 +89,10 @@ def _copy_files(source: Tables, target: Tables, files: FileCopy, _writer: Ledger
         for name in diverged:  # a repair has discarded its commits, which hold nothing that cannot be rebuilt
             files.remove_table(name)
     manifest = Manifest(snapshot.row.round, snapshot.row.digest, versions)
+    copy_access.restrict_backup(source, target)
     if (sizes := files.write(manifest, previous)) is None:
         raise _in_use(target)
+    copy_access.restrict_backup(source, target)  # for the tables that are new
     return _Copy(manifest.round, sizes, partial(files.prune, manifest))
 
 

@@ -17,7 +17,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.spark.conversion import rows_of
-from pfspark.storage import table_creation
+from pfspark.storage import copy_access, table_creation
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.sha256_digests import absent_rows
@@ -36,6 +36,7 @@ def prepare(source: Tables, target: Tables, identity: str) -> bool:
     if not table_creation.exists(target, LEDGER):
         if any(table_creation.exists(target, name) for name in TABLES):
             return False
+        copy_access.create_backup_directory(source, target)
         table_creation.prepare_location(target)
         table_creation.create_like(target, LEDGER, source, {SOURCE_PROPERTY: identity})
     if target.properties(LEDGER).get(SOURCE_PROPERTY) != identity:
@@ -55,6 +56,7 @@ def copy(source: Snapshot, target: Tables, writer: LedgerWriter, previous: Ledge
     Returns:
         The tables in which rows of the previous backup were replaced.
     """
+    copy_access.restrict_backup(source.tables, target, is_new=previous is None)
     began, row, after = datetime.now(UTC), source.row, previous.round - 1 if previous else 0
     if previous:
         writer.undo_interrupted_backup(previous)
@@ -120,6 +122,7 @@ def _copy_optional_table(source: Snapshot, target: Tables, name: str) -> bool:
     """Give the target the rows of the source in one commit. Return True if it replaced all, because the source removed some."""
     if name in source.user_table_versions:
         table_creation.add_tables(target, [name])
+        copy_access.restrict_backup(source.tables, target)
     elif not table_creation.has_optional(target, name):
         return False
     rows = source.read(name)

@@ -107,6 +107,14 @@ def is_catalog(spark: SparkSession, schema: str) -> bool:
     return False
 
 
+def schema_location(spark: SparkSession, schema: str) -> str | None:
+    """Return the URL under which a schema stores its tables, or None if it does not exist or the catalog shows none."""
+    with contextlib.suppress(PySparkException), suppress_error_logs():
+        described = spark.sql(f"DESCRIBE SCHEMA {quoting.identifier(*split_schema(schema))}").collect()
+        return next((str(row[1]) for row in described if row[0] == "Location"), None)  # the column names differ by runtime
+    return None
+
+
 def require_persistent(location: str, session: Callable[[], SparkSession]) -> None:
     """Raise `LakeError` if a schema's tables would be stored in this process's temporary directory.
 
@@ -116,11 +124,7 @@ def require_persistent(location: str, session: Callable[[], SparkSession]) -> No
     if Path(path).exists() or not SCHEMA.fullmatch(path) or split_schema(path)[0].casefold() != SESSION_CATALOG:
         return
     spark = session()
-    directory = spark.conf.get("spark.sql.warehouse.dir") or ""
-    with contextlib.suppress(PySparkException), suppress_error_logs():  # the schema may not exist yet
-        schema_info = spark.sql(f"DESCRIBE SCHEMA {quoting.identifier(*split_schema(path))}").collect()
-        directory = {row["info_name"]: row["info_value"] for row in schema_info}.get("Location", directory)
-    if contains(directory):
+    if contains(schema_location(spark, path) or spark.conf.get("spark.sql.warehouse.dir") or ""):
         raise LakeError(
             f"Schema {path} would be stored in a temporary directory and deleted when this command's Spark session ends. "
             "Specify a directory, or use a catalog in an external Spark session (SPARK_REMOTE, spark-submit or Databricks)."

@@ -209,6 +209,7 @@ def test_mapping_queries_return_all_or_current_rows(mapping):
 @pytest.mark.usefixtures("replication", "mapping", "maintenance")
 def test_backup_has_the_items_messages_pending_edits_and_mapping(backup, spark, tmp_path):
     """The posts of the counted round are in flight."""
+    assert backup.directory.stat().st_mode & 0o777 == 0o700
     assert mapping_ids(backed_up_mapping(backup.directory, spark)) == mapping_ids(KEPT)
     with Lake.open(shutil.copytree(backup.directory, tmp_path / "lake"), spark) as restored:
         assert content_violations(restored._context.tables, restored._context.runner.materializer) == []

@@ -6,6 +6,7 @@ import hashlib
 import json
 import random
 import shutil
+from pathlib import Path
 
 import pytest
 from pyarrow import parquet
@@ -29,6 +30,7 @@ from tests.support.lakes import (
 )
 from tests.support.power import LOSSES, Disk
 from tests.support.selection import only
+from tests.support.unprivileged import temporary_home
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
@@ -43,6 +45,10 @@ def rows_at(spark, path):
 
 def files(root):
     return {path: path.stat().st_ino for path in root.glob("*/**/*") if path.is_file() and path.name != "_synced"}
+
+
+def mode(path):
+    return path.stat().st_mode & 0o7777
 
 
 @pytest.fixture
@@ -97,6 +103,26 @@ def test_interrupted_first_backup_is_no_lake_and_can_be_continued(source, spark,
         Lake.open(tmp_path / "backup", spark)
     source.backup(tmp_path / "backup", verify=False)
     assert rows_at(spark, tmp_path / "backup") == rows_at(spark, source.where)
+
+
+def test_backup_has_no_more_access_than_the_lake(source, tmp_path, monkeypatch):
+    target, stage, while_copying = tmp_path / "backup", backup_files.stage, []
+    monkeypatch.setattr(backup_files, "stage", lambda *args: while_copying.append(mode(target)) or stage(*args))
+    (tmp_path / "lake").chmod(0o750)
+    source.backup(target, verify=False)
+    for existing in (0o777, 0o700):
+        target.chmod(existing)
+        (target / "content").chmod(0o775)
+        source.backup(target, verify=False)
+        assert mode(target / "content") == 0o755
+    assert while_copying == [0o750, 0o750, 0o700]
+
+    with temporary_home() as mount:
+        mount.chmod(0o755)
+        monkeypatch.setattr(Path, "chmod", lambda *_: None)
+        with pytest.raises(RefusedError, match="its mode cannot be changed"):
+            source.backup(mount, verify=False)
+        assert files(mount) == {}
 
 
 def test_full_disk_keeps_the_previous_backup(source, spark, tmp_path):
@@ -168,7 +194,9 @@ def test_backup_by_spark_is_incremental_and_survives_an_interruption(source, spa
         return Lake.open(shutil.copytree(tmp_path / "catalog", tmp_path / name), spark)
 
     spark.sql(f"CREATE SCHEMA {schema} LOCATION '{tmp_path}/catalog'")
+    (tmp_path / "lake").chmod(0o750)
     source.backup(schema, verify=False)
+    assert {*map(mode, (tmp_path / "catalog").iterdir())} == {0o750}
     previous = history_rows(copy_of_backup("first"))
     assert previous == history_rows(source)
     source.round(NOW)
@@ -218,6 +246,7 @@ def test_token_of_a_round_that_the_backup_lacks_is_rejected(source, spark, tmp_p
     run("state", "--as-of", lost, "--lake", restored.where, code=2, stderr="Empty the copy")
 
 
+@pytest.mark.exhaustive
 def test_backup_by_spark_frees_the_files_of_purged_bodies(source, spark, tmp_path):
     target = Tables(spark, shutil.copytree(source.where, tmp_path / "backup"))
     target.set_properties("content", {"delta.deletedFileRetentionDuration": "interval 0 hours"})

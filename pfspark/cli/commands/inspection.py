@@ -246,10 +246,13 @@ def report(
     lake: options.LakeName = None, org: options.Org = None, as_of: options.AsOf = None,
 ) -> None:  # fmt: skip
     """Write a self-contained HTML report of replicas, gaps, messages and links."""
+    from pfspark.storage import copy_access
+
     when = options.round_or_time(as_of)
     with options.open_lake(lake, "building the report") as opened:
         text = opened.report(as_of=when, org=org).html
     try:
+        copy_access.prepare_file(opened._context.tables, file)
         file.write_text(text, encoding="utf-8")
     except OSError as error:
         raise UsageError(f"Cannot write {str(file)!r}: {error.strerror}. Choose a writable path.") from None

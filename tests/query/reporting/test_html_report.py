@@ -77,6 +77,7 @@ def test_report_command_writes_file(gap_lake_path: Path, run: Callable[..., str]
     file = tmp_path / "page.html"
     assert run("report", str(file), "--lake", str(gap_lake_path), stderr="page.html (") == ""
     assert tile(file.read_text(encoding="utf-8"), "missing") == "1"
+    assert file.stat().st_mode & 0o777 == 0o600
     run("report", str(tmp_path), "--lake", str(gap_lake_path), code=2, stderr="Cannot write")
 
 
