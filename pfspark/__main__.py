@@ -12,6 +12,7 @@ from pathlib import Path
 
 from pfspark.cli.daemon import INTERRUPTED
 from pfspark.cli.output.status_line import show_status
+from pfspark.config import capabilities
 from pfspark.config.resources import PROJECT_FILE
 from pfspark.spark.runtime.lazy_pandas import disable_pandas
 
@@ -26,6 +27,7 @@ def main() -> None:
     from pfspark.cli.daemon.client import run_in_daemon  # imports fcntl, which Windows lacks
 
     open_closed_streams()
+    capabilities.withhold_from_children()  # before any thread starts, so that it holds for all
     atexit.register(gc.freeze)  # skipping cycle collection at exit saves 0.1 s per command
     args = sys.argv[1:]
     try:

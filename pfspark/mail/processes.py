@@ -11,6 +11,7 @@ from typing import IO
 
 import pyarrow as pa
 
+from pfspark.config import capabilities
 from pfspark.errors import MailError
 from pfspark.mail.files import Source
 from pfspark.mail.mime import MIB
@@ -69,7 +70,7 @@ def read_locally(
 
 def _parse_groups(groups: Sequence[list[Range]]) -> Generator[Iterator[pa.RecordBatch]]:
     """Yield the parsed messages of each group, in order."""
-    if len(groups) <= MAX_INLINE_GROUPS:
+    if len(groups) <= MAX_INLINE_GROUPS or capabilities.exceed_the_account():  # a worker might be unable to read the files
         for group in groups:
             yield parse([as_arrow(group, RANGE_SCHEMA)], RANGE_BYTES)
         return

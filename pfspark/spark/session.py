@@ -2,6 +2,7 @@
 
 On a cluster, under `spark-submit`, with Spark Connect or if a session is already active, that session is used. It must
 support Delta and use UTC. Otherwise a tuned local session is started, which binds to the loopback interface and logs to a file.
+Its ports require authentication, its temporary files are private, and its JVM gets none of this process's capabilities.
 
 One setting of a supplied session is changed, to allow reading old table versions. Unless `runtime.private_api` forbids it, rounds
 also patch PySpark and Py4J for the rest of the process. The patches act only in pfspark's threads, except for a faster decoder of
@@ -15,10 +16,12 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pfspark.config import capabilities
 from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
 from pfspark.spark.labels import CALL_SITE
@@ -59,6 +62,7 @@ A factor of 100 or more is slower.
 """
 LOG_CONTEXT_SELECTOR = "org.apache.logging.log4j.core.selector.BasicContextSelector"
 """The default selector walks the stack whenever a logger is looked up, which Spark does for every plan that it analyzes."""
+LOCAL_DIRS_VARIABLE = "SPARK_LOCAL_DIRS"
 EXIT_WAIT_S = 0.5
 """Seconds to wait for the exit status of a JVM whose connection has already failed."""
 
@@ -91,6 +95,7 @@ def open_session(
     enable_pandas()
     if has_existing_session():
         return _existing_session()
+    capabilities.withhold_from_children()
     spark_home()
     java = find_java()
     jars = delta_jars(java.path)
@@ -237,6 +242,7 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
         "spark.driver.host": "127.0.0.1",
         "spark.driver.memory": memory,
         "spark.hadoop.fs.permissions.umask-mode": f"{current_umask():03o}",  # Hadoop ignores the umask of the process
+        "spark.hadoop.hadoop.tmp.dir": str(temp_dir / "hadoop"),  # S3A buffers uploads there, by default readable by all
         "spark.local.dir": str(temp_dir),
         "spark.master": "local[*]",
         "spark.sql.codegen.cache.maxEntries": "5000",  # 100 entries, the default, thrash within one round
@@ -271,6 +277,27 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
     return settings | {"spark.driver.extraJavaOptions": java_options}
 
 
+@contextmanager
+def _private_local_dirs() -> Iterator[None]:
+    """Point `SPARK_LOCAL_DIRS`, which overrides `spark.local.dir`, at private subdirectories. Shuffle files follow the umask."""
+    if not (configured := os.environ.get(LOCAL_DIRS_VARIABLE)):
+        yield
+        return
+    private = []
+    for parent in configured.split(","):
+        try:
+            os.makedirs(parent, exist_ok=True)
+            sweep(parent)
+            private.append(str(create_temp_dir(parent)))
+        except OSError as error:  # Spark also continues without a failed disk
+            logger.warning("Not using %r of %s: %s. Make it a writable directory.", parent, LOCAL_DIRS_VARIABLE, error.strerror)
+    os.environ[LOCAL_DIRS_VARIABLE] = ",".join(private) or str(create_temp_dir())
+    try:
+        yield
+    finally:
+        os.environ[LOCAL_DIRS_VARIABLE] = configured
+
+
 def _start(settings: dict[str, str], log: Path) -> SparkSession:
     """Start a session whose JVM output goes to `log`. If startup fails, the error includes the end of the log."""
     from py4j.protocol import Py4JError
@@ -290,8 +317,11 @@ def _start(settings: dict[str, str], log: Path) -> SparkSession:
     try:
         # Defer interrupts: the JVM exits with its parent only once it is watching its standard input. If the parent exits
         # earlier, the JVM cannot report its port and stays alive forever.
-        with log.open("a") as log_file, defer_interrupts():
+        with log.open("a") as log_file, _private_local_dirs(), defer_interrupts():
             gateway = SparkContext._gateway or launch_gateway(conf, {"stdout": log_file, "stderr": log_file})
+        # Every local user can reach a loopback port. With a local master, Spark generates the secret and keeps it in memory.
+        # As a launch option, this would also apply to a later session of the user's in this JVM, whose master may need a secret.
+        conf.set("spark.authenticate", "true")
         context = SparkContext(conf=conf, gateway=gateway)
         for key in CALL_SITE:
             context.setLocalProperty(key, settings["spark.app.name"])

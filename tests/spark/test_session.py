@@ -17,6 +17,7 @@ import pyarrow as pa
 import pyspark.errors.utils
 import pytest
 from py4j.java_gateway import JavaPackage, JVMView, java_import
+from py4j.protocol import Py4JJavaError
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
@@ -52,8 +53,39 @@ def jar_dir(spark: SparkSession) -> Path:
     return installation.jar_files()[0].parent
 
 
+def test_temporary_files_of_spark_are_private(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    private = Path(spark.conf.get("spark.local.dir"))
+    assert private in Path(spark._jsc.hadoopConfiguration().get("fs.s3a.buffer.dir")).parents
+    monkeypatch.setattr(temp_dirs, "_DIRECTORIES", [])
+    monkeypatch.setenv("SPARK_LOCAL_DIRS", configured := f"{tmp_path}/first,{os.devnull}/unusable,{tmp_path}/second")
+    with session._private_local_dirs():
+        used = [*map(Path, os.environ["SPARK_LOCAL_DIRS"].split(","))]
+    assert [each.parent.name for each in used] == ["first", "second"] and os.environ["SPARK_LOCAL_DIRS"] == configured
+    assert {stat.S_IMODE(each.stat().st_mode) for each in (private, *used)} == {0o700}
+
+
+def test_port_of_spark_requires_the_secret(spark: SparkSession) -> None:
+    package, port = spark._jvm.org.apache.spark, int(spark.conf.get("spark.driver.port"))
+    running, nothing = package.SparkEnv.get(), spark._jvm.scala.Option.empty()
+
+    def look_up_endpoint(conf, security):
+        client = package.rpc.RpcEnv.create("test", "127.0.0.1", 0, conf, security, True)
+        try:
+            return client.setupEndpointRefByURI(f"spark://HeartbeatReceiver@127.0.0.1:{port}").name()
+        finally:
+            client.shutdown()
+
+    assert look_up_endpoint(running.conf(), running.securityManager()) == "HeartbeatReceiver"
+    # These are the settings that a later session of the user would get.
+    defaults = package.SparkConf()
+    anonymous = package.SecurityManager(defaults, nothing, None)
+    with pytest.raises((Py4JJavaError, PySparkException), match="Expected SaslMessage"):
+        look_up_endpoint(defaults, anonymous)
+
+
 def test_session_is_tuned_and_bound_to_loopback(spark: SparkSession) -> None:
     expected = {
+        "spark.authenticate": "true",
         "spark.databricks.delta.snapshotPartitions": "1",
         "spark.driver.bindAddress": "127.0.0.1",
         "spark.driver.host": "127.0.0.1",

@@ -18,6 +18,7 @@ from typing import TextIO
 from pfspark.cli import daemon
 from pfspark.cli.daemon.protocol import Channel, Message
 from pfspark.cli.output.status_line import show_status
+from pfspark.config import capabilities
 from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.config.resources import build_fingerprint
 from pfspark.spark.runtime.external_session import external_session_variable
@@ -49,6 +50,8 @@ def run_in_daemon(args: Sequence[str]) -> int | None:
     """Run a command in the daemon and return its exit code, or None if the command was not run."""
     mode = os.environ.get(daemon.MODE_VARIABLE, "").lower()
     if mode == "off" or not needs_spark(args) or external_session_variable():
+        return None
+    if capabilities.exceed_the_account():  # the daemon has none, because it serves every process of its user
         return None
     directory = daemon.ensure_socket_dir()
     if directory is None:

@@ -194,7 +194,7 @@ class DocumentImport:
         """Report the files that were not read. Raise UsageError if only the executors lack access to one."""
         for row in self._evaluator.records(_problems(files.node), ["is_accessible", "path"]):
             path = row["path"].decode(errors="backslashreplace")
-            if not row["is_accessible"] and os.access(row["path"], os.R_OK):
+            if not row["is_accessible"] and os.access(row["path"], os.R_OK, effective_ids=True):
                 raise UsageError(
                     f"The executors cannot read {path!r} ({row['problem'].removeprefix('unreadable: ')}), although this process "
                     "can. Nothing was imported. Put the files where every executor can read them under the same path, such as a "

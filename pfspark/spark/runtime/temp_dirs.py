@@ -18,9 +18,9 @@ _DIRECTORIES: list[tuple[Path, int]] = []
 """The temporary directories of this process, each with the file descriptor of its lock."""
 
 
-def create_temp_dir() -> Path:
-    """Create a temporary directory that is removed at exit or, if the process is killed, by a later `sweep`."""
-    directory = Path(tempfile.mkdtemp(prefix=PREFIX))
+def create_temp_dir(parent: str | None = None) -> Path:
+    """Create a private directory that is removed at exit or, if the process is killed, by a later `sweep`."""
+    directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
     # Lock the file before giving it its final name, so that `sweep` never sees it unlocked. The lock is held until exit.
     lock = os.open(directory / "new", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)
@@ -43,9 +43,9 @@ def contains(path: str) -> bool:
     return any(directory.resolve() in target.resolve().parents for directory, _ in _DIRECTORIES)
 
 
-def sweep() -> None:
+def sweep(parent: str | None = None) -> None:
     """Remove the current user's temporary directories that are no longer locked, because their processes were killed."""
-    for directory in Path(tempfile.gettempdir()).glob(f"{PREFIX}*"):
+    for directory in Path(parent or tempfile.gettempdir()).glob(f"{PREFIX}*"):
         # Skip directories that belong to another user, have just been removed, or are still locked.
         with contextlib.suppress(OSError), open(directory / LOCK_FILE, "r+b") as lock:
             if os.fstat(lock.fileno()).st_uid == os.getuid():
