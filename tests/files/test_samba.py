@@ -1,30 +1,29 @@
-"""Two users edit through a real Samba server, with the manual's settings and the privileges of the shipped unit."""
+"""Two users edit through a real Samba server, with the manual's settings and the confinement of the shipped unit."""
 
-import configparser
 import json
 import os
+import re
 import subprocess
 import tempfile
 from pathlib import Path
 
 import pytest
 
-from tests.support import samba
+from tests.support import samba, units
 from tests.support.file_sync import access, acl, contents
-from tests.support.processes import ROOT, kill
-from tests.support.shared_jvm import start_attached
+from tests.support.processes import kill, start_python
 from tests.test_docs import blocks
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.data_loss]
 
-SYNC_ACCOUNT = 4000
 SERVICE = """
-import json, os, pathlib, sys
-from tests.support.shared_jvm import attach
+import json, pathlib, sys
+from concurrent.futures import ThreadPoolExecutor
+from pfspark.spark.session import open_session
 from tests.support.syncs import exchange, lake_with_stores
-home = pathlib.Path(sys.argv[1])
-os.umask(int(sys.argv[2], 8))
-with lake_with_stores(home / "lake", attach()) as lake:
+where, home = map(pathlib.Path, sys.argv[1:])
+spark = ThreadPoolExecutor().submit(open_session).result()  # any thread may be the first to need Spark
+with lake_with_stores(where, spark) as lake:
     for _ in sys.stdin:
         notices = set()
         exchange(lake, {store: home / store for store in "AB"}, left_out=lambda path, reason: notices.add(reason))
@@ -33,17 +32,22 @@ with lake_with_stores(home / "lake", attach()) as lake:
 
 
 @pytest.fixture
-def home():
+def root():
     """A directory that other users can enter, unlike pytest's."""
     samba.require_samba()
     with tempfile.TemporaryDirectory() as directory:
-        os.chown(directory, SYNC_ACCOUNT, SYNC_ACCOUNT)
-        os.chmod(directory, 0o755)
+        units.install(Path(directory))
         yield Path(directory)
 
 
 @pytest.fixture
-def open_as(home):
+def home(root):
+    """The parent of both shares."""
+    return root / units.SHARE
+
+
+@pytest.fixture
+def open_as(root, home):
     """A function that opens a file of the share A or B as one of the users."""
     import smbclient
 
@@ -53,7 +57,7 @@ def open_as(home):
         (share := home / store).mkdir()
         subprocess.run(["sh", "-ec", commands.replace("staff", str(samba.STAFF)).replace("/srv/share", str(share))], check=True)
         shares += section.replace("[share]", f"[{store}]").replace("/srv/share", str(share)) + "\n"
-    with samba.running(home / "samba", shares) as port:
+    with samba.running(root / "samba", shares) as port:
 
         def open_file(user, path, mode):
             login = {"username": user, "password": samba.PASSWORD, "auth_protocol": "ntlm", "connection_cache": connections[user]}
@@ -65,24 +69,36 @@ def open_as(home):
 
 
 @pytest.fixture
-def replicate(home, spark):
-    """A function that synchronizes both shares in a process like that of the unit, and returns its notices."""
-    unit = configparser.ConfigParser()
-    unit.read(ROOT / "conf/schedules/pfspark-sync.service")
-    capabilities = "-all," + unit["Service"]["AmbientCapabilities"].lower().replace("cap_", "+").replace(" ", ",")
-    account = (f"--reuid={SYNC_ACCOUNT}", f"--regid={SYNC_ACCOUNT}", "--clear-groups", "--no-new-privs")
-    launcher = ("setpriv", *account, *(f"--{kind}={capabilities}" for kind in ("inh-caps", "ambient-caps", "bounding-set")))
-    service = start_attached(spark, SERVICE, str(home), unit["Service"]["UMask"], launcher=launcher)
+def service(root):
+    """A process like that of the unit, with its own JVM."""
+    launcher = units.launcher(units.settings("pfspark-sync.service"), root)
+    process = start_python(SERVICE, str(root / units.LAKE), str(root / units.SHARE), launcher=launcher)
+    yield process
+    kill(process)
+
+
+@pytest.fixture
+def replicate(service):
+    """A function that synchronizes both shares in the service, and returns its notices."""
 
     def replicate():
         print(file=service.stdin, flush=True)
         return json.loads(service.stdout.readline())
 
-    yield replicate
-    kill(service)
+    return replicate
 
 
-def test_both_edits_survive_and_both_users_keep_their_access(home, open_as, replicate):
+def capabilities_of_children(service):
+    """Return the name of each other process of the service, with whether it has a capability."""
+    found = set()
+    for pid in subprocess.check_output(["ps", "-o", "pid=", "--sid", str(service.pid)], text=True).split():
+        if int(pid) != service.pid:
+            sets = re.findall(r"Cap(?:Inh|Prm|Eff|Amb):\s(\w+)", status := Path(f"/proc/{pid}/status").read_text())
+            found.add((status.split()[1], any(int(each, 16) for each in sets)))
+    return found
+
+
+def test_both_edits_survive_and_both_users_keep_their_access(home, open_as, service, replicate):
     def save(user, path, text):
         with open_as(user, path, "w") as file:
             file.write(text)
@@ -93,7 +109,8 @@ def test_both_edits_survive_and_both_users_keep_their_access(home, open_as, repl
     os.setxattr(home / "A/plan.txt", "system.posix_acl_access", acl(samba.USERS["second"], 0o6))
     before = {name: access(home / "A" / name) for name in ("plan.txt", "private.txt")}
     assert replicate() == []
-    assert access(home / "B/plan.txt")[:3] == (SYNC_ACCOUNT, samba.STAFF, "0o100660")
+    assert capabilities_of_children(service) == {("java", False)}
+    assert access(home / "B/plan.txt")[:3] == (units.ACCOUNT, samba.STAFF, "0o100660")
 
     with open_as("first", "A/plan.txt", "r+") as held:
         for name in before:
