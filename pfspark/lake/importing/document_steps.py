@@ -24,6 +24,7 @@ from pfspark.lake.block_writer import store_blocks
 from pfspark.lake.context import LakeContext
 from pfspark.lake.edits import check_edit, start_batch
 from pfspark.lake.folders import ensure_folders
+from pfspark.lake.importing.lag_warning import warn_if_behind
 from pfspark.lake.submission import submit
 from pfspark.model import blocks
 from pfspark.model.blocks import Block, BlockList
@@ -70,6 +71,7 @@ class DocumentImport:
             if not entry.dead and each != root:
                 subfolders[entry.parent].append((each, entry.name))
         self._match = match = match_folders(tree, root, subfolders)
+        warn_if_behind(context, org, store, {root, *match.existing.values()})
         directories = Relation.of(
             chain(
                 ({"directory": index, "folder": each, "is_complete": False} for index, each in match.existing.items()),
