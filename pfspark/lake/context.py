@@ -111,6 +111,7 @@ class LakeContext:
 
     def state(self, as_of: When = None, org: str | None = None) -> ReplicationState:
         """Return the replication state, now or as of a round or an organization's time. Tables are read on first use."""
+        self._check_settings()
         if as_of is None:
             return self.head().state.copy()
         snapshot = self.tables.snapshot(round_or_time(as_of), org)
@@ -127,7 +128,14 @@ class LakeContext:
 
     def lookup(self, as_of: When, org: str | None) -> Lookup:
         """Return a `Lookup` for the state as of a round or time, or for the current state if `as_of` is None."""
-        return self.current() if as_of is None else Lookup(self.state(as_of, org))
+        if as_of is not None:
+            return Lookup(self.state(as_of, org))
+        self._check_settings()
+        return self.current()
+
+    def _check_settings(self) -> None:
+        """Check the session before a query, because a cached state has DataFrames that were built under earlier settings."""
+        recent(self.tables, "settings", self.tables.check_read_settings)
 
     def default_time(
         self,

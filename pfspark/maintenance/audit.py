@@ -21,6 +21,7 @@ from pfspark.maintenance.state_comparison import disagreements
 from pfspark.model.constants import RoundKind
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import IMAP_MAPPING, STATE_TABLES, STORED_TABLES, TABLES
+from pfspark.model.table import STABLE_JSON
 from pfspark.replication.loading import scan
 from pfspark.rules import invariants
 from pfspark.rules.dataframe_ops import union_all
@@ -190,7 +191,7 @@ def _table_digests(*tables: DataFrame, names: tuple[str, ...]) -> DataFrame:
 
 
 def _row_hashes(name: str, rows: DataFrame) -> DataFrame:
-    text = F.to_json(F.struct(*(CONTENT_COLUMNS if name == "content" else STORED_TABLES[name].names)))
+    text = F.to_json(F.struct(*(CONTENT_COLUMNS if name == "content" else STORED_TABLES[name].names)), STABLE_JSON)
     return rows.select(F.lit(name).alias("table"), F.sha2(text, 256).alias("row"))
 
 

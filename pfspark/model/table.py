@@ -7,7 +7,9 @@ from dataclasses import dataclass
 
 from pfspark.aliases import WithAliases
 
-EXACT_JSON = {"timestampFormat": "yyyy-MM-dd HH:mm:ss.SSSSSS"}
+STABLE_JSON = {"ignoreNullFields": "true"}
+"""Options of `to_json` for text that is hashed or compared. A session setting can change their defaults."""
+EXACT_JSON = {**STABLE_JSON, "timestampFormat": "yyyy-MM-dd HH:mm:ss.SSSSSS"}
 """By default, `to_json` rounds times to milliseconds."""
 
 RANGE = "struct<origin:string,cn_min:bigint,cn_max:bigint>"

@@ -21,6 +21,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import BIGINT_LIMIT, Action, Reason
 from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, REPLICA_KEY
+from pfspark.model.table import STABLE_JSON
 from pfspark.rules import edit_refs, predecessors
 from pfspark.rules.items import precedence
 from pfspark.spark.dag import rule
@@ -146,7 +147,8 @@ def _queued_edit() -> Column:
 
 def _content(properties: Column) -> Column:
     entries = F.sort_array(F.map_entries(F.coalesce(properties, F.create_map().cast("map<string,string>"))))
-    return F.sha2(F.to_json(F.struct("hash", F.coalesce("size", F.lit(0)).alias("size"), entries.alias("properties"))), 256)
+    content = F.struct("hash", F.coalesce("size", F.lit(0)).alias("size"), entries.alias("properties"))
+    return F.sha2(F.to_json(content, STABLE_JSON), 256)
 
 
 # One edit

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from pfspark.spark.runtime.external_session import is_classic
+from pfspark.spark.runtime.requirements import WRITE_SETTINGS, invalid_settings
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -137,6 +138,9 @@ def child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSess
         except AnalysisException as error:  # all sessions share the static settings and those of the SparkContext
             if not (error.getCondition() or "").startswith("CANNOT_MODIFY"):
                 raise
+    # A new session starts with the settings of the SparkContext, even those that the user has since corrected in the parent.
+    for name in invalid_settings(child, WRITE_SETTINGS):
+        child.conf.unset(name)
     return child
 
 

@@ -22,6 +22,7 @@ from pfspark.spark.checkpoint import Materialized, Materializer, checkpoint
 from pfspark.spark.conversion import empty_table, local_frame
 from pfspark.spark.relation import conformed
 from pfspark.spark.runtime import file_systems, temp_dirs, tuning
+from pfspark.spark.runtime.requirements import STRICT_READ
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -101,7 +102,7 @@ def _fetch(written: pa.dataset.Dataset, max_bytes: int) -> pa.Table | None:
 
 
 def _read(spark: SparkSession, directory: Path, schema: StructType) -> DataFrame:
-    frame = spark.read.schema(schema).parquet(f"file:{directory}")
+    frame = spark.read.options(**STRICT_READ).schema(schema).parquet(f"file:{directory}")
     finalize(frame, shutil.rmtree, directory, ignore_errors=True)
     return frame
 

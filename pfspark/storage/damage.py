@@ -74,6 +74,8 @@ def lost_ledger_commit(lake: Path, row: LedgerRow) -> Damage | None:
     for name in row.versions.keys() & {*ROUND_TABLES}:
         log = Log(lake / name)
         later = filter(None, map(log.commit, range(row.versions[name] + 1, log.latest + 1)))
-        if any(str(number := commit.info.get("userMetadata")).isdigit() and int(str(number)) > row.round + 1 for commit in later):
+        # Other operations, such as OPTIMIZE, take their `userMetadata` from the user's session.
+        rounds = (str(commit.info.get("userMetadata")) for commit in later if commit.info.get("operation") == "WRITE")
+        if any(number.isdigit() and int(number) > row.round + 1 for number in rounds):
             return Damage(LEDGER, commit_name(Log(lake / LEDGER).latest + 1))
     return None

@@ -25,6 +25,7 @@ from pyspark.errors import PySparkException
 from pfspark.spark import row_groups, spill
 from pfspark.spark.checkpoint import Materialized, Materializer, fetch_if_small
 from pfspark.spark.runtime import file_systems, tuning
+from pfspark.spark.runtime.requirements import STRICT_READ
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.sidecar_files import SCRATCH
 from pfspark.storage.table_io import TableIO
@@ -86,7 +87,7 @@ class Scratch:
             stored = frame.sparkSession.table(tables.name(name))
         else:
             frame.write.options(**row_groups.parquet_settings(frame.schema)).parquet(_path(tables, name))
-            stored = frame.sparkSession.read.schema(frame.schema).parquet(_path(tables, name))
+            stored = frame.sparkSession.read.options(**STRICT_READ).schema(frame.schema).parquet(_path(tables, name))
         materialized = Materialized(stored, stored.count(), partial(fetch_if_small, stored))
         self._stored[name] = ref(materialized)
         return materialized

@@ -30,7 +30,14 @@ from pfspark.spark.conversion import Session, arrow_schema_of, schema_of, to_rec
 from pfspark.spark.relation import Fetched, Relation
 from pfspark.spark.runtime.file_systems import PATTERN_CHARACTERS, executors_are_local, files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.spark.runtime.requirements import prepare_session, require_arrow
+from pfspark.spark.runtime.requirements import (
+    READ_SETTINGS,
+    STRICT_READ,
+    WRITE_SETTINGS,
+    prepare_session,
+    require_arrow,
+    validate_session,
+)
 from pfspark.spark.runtime.tuning import limiting_tasks, max_tasks
 from pfspark.spark.spill import to_frame
 from pfspark.spark.threads import inheriting_thread_pool
@@ -133,7 +140,8 @@ class TableIO(WithAliases):
         self._polled_logs: dict[str, FollowedLog] = {}
         self._results: dict[tuple[str, str], tuple[object, object]] = {}
         self._log_checks = damage.LogChecks()
-        self._session_lock = Lock()
+        self._session_lock, self._settings_lock = Lock(), Lock()
+        self._checked_round: int | None = None
         self.hook = hook
         self.write_count = 0
         """Increases before the precondition of each append, and after each attempt to commit."""
@@ -155,6 +163,18 @@ class TableIO(WithAliases):
     def session(self) -> Session:
         """The session, or a function that starts it if it has not been needed yet."""
         return (lambda: self.spark) if callable(self._spark) else self._spark
+
+    def check_read_settings(self) -> None:
+        """Raise SparkStartError if the session has started, and now has a setting that falsifies reads."""
+        if not callable(self._spark):
+            validate_session(self._spark, READ_SETTINGS)
+
+    def _check_write_settings(self, spark: SparkSession, round: int | None = None) -> None:
+        """Do the same for a write. To save requests, a round's appends share one check if the ledger's commit makes another."""
+        with self._settings_lock:
+            if round is None or round != self._checked_round or self.uses_delta_rs:
+                validate_session(spark, WRITE_SETTINGS)
+                self._checked_round = round
 
     @cached_property
     def _spark_path(self) -> str:
@@ -455,7 +475,9 @@ class TableIO(WithAliases):
                 and not PATTERN_CHARACTERS.search(self.where)
                 and (files := delta_rs.appended_files(table_dir, first, last))
             ):
-                return self.spark.read.schema(schema_of("edits")).parquet(*(f"{self._spark_path}/edits/{each}" for each in files))
+                paths = (f"{self._spark_path}/edits/{each}" for each in files)
+                return self.spark.read.options(**STRICT_READ).schema(schema_of("edits")).parquet(*paths)
+        self.check_read_settings()
         reader = self.spark.read.option("readChangeFeed", "true").option("startingVersion", str(first + 1))
         reader = reader.option("endingVersion", str(last))
         feed = reader.table(self.name("edits")) if self._schema else reader.format("delta").load(f"{self._spark_path}/edits")
@@ -486,7 +508,7 @@ class TableIO(WithAliases):
             options = {} if round is None else {"userMetadata": str(round), "maxRecordsPerFile": str(MAX_ROWS_PER_FILE)}
             is_read_back = name in USER_TABLES and not _has_bodies(name) and not isinstance(rows, DataFrame)
             with self.known_commits.appending(name, self.conform(name, rows, None)) if is_read_back else contextlib.nullcontext():
-                self.save(name, self.to_dataframe(name, rows, round), "append", options)
+                self.save(name, self.to_dataframe(name, rows, round), "append", options, round)
 
     def rewrite(self, name: str, rows: DataFrame, round: int) -> None:
         """Replace the rows up to a round, unless a writer of a later round has already rewritten the table.
@@ -504,6 +526,7 @@ class TableIO(WithAliases):
 
     def restore_version(self, name: str, version: int) -> None:
         """Restore a table to an earlier version. The versions in between remain in its history."""
+        self.check_read_settings()
         try:
             with self._durable(name):
                 self.spark.sql(f"RESTORE TABLE {self.name(name)} TO VERSION AS OF {version}")
@@ -563,6 +586,7 @@ class TableIO(WithAliases):
 
     def _modify(self, name: str, spark: SparkSession, statement: str) -> Any:
         """Run an SQL statement that rewrites files of a table, with no more tasks at once than its bodies allow."""
+        self._check_write_settings(spark)
         with limiting_tasks(spark, self._max_tasks(name)):
             return self._run_with_retry(name, lambda: spark.sql(statement))
 
@@ -645,10 +669,12 @@ class TableIO(WithAliases):
         with self._committing(name):
             return delta_rs.append_once(self.local_dir / name, rows, str(number), app, number)
 
-    def save(self, name: str, frame: DataFrame, mode: str, options: Mapping[str, str]) -> None:
-        """Write a DataFrame to a table with the given save mode and Delta options."""
+    def save(self, name: str, frame: DataFrame, mode: str, options: Mapping[str, str], round: int | None = None) -> None:
+        """Write a DataFrame to a table with the given save mode and Delta options. `round` is as in `append`."""
+        self._check_write_settings(frame.sparkSession, round)
         with self._committing(name):
             writer = frame.write.format("delta").mode(mode).options(**options).option("mergeSchema", name in ADDED_COLUMNS)
+            writer = writer.option("partitionOverwriteMode", "static")  # a dynamic overwrite with no rows would remove nothing
             if self._schema:
                 writer.saveAsTable(self.name(name))
             else:
@@ -702,6 +728,7 @@ class TableIO(WithAliases):
 
     def read_raw(self, name: str, version: int | None = None) -> DataFrame:
         """Return all rows of a table, including uncommitted ones."""
+        self.check_read_settings()
         try:
             with suppress_error_logs():
                 rows = self.spark.sql(f"SELECT * FROM {self._name_at(name, version)}")

@@ -16,6 +16,7 @@ from pyspark.sql import functions as F
 from pfspark.errors import DamageError, LakeError
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.relation import Relation
+from pfspark.spark.runtime.requirements import STRICT_READ
 from pfspark.storage import file_repair, log_files, table_creation
 from pfspark.storage.delta_log import LOG, Log, commit_name
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing
@@ -125,4 +126,5 @@ def _read(name: str, files: Collection[Path]) -> Relation:
     schema = schema_of(name)
     if not files:
         return Relation.empty(schema)
-    return Relation(lambda spark: spark.read.schema(schema).parquet(*(f"file:{path}" for path in files)), schema=schema)
+    paths = [f"file:{path}" for path in files]
+    return Relation(lambda spark: spark.read.options(**STRICT_READ).schema(schema).parquet(*paths), schema=schema)
