@@ -361,7 +361,7 @@ at | timestamp | when the row was written
         ),
         Table(
             MICRO_BATCHES,
-            "a micro-batch that a sink has submitted, even an empty one",
+            "a micro-batch that a sink has submitted, even an empty one; each sink of a stream adds a row",
             ("org", "app_id", "number"),
             columns("""
 org | string | organization name
@@ -369,7 +369,7 @@ app_id | string | name of the stream
 number | bigint | number of the micro-batch
 batch_id | string | `stream:APP_ID:NUMBER`, as in `edits`
 rows | bigint | number of input rows
-digest | string | digest of the input rows, without their times and their order
+digest | string | digest of the input rows, without their times and their order, followed by the sink's store and folder
 query_id | string | ID of the streaming query, if it is known
 at | timestamp | when the row was written
 """),
