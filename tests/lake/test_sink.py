@@ -10,6 +10,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.lake.submission import bulk
+from pfspark.lake.submission import sink as sink_module
 from pfspark.spark.conversion import rows_of
 from pfspark.storage.table_creation import add_tables
 
@@ -121,6 +122,25 @@ def test_sinks_continue_an_older_stream_and_follow_a_renamed_folder(lake, spark,
     renamed(batch.limit(0), 1)
     renamed(row(spark, "c"), 2)
     assert [name for _, name in streamed(lake)] == [*"aaabc"]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_sink_with_a_folder_column_reports_the_micro_batch_that_only_it_lacks(lake, spark):
+    def routed(name):
+        return row(spark, name).selectExpr("*", "'/Copy' AS folder")
+
+    lake.folder_create("PFS1", "/Copy", ["PFS1"])
+    first, second = lake.sink("PFS1", "/Sales", app_id="orders"), lake.sink("PFS1", app_id="orders")
+    first(row(spark, "a"), 0)
+    second(routed("b"), 0)
+    first(row(spark, "c"), 1)
+    sink_module._calls.cache_clear()  # the stream continues in a new process
+    with pytest.raises(RefusedError, match=r"lacks micro-batch 1 of .* Only the sink \(PFS1, \*\)"):
+        second(routed("e"), 2)
+    second(routed("d"), 1)
+    second(routed("e"), 2)
+    assert [name for _, name in streamed(lake)] == [*"abcde"]
 
 
 @pytest.mark.exhaustive

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import UTC, datetime
 
 from pyspark.sql import DataFrame
@@ -26,6 +27,7 @@ class MicroBatch:
     Attributes:
         id: Its batch ID, which all sinks of the stream share.
         is_recorded: Whether this sink has recorded it.
+        follows_other_sink: Whether only other sinks at its store have recorded it.
         has_successor: Whether the next one is recorded. Spark replays only the last micro-batch of a checkpoint.
     """
 
@@ -44,6 +46,7 @@ class MicroBatch:
         self.id = self._id_of(number)
         self._digests = [digest for each, digest in nearby if each == number]
         self.is_recorded = self._sink in _sinks(self._digests)
+        self.follows_other_sink = not self.is_recorded and self._names_store(self._digests)
         self.has_successor = any(each > number for each, _ in nearby)
 
     def has_input(self, digest: str) -> bool:
@@ -51,6 +54,9 @@ class MicroBatch:
         if any(each.startswith(f"{digest} ({self._store}, ") for each in self._digests):
             return True
         return digest in self._digests and (self._has_edits(self._number, store=self._store) or not self._has_edits(self._number))
+
+    def _names_store(self, digests: list[str]) -> bool:
+        return any(each.startswith(f"({self._store}, ") for each in _sinks(digests))
 
     def _id_of(self, number: int) -> str:
         return f"stream:{self._app_id}:{number}"
@@ -64,6 +70,12 @@ class MicroBatch:
         lookup, org = self._context.current(), self._org
         return lookup.exists(lookup.history("edits", "org", org=org, batch_id=self._id_of(number), **matches), org=org)
 
+    def _has_own_edits(self, number: int) -> bool:
+        """A sink without a folder cannot tell its edits from those of another sink at its store."""
+        if self._folder:
+            return self._has_edits(number, store=self._store, folder=self._folder)
+        return self._has_edits(number, store=self._store) and not self._names_store([each for _, each in self._records(number)])
+
     def _last_recorded(self, **matches: Match) -> int | None:
         lookup = self._context.current()
         recorded = lookup.history(MICRO_BATCHES, "number", org=self._org, app_id=self._app_id, **matches)
@@ -71,15 +83,15 @@ class MicroBatch:
         numbers: list[int] = lookup.evaluator.collect(_last_before(recorded.node, current=current.node))["number"].to_pylist()
         return max(numbers, default=None)
 
-    def _missing_after(self, last: int, **destination: Match) -> range:
+    def _missing_after(self, last: int, is_submitted: Callable[[int], bool]) -> range:
         # The edits are committed before their record, so a crash or a backup can have come between the two.
         first = last + 1
-        while first < self._number and self._has_edits(first, **destination):
+        while first < self._number and is_submitted(first):
             first += 1
         return range(first, self._number)
 
     def _require_no_gap_in_stream(self) -> None:
-        if (last := self._last_recorded()) is not None and (missing := self._missing_after(last)):
+        if (last := self._last_recorded()) is not None and (missing := self._missing_after(last, self._has_edits)):
             raise self._gap_error(
                 missing,
                 f"To replay them, delete the files numbered {missing[0]} and higher from the checkpoint's `offsets` and "
@@ -93,7 +105,7 @@ class MicroBatch:
         last = self._last_recorded(digest=Contains(self._sink))
         if last is None or len(_sinks([digest for _, digest in self._records(last)])) == 1:
             return
-        if missing := self._missing_after(last, store=self._store, **({"folder": self._folder} if self._folder else {})):
+        if missing := self._missing_after(last, self._has_own_edits):
             # Rewinding the checkpoint would change the extent of micro-batches that the other sinks have submitted.
             raise self._gap_error(
                 missing,

@@ -89,7 +89,8 @@ class Sink:
             skip_if_replay(0, False)
         else:
             # A replay can compute another `folder` column. The first call cannot mistake another sink's rows for its own.
-            scope = BatchScope.STORE if len(calls) == 1 and rows.folders != {self._folder} else BatchScope.FOLDERS
+            is_first = len(calls) == 1 and not known.follows_other_sink
+            scope = BatchScope.STORE if is_first and rows.folders != {self._folder} else BatchScope.FOLDERS
             submitted = submit_rows(context, rows, Batch(known.id, query_id, skip_if_replay, scope)).submitted
         if submitted or not known.is_recorded:
             known.record(rows.total, rows.digest, query_id)
