@@ -20,7 +20,7 @@ from pfspark.lake.recent_checks import recent
 from pfspark.model.constants import MAX_TIME, REPLICA_PREFIX, REVISION_ACTIONS
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.round_tokens import parse_round
-from pfspark.model.units import MAX_AHEAD, TICK, check_not_ahead, did_you_mean, parse_time, unknown_name
+from pfspark.model.units import TICK, check_not_ahead, did_you_mean, parse_time, unknown_name
 from pfspark.query import folder_refs, pending
 from pfspark.query.lookup import Lookup
 from pfspark.replication.directory import DIRECTORY, entry_errors, latest
@@ -152,13 +152,12 @@ class LakeContext:
 
         An edit depends on the pending edits that create its folder, parent, item or base, or add the store to the replica
         list. Set `is_update` if it modifies or deletes an existing item or folder. It is then also ordered after pending changes
-        to that object, in case the system clock was set back. Changes that were explicitly dated ahead, or that are more than a
-        day ahead, are ignored.
+        to that object, in case the system clock was set back. Changes that were explicitly dated ahead are ignored.
         """
         lookup, now = self.current(), datetime.now(UTC)
         refs = [each for each in (folder, item, parent, base) if each]
         creation_ids = [each[1:] for each in refs if each.startswith("@")]
-        dependencies = list(lookup.records("edits", "at", org=org, store=store, edit_id=creation_ids))
+        dependencies = list(lookup.records("edits", "edit_id", "at", org=org, store=store, edit_id=creation_ids))
         folder_edits = lookup.where(pending.hierarchy_edits(lookup, org), store=store, folder=refs)
         dependencies += (
             row for row in lookup.records(folder_edits) if f"{REPLICA_PREFIX}{store}" in dict(row["properties"] or ())
@@ -167,10 +166,12 @@ class LakeContext:
             same_object = folder_edits
             if item is not None:
                 same_object = lookup.where(pending.edits(lookup, org, store=store, action=REVISION_ACTIONS), item=item)
-            rows = lookup.table(same_object, "at", "place", folder=folder)
+            rows = lookup.table(same_object, "edit_id", "at", "place", folder=folder)
             is_default_time = pc.less_equal(rows["at"].cast(pa.int64()), pc.divide(rows["place"], 1000))
-            dependencies += (row for row in rows.filter(is_default_time).to_pylist() if row["at"] <= now + MAX_AHEAD)
-        last: datetime | None = max((row["at"] for row in dependencies if row["at"]), default=None)
+            dependencies += rows.filter(is_default_time).to_pylist()
+        # A round ingests the earliest row of an ID, such as the copy that corrects a wrong clock's time.
+        earliest = dict(sorted(((row["edit_id"], row["at"]) for row in dependencies if row["at"]), reverse=True))
+        last: datetime | None = max(earliest.values(), default=None)
         return now if last is None or last + TICK > MAX_TIME else max(now, last + TICK)
 
     def directory(self, name: str, snapshot: Snapshot | None = None) -> dict[tuple[str, ...], JsonRecord]:

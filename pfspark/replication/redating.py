@@ -13,10 +13,9 @@ from pyspark.sql import functions as F
 
 from pfspark.model.keys import EDIT_KEY, EDIT_ORDER
 from pfspark.model.schemas import TABLES
-from pfspark.model.units import MAX_AHEAD, counted
+from pfspark.model.units import MAX_AHEAD, TICK, counted
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
-from pfspark.replication.state import times
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 
@@ -31,12 +30,17 @@ FOLLOWING = timedelta(seconds=1)
 @reporting_failures()
 def corrected_edits(head: Head, now: datetime) -> Relation:
     """Return the rows to append for a round at `now`. The `place` of an edit is its submitter's system time in nanoseconds."""
-    edits, limit = head.state.relation("edits"), datetime.now(UTC) + MAX_SKEW
+    edits, system_time = head.state.relation("edits"), datetime.now(UTC)
+    limit = system_time + MAX_SKEW
     # A large backlog is searched only once its due edits are ingested, which spares every bulk round a scan.
     if edits.is_cached or head.has_only_edits_after(limit):
         suspects = edits.where(lambda column: column("place") > int(limit.timestamp()) * 10**9)
-        clocks = times({org: max(now, head.last_round_at.get(org, now)) for org in head.policies})
         if not suspects.is_empty:
+            rows = (
+                {"org": org, "now": max(now, head.last_round_at.get(org, now)), "system_time": system_time}
+                for org in head.policies
+            )
+            clocks = Relation.of(rows, "org string, now timestamp, system_time timestamp")
             return head.state.evaluator.run(_redated(suspects.node, edits=edits.node, clocks=clocks.node))
     return Relation.empty(edits.columns)
 
@@ -57,14 +61,26 @@ def redate_edits(head: Head, now: datetime) -> bool:
 def _redated(suspects: DataFrame, *, edits: DataFrame, clocks: DataFrame) -> DataFrame:
     """Date `now`, in their order, the edits that have a wrong clock's time and those that follow them.
 
+    In an organization with `suspects`, this includes the edits that are less than `MAX_SKEW` ahead, which may precede them.
     Edits that were deliberately dated ahead keep their time. So do those that already have a due copy, after an interruption.
     """
+    pending = edits.join(suspects.select("org"), "org", "left_semi").join(clocks, "org")
     submitted_at = F.timestamp_micros(F.expr("place div 1000"))
-    misdated = suspects.where(F.col("at").between(submitted_at - F.lit(MAX_AHEAD), submitted_at + F.lit(MAX_AHEAD)))
-    spans = misdated.groupBy("org").agg(F.min("at").alias("earliest"), (F.max("at") + F.lit(FOLLOWING)).alias("latest"))
-    ranked = edits.withColumn("rank", F.row_number().over(Window.partitionBy(*EDIT_KEY).orderBy(*EDIT_ORDER)))
-    waiting = ranked.join(spans, "org").join(clocks, "org").where("rank = 1 and at > now and at between earliest and latest")
-    position = F.row_number().over(Window.partitionBy("org").orderBy(*EDIT_ORDER))
+    has_clock_time = F.col("at").between(submitted_at - F.lit(MAX_AHEAD), submitted_at + F.lit(MAX_AHEAD))
+    is_future = F.col("at") > F.col("system_time")
+    wrong_time = F.when(has_clock_time & is_future & (submitted_at > F.col("system_time")), F.col("at"))
+    org = Window.partitionBy("org")
+    # A round at a past time must not move an edit before one on which it may depend.
+    after_due = F.max(F.when(~is_future, F.col("at"))).over(org) + F.lit(TICK)
+    marked = pending.withColumns(
+        {
+            "rank": F.row_number().over(Window.partitionBy(*EDIT_KEY).orderBy(*EDIT_ORDER)),
+            "is_misdated": F.col("at") <= F.max(wrong_time).over(org.orderBy("at")) + F.lit(FOLLOWING),
+            "now": F.greatest("now", after_due),
+        }
+    )
+    waiting = marked.where("rank = 1 and at > now and is_misdated")
+    position = F.row_number().over(org.orderBy(*EDIT_ORDER))
     unknown = dict.fromkeys(("batch_id", "query_id"), F.lit(None).cast("string"))
     placed = waiting.withColumn("place", F.unix_micros("now") * 1000 + position)
     return placed.withColumns({"at": F.col("now"), "written": F.col("now"), **unknown})

@@ -122,6 +122,23 @@ def test_saves_replicate_after_a_pass_under_a_clock_that_was_ahead(spark, tmp_pa
 
 
 @pytest.mark.exhaustive
+def test_corrected_edits_stay_behind_those_on_which_they_depend(spark, tmp_path):
+    """One folder is due, but not yet at the time of the first round. The other is too little ahead to be corrected by itself."""
+    with lake_with_stores(tmp_path / "lake", spark, "A") as lake:
+        earlier = datetime.now(UTC)
+        lake.folder_create("A", "/Shared/due", ["A"])
+        with clock_ahead(timedelta(minutes=9)):
+            lake.folder_create("A", "/Shared/near", ["A"])
+        with clock_ahead(timedelta(hours=1)):
+            for folder in ("due", "near"):
+                lake.post("A", f"/Shared/{folder}", b"", name="ahead")
+        lake.round(earlier)
+        lake.post("A", "/Shared/near", b"", name="later")
+        lake.run(flush=True)
+        assert items(lake) == {"due": ["ahead"], "near": ["ahead", "later"]}
+
+
+@pytest.mark.exhaustive
 def test_host_whose_clock_has_moved_is_rebuilt_under_a_watching_sync(spark, tmp_path, caplog, monkeypatch):
     """This follows "A wrong clock" in the manual. The sites start together, and neither waits."""
     a, b = tmp_path / "a", tmp_path / "b"

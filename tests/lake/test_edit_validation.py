@@ -521,7 +521,7 @@ def test_consecutive_edits_load_hierarchy_once(
 def test_last_edit_wins_when_clock_is_set_back(
     idle_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This holds for items and folders. Edits dated ahead explicitly, or by a clock that was days ahead, are not waited for."""
+    """This holds for items and folders. The round corrects the times of the wrong clock, and keeps an explicit one."""
     ahead = timedelta(hours=1)
 
     class Clock(datetime):
@@ -547,9 +547,11 @@ def test_last_edit_wins_when_clock_is_set_back(
         waiting = lake.table("edits").where(F.col("at") > F.lit(now - timedelta(hours=1))).toArrow().to_pylist()
         dates = [row["at"] - now for row in sorted(waiting, key=lambda row: row["written"])]
         hours = [round(each / timedelta(hours=1)) for each in dates]
-        assert hours == [1, 1, 1, 1, 0, 5, 72, 1]
+        assert hours == [1, 1, 1, 1, 0, 5, 72, 72]
         lake.round(now + timedelta(hours=2))
         [item] = lake.items("PFS1", "/Sales").where("name = 'first'").collect()
         assert item["size"] == 4 and not item["conflict"]
         tree = lake._context.current().table("folder_properties", store="PFS1", property="description")
         assert tree["value"].to_pylist() == ["three"]
+        [scheduled] = lake._context.current().records("edits")
+        assert dict(scheduled["properties"]) == {"note": "later"}
