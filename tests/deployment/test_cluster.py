@@ -16,7 +16,7 @@ from tests.support.s3 import s3_jars, s3_server
 __all__ = ["s3_jars", "s3_server"]
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_backfill_without_the_cache(with_gaps, backfilled, spark, tmp_path, monkeypatch):
     directory = shutil.copytree(with_gaps, tmp_path / "lake")

@@ -180,6 +180,7 @@ def test_imap_sync_pulls_pushes_and_expunges(imap_sync):
     assert imap_sync.subjects == {"Sales": ["b", "posted", "streamed"]}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_directory_sync_pulls_and_pushes(directory_sync):
     assert directory_sync.target == directory_sync.source and len(directory_sync.target) >= 2
@@ -188,8 +189,8 @@ def test_directory_sync_pulls_and_pushes(directory_sync):
 
 
 @pytest.mark.data_loss
-def test_lease_keeps_a_second_sync_out(directory_sync):
-    assert directory_sync.second_sync_codes == [4]
+def test_lease_keeps_a_second_sync_out(directory_pull):
+    assert (directory_pull.second_sync_codes, directory_pull.counts) == ([4], {"pulled": 1})
 
 
 def test_absent_mapping_reads_as_empty_and_is_not_created(mapping):
@@ -233,6 +234,7 @@ def test_repeated_backups_follow_each_change_of_the_mapping(repeated_backups, ma
     assert backed_up_mapping(repeated_backups.after_damage, spark).num_rows == len(KEPT)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.usefixtures("backup", "mapping")
 def test_backup_is_restored_into_a_schema(restored_schema, maintenance):
@@ -240,6 +242,7 @@ def test_backup_is_restored_into_a_schema(restored_schema, maintenance):
     assert restored_schema.bodies == maintenance.bodies | {b"pending"}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_audit_finds_only_the_inconsistent_mapping_rows_and_repair_deletes_them(audit):
     assert audit.violations == [("imap", 1), ("imap", 1)]
@@ -254,6 +257,7 @@ def test_maintenance_purges_the_body_of_a_deleted_item(maintenance):
     assert maintenance.removed["content"] >= len(purged)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 @pytest.mark.usefixtures("maintenance")
 def test_maintenance_purges_only_the_blocks_that_no_file_needs(large_files):

@@ -242,6 +242,7 @@ def test_file_that_is_too_large_or_does_not_fit_is_listed_and_its_earlier_versio
     assert "no_space" in sites["tokyo"]._context.tables.arrow("receipts")["reason"].to_pylist()
 
 
+@pytest.mark.exhaustive
 def test_rejoined_host_gets_all_blocks_back(sites):
     sites.now = datetime.now(UTC)
     sites.destroy("redmond")

@@ -127,7 +127,7 @@ main()
 """
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_service_waits_for_its_mounts_logs_each_file_and_ends_on_sigterm(spark, tmp_path):
     lake, share = tmp_path / "lake", tmp_path / "share"
     with lake_with_stores(tmp_path / "unmounted lake", spark, "A") as created:

@@ -175,8 +175,8 @@ def test_delta_rs_write_failure_raises_lake_error(tables: Tables, monkeypatch: p
         tables.append("state", rows_of("state", [], ["round"]), 8)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both paths exclude uncommitted rows and rows of later rounds."""
     snapshot = gap_lake.answers(5).snapshot

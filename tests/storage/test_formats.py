@@ -216,7 +216,7 @@ def test_upgrade_from_format_4_survives_kills(spark: SparkSession, tmp_path: Pat
 
 @pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize("use_delta_rs", [True, False])
+@pytest.mark.parametrize("use_delta_rs", only(True, among=[True, False]))
 def test_lake_of_format_5_gains_the_bases_of_pending_and_deferred_edits(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, use_delta_rs: bool
 ) -> None:
@@ -231,9 +231,9 @@ def test_lake_of_format_5_gains_the_bases_of_pending_and_deferred_edits(
     assert all(tuple(each.name for each in DeltaTable(path / name).schema().fields) == TABLES[name].names for name in TABLES)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
-@pytest.mark.parametrize("format", only(3, among=range(2, FORMAT)))
+@pytest.mark.parametrize("format", range(2, FORMAT))
 def test_older_rounds_pass_the_audit_after_each_kind_of_maintenance(spark: SparkSession, tmp_path: Path, format: int) -> None:
     with Lake.open(golden_lake(format, tmp_path), spark) as lake:
         tables = lake._context.tables

@@ -407,6 +407,22 @@ def first_pass(story, seen):
     seen.forced = lake.sync_files(share, "PFS2", "/Joined", dry_run=True, wait=False)
 
 
+@feature({"/Leased": ONE})
+def directory_pull(story, seen):
+    """Pull a directory, and start a second sync of it meanwhile."""
+    source, seen.second_sync_codes = write_files(story.directory / "leased", {"a": b"leased"}), []
+
+    def second_sync(done, total):
+        try:
+            if done == total:
+                story.lake.sync_files(source, "PFS1", "/Leased")
+        except OtherWriterError as error:
+            seen.second_sync_codes.append(error.exit_code)
+
+    seen.counts = nonzero(story.lake.sync_files(source, "PFS1", "/Leased", progress=second_sync)["/Leased"])
+    yield from ()
+
+
 @feature({"/Files": ONE})
 def directory_sync(story, seen):
     """Pull one directory and push it to another. Then do the same with an edit, which is stored in blocks, and a deletion."""
@@ -417,15 +433,7 @@ def directory_sync(story, seen):
         with small_blocks():
             return story.lake.sync_files(root, "PFS1", "/Files", direction="both", delete=True)
 
-    def second_sync(done, total):
-        try:
-            if done == total:
-                sync(source)
-        except OtherWriterError as error:
-            seen.second_sync_codes.append(error.exit_code)
-
-    seen.second_sync_codes = []
-    story.lake.sync_files(source, "PFS1", "/Files", progress=second_sync)
+    story.lake.sync_files(source, "PFS1", "/Files")
     yield After.ROUND_1
     sync(target)
     write_files(target, {"b": noise("xyz")})
