@@ -109,7 +109,8 @@ def test_both_edits_survive_and_both_users_keep_their_access(home, open_as, serv
     os.setxattr(home / "A/plan.txt", "system.posix_acl_access", acl(samba.USERS["second"], 0o6))
     before = {name: access(home / "A" / name) for name in ("plan.txt", "private.txt")}
     assert replicate() == []
-    assert capabilities_of_children(service) == {("java", False)}
+    children = capabilities_of_children(service)  # Spark's launch script can leave a shell beside the JVM
+    assert ("java", False) in children and not any(has_capability for _, has_capability in children)
     assert access(home / "B/plan.txt")[:3] == (units.ACCOUNT, samba.STAFF, "0o100660")
 
     with open_as("first", "A/plan.txt", "r+") as held:
