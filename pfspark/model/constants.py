@@ -126,6 +126,8 @@ class RoundKind(StrEnum):
 
 MAX_SYNC_DELETIONS = 100
 """The default limit for the deletions that one sync applies to a folder."""
+ROW_BATCH = "pfspark.rows"
+"""The item property that marks a batch of a table's rows, which only the sync of a table reads. Its value is JSON."""
 
 
 class MappingKind(StrEnum):
