@@ -170,7 +170,8 @@ class _Source:
             if each not in active:
                 self._left_out(path, f"store {store} has no active replica of this folder")
 
-        live = query_items(context, store, folder if len(tree) == 1 else None, as_of, org=org).where("not deleted")
+        visible = query_items(context, store, folder if len(tree) == 1 else None, as_of, org=org, row_batches=False)
+        live = visible.where("not deleted")
         items = lookup.where(Relation.lazy(live), *_VERSION_COLUMNS, "conflict", "losers", folder=selected)
         self._items = items.frame(live.sparkSession).withColumn("is_loser", F.lit(False))
         self._changes = lookup.where("changes", org=org, folder=selected)

@@ -265,7 +265,8 @@ class DataFrameQueries:
 
         The result is lazy and keeps reading the same round. Parsing runs on the executors, which must be able to import pfspark.
         An item that is not mail, or that exceeds a parsing limit, has a reason in `unparsed` and null in the parsed columns. If
-        a body is missing or corrupt, the action that reads it fails and names the item.
+        a body is missing or corrupt, the action that reads it fails and names the item. The batches of a replicated table are
+        left out.
 
         Args:
             store: Store to read from.
@@ -283,7 +284,7 @@ class DataFrameQueries:
             RefusedError: If another host runs the store.
             LakeError: If the requested round is not available.
         """
-        return mail_rows.parsed(query_items(self._context, store, folder, as_of, org=org, bodies=True))
+        return mail_rows.parsed(query_items(self._context, store, folder, as_of, org=org, bodies=True, row_batches=False))
 
     def messages(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None
@@ -340,9 +341,9 @@ class DataFrameQueries:
 
 def query_items(
     context: LakeContext, store: str | None = None, folder: str | None = None, as_of: When = None, *, org: str | None = None,
-    bodies: bool = False, since: int | str | None = None,
+    bodies: bool = False, since: int | str | None = None, row_batches: bool = True,
 ) -> DataFrame:  # fmt: skip
-    """Return the winning change of each item at each store; see `Lake.items`."""
+    """Return the winning change of each item at each store; see `Lake.items`. `row_batches` applies only without `since`."""
     if {org, store, folder} != {None}:
         org = context.resolve_org(org, store)
     check_queryable(context, store, org)
@@ -358,7 +359,7 @@ def query_items(
     if number:
         return item_rows.since_round(reader, number, lambda: context.state(number), store, folder, bodies=bodies)
     folder_ids = None if folder is None else folder_refs.resolve_query_folders(reader.replication, str(org), store, folder)
-    return item_rows.visible(reader, store, folder_ids, bodies=bodies)
+    return item_rows.visible(reader, store, folder_ids, bodies=bodies, row_batches=row_batches)
 
 
 def _filtered(

@@ -163,7 +163,7 @@ def _mail(
     context.check_local(org, store)
     reader = check_org_exists(open_reader(context, as_of, org), org)
     folders = None if folder is None else readable_folders(Lookup(reader.replication), org, store, folder, recursive=recursive)
-    return reader, mail_rows.parsed(item_rows.visible(reader, store, folders, bodies=True, shallow=True))
+    return reader, mail_rows.parsed(item_rows.visible(reader, store, folders, bodies=True, shallow=True, row_batches=False))
 
 
 class Found(NamedTuple):

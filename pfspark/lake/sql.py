@@ -30,7 +30,7 @@ VIEWS: Mapping[str, Callable[[ReplicationState], DataFrame]] = {
 """The views of the replication state that a query can name in addition to the tables."""
 ITEM_VIEWS: Mapping[str, Callable[[SnapshotReader], DataFrame]] = {
     "current_items": partial(item_rows.visible, bodies=True, shallow=True),
-    "current_mail": lambda reader: mail_rows.parsed(item_rows.visible(reader, bodies=True, shallow=True)),
+    "current_mail": lambda reader: mail_rows.parsed(item_rows.visible(reader, bodies=True, shallow=True, row_batches=False)),
 }
 """The views of the items at each store, which also read the policies and the bodies."""
 

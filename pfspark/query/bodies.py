@@ -22,7 +22,9 @@ _LOCATION = "Cannot read %s at %s. "
 _RAISED = re.compile(r"Cannot read .+ at .+?\. The body of \S+ (?:is missing|does not match) .+`(?: to check all bodies)?\.")
 
 
-def with_bodies(items: DataFrame, snapshot: Snapshot, *, at_host: bool, hashes: DataFrame | None = None) -> DataFrame:
+def with_bodies(
+    items: DataFrame, snapshot: Snapshot, *, at_host: bool, hashes: DataFrame | None = None, unwanted: DataFrame | None = None
+) -> DataFrame:
     """Add `body` and `blocks` to items. `blocks` has the hashes of the blocks of a large body, and is otherwise null.
 
     `body` is null only for such a body, for a deleted item and for one without a hash, such as those of a scenario.
@@ -37,6 +39,7 @@ def with_bodies(items: DataFrame, snapshot: Snapshot, *, at_host: bool, hashes: 
         at_host: Whether the lake is a host, where a missing body has another possible cause.
         hashes: A `hash` column that includes those of the items. If it has few rows, it filters `content` during the scan, so
             that no other body is shuffled or verified. It is evaluated twice.
+        unwanted: A `hash` column of bodies that no item has, small enough to broadcast. They are dropped during the scan too.
     """
     if "content" not in snapshot.user_table_versions:
         versions = {**snapshot.user_table_versions, "content": snapshot.tables.version("content")}
@@ -44,6 +47,8 @@ def with_bodies(items: DataFrame, snapshot: Snapshot, *, at_host: bool, hashes: 
     content = snapshot.read("content").select("hash", "body", "size", "blocks")
     if hashes is not None and hashes.limit(limits.MAX_ROWS).count() < limits.MAX_ROWS:
         content = content.join(F.broadcast(hashes.select("hash")), "hash", "left_semi")
+    if unwanted is not None:
+        content = content.join(F.broadcast(unwanted), "hash", "left_anti")
     # Repartitioning first saves the sort of a partial aggregation, which would rarely find a duplicate.
     intact = F.first(F.when(F.sha2("body", 256) == F.col("hash"), F.col("body")), ignorenulls=True)
     listed = F.first(F.when(F.expr(INTACT_LIST), F.col("blocks.hashes")), ignorenulls=True)

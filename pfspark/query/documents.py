@@ -12,7 +12,7 @@ from pfspark import cnset
 from pfspark.documents import MTIME
 from pfspark.documents.names import CONFLICT_PATTERN
 from pfspark.mail.posts import ENVELOPE, HEADERS
-from pfspark.model.constants import REVISION_ACTIONS, Action
+from pfspark.model.constants import REVISION_ACTIONS, ROW_BATCH, Action
 from pfspark.query import pending, store_state
 from pfspark.query.lookup import Lookup
 from pfspark.rules import items as item_rules
@@ -152,6 +152,11 @@ def is_mail(property_names: Column) -> Column:
     """Return whether a version with these properties is a mail and not a file."""
     has_headers = F.arrays_overlap(property_names, F.lit([ENVELOPE, *HEADERS]))
     return F.coalesce(has_headers & ~F.array_contains(property_names, MTIME), F.lit(False))
+
+
+def is_row_batch(property_names: Column) -> Column:
+    """Return whether a version with these properties is a batch of a table's rows, which is neither a mail nor a file."""
+    return F.coalesce(F.array_contains(property_names, ROW_BATCH), F.lit(False))
 
 
 def id_order(column: str) -> list[Column]:

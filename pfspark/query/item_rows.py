@@ -12,6 +12,7 @@ from pyspark.sql import functions as F
 from pfspark.errors import LakeError, UsageError
 from pfspark.query import folder_refs, item_changes, records
 from pfspark.query.bodies import with_bodies
+from pfspark.query.documents import is_row_batch
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.state import ReplicationState
 from pfspark.spark.runtime.external_session import is_classic
@@ -21,16 +22,20 @@ from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 
 def visible(
     reader: SnapshotReader, store: str | None = None, folders: Collection[str] | None = None, *, bodies: bool = False,
-    shallow: bool = False,
+    shallow: bool = False, row_batches: bool = True,
 ) -> DataFrame:  # fmt: skip
     """Return the items at one store or all, in the folders with these IDs or in all.
 
     A Spark Connect client cannot checkpoint a plan as deep as that of the items, or pass it to a SQL query. With `shallow`, it
-    materializes them first, without the bodies.
+    materializes them first, without the bodies. Unless `row_batches` is set, the batches of replicated tables are left out.
     """
     selection = reader.selection_by_id(store, folders)
     items = _winners(reader, selection, materialize=shallow and not is_classic(reader.replication.spark))
-    return _with_bodies(reader, items, None if folders is None else selection) if bodies else items
+    if not row_batches:
+        items = items.where(~is_row_batch(F.col("properties.name")))
+    if not bodies:
+        return items
+    return _with_bodies(reader, items, None if folders is None else selection, None if row_batches else _batch_hashes(selection))
 
 
 def since_round(
@@ -61,10 +66,22 @@ def since_round(
     return _with_bodies(reader, items, selection) if bodies else items
 
 
-def _with_bodies(reader: SnapshotReader, items: DataFrame, selection: records.Selection | None) -> DataFrame:
+def _with_bodies(
+    reader: SnapshotReader, items: DataFrame, selection: records.Selection | None, unwanted: DataFrame | None = None
+) -> DataFrame:
     """Add the bodies. The changes of `selection` name a superset of them, and are much cheaper to read than the items."""
-    hashes = None if selection is None else selection.state.evaluator.dataframe(selection.state.relation("changes"))
-    return with_bodies(items, reader.snapshot, at_host=bool(reader.hosts), hashes=hashes)
+    hashes = None if selection is None else _changes(selection)
+    return with_bodies(items, reader.snapshot, at_host=bool(reader.hosts), hashes=hashes, unwanted=unwanted)
+
+
+def _changes(selection: records.Selection) -> DataFrame:
+    return selection.state.evaluator.dataframe(selection.state.relation("changes"))
+
+
+def _batch_hashes(selection: records.Selection) -> DataFrame:
+    """Return the hashes that only batches of rows have. An ordinary item may have the same body as one."""
+    by_hash = _changes(selection).groupBy("hash").agg(F.bool_and(is_row_batch(F.col("properties.name"))).alias("is_batch"))
+    return by_hash.where("is_batch").select("hash")
 
 
 def _winners(reader: SnapshotReader, selection: records.Selection, *, materialize: bool = False) -> DataFrame:

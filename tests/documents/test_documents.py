@@ -12,6 +12,7 @@ from pfspark.documents import reading
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.model.blocks import MAX_FILE_BYTES
+from pfspark.model.constants import ROW_BATCH
 from pfspark.spark import limits
 from tests.support.documents import MTIME, contents, write_files
 from tests.support.hosts import START
@@ -79,6 +80,8 @@ def test_tree_passes_through_two_hosts_unchanged(sites, sources, tmp_path):
 def test_delete_removes_only_the_items_of_files_that_are_gone(sales, tmp_path, run):
     files = {"changed": b"1", "gone/deep/a": b"a", "link": b"l", "large": b"s", "linked/a": b"a", "same": b"s"}
     source = write_files(tmp_path / "source", files)
+    for name in ("same", "rows"):  # without the mark of a batch, one would be modified and the other deleted
+        sales.post("PFS1", "/Sales", b"batch", name, {ROW_BATCH: "{}", "mtime_ns": "1"}, at=AT)
     assert imported(sales, source) == {"posted": 6}
     shutil.rmtree(source / "gone")
     shutil.rmtree(source / "linked")

@@ -11,7 +11,7 @@ import pytest
 
 from pfspark.config.process import current_umask
 from tests.support.file_sync import contents, put
-from tests.support.syncs import exchange, lake_with_stores, mail, sync
+from tests.support.syncs import exchange, lake_with_stores, mail, post_row_batch, sync
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.filterwarnings("ignore:The folder .* only by case")]
 
@@ -49,6 +49,9 @@ def story(spark, tmp_path_factory):
         targets = {"A": a, "B": b}
         lake.post("A", "/Shared", mail("a mail"), properties={"subject": "a mail"})
         lake.post("A", "/Shared", b"up", name="../escape")
+        lake.folder_create("A", "/Shared/table", ["A", "B"])
+        for name in ("rows", "replaced"):
+            post_row_batch(lake, "A", "/Shared/table", name)
         seen.dry_run, seen.dry_tree = sync(lake, a, dry_run=True, left_out=lambda *each: None), os.listdir(a)
         seen.first_pass = sync(lake, a, left_out=lambda *each: None)
         exchange(lake, targets, **options)
@@ -67,8 +70,9 @@ def story(spark, tmp_path_factory):
         (a / "moved").rename(a / "moved here")
         for name in ("plain/deleted", "edit/f", "same/deleted", "to directory"):
             (a / name).unlink()
-        for name in ("gone", "to file", "removed", "many"):
+        for name in ("gone", "to file", "removed", "many", "table"):
             shutil.rmtree(a / name)
+        lake.delete("A", "/Shared/table", "replaced")
         put(a, {"saved/renamed away": "new", "to file": "now a file", "to directory/f": "inner 2", "same/edited": "new"})
         put(a, {f"{directory}/f.txt": "at a" for directory in CONFLICTS} | {"later/f": "at a", "to link/new": "new"})
         put(b, {f"{directory}/f.txt": "at b" for directory in CONFLICTS} | {"edit/f": "at b", "gone/edited": "at b"})
@@ -183,6 +187,12 @@ def test_edit_survives_the_deletion_of_its_file_or_directory(story):
 def test_removed_directory_exists_only_while_it_has_files_or_after_it_is_created_again(story):
     assert not any("removed" in tree for tree in story.second) and not any("gone" in tree for tree in story.third)
     assert below(story.third, "removed") == {"back": "back"}
+
+
+def test_batches_of_a_table_are_no_files_and_survive_their_directory(story):
+    assert [name for name in story.first if name.startswith("table")] == ["table"]
+    assert not any("table" in tree for tree in story.third)
+    assert [name for name in story.third_items if name.startswith("table/")] == ["table/rows"]
 
 
 def test_equal_files_of_two_sites_are_one(story):

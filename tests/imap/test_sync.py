@@ -17,7 +17,7 @@ from pfspark.sync.imap import pull
 from pfspark.sync.mapping import MappingTable
 from tests.support import imap_server
 from tests.support.lakes import run_at
-from tests.support.syncs import Killed, cut_every, items, mail, subjects, sync
+from tests.support.syncs import Killed, cut_every, items, mail, post_row_batch, subjects, sync
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("spark")]
 
@@ -41,6 +41,7 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
     zero = {"pushed": 0, "known": 0, "deleted": 0, "expunged": 0, "unkept": 0}
     assert {"kind": "sync", "folder": "/Shared/Büro", "pulled": 1, **zero} in map(json.loads, planned.splitlines())
     lake.post("A", "/Shared/Bodies", b"\x89PNG", name="logo.png")
+    post_row_batch(lake, "A", "/Shared/Bodies")
     lake.post("A", "/Shared/Bodies", mail("posted", b"c\0d\re\n"), properties={"keywords": json.dumps(["too long" * 9])})
     lake.round()
 
@@ -58,6 +59,29 @@ def test_names_bodies_times_and_flags_reach_another_kind_of_server(lake, server,
         assert sync(lake, target, "A", "pull") == {"known": 12}
     secret = imap_server.PASSWORD
     assert secret not in str(lake._context.tables.arrow("imap_mapping").to_pylist())
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_batches_of_a_table_are_not_read_and_survive_their_mailbox(lake, server, monkeypatch):
+    monkeypatch.setattr("pfspark.sync.imap.copies.identify", lambda *_: pytest.fail("A body was read"))
+    both = {"delete": True, "delete_folders": True}
+    server.append("Stays", mail("stays"))
+    lake.folder_create("A", "/Shared/Table", ["A"])
+    for name in ("rows", "replaced", "undeleted"):
+        post_row_batch(lake, "A", "/Shared/Table", name)
+    assert sync(lake, server, **both) == {"pulled": 1}
+    lake.round()
+    for name in ("replaced", "undeleted"):
+        lake.delete("A", "/Shared/Table", name)
+    lake.round()
+    lake.undelete("A", "/Shared/Table", "undeleted")
+    lake.round()
+    assert sync(lake, server, **both) == {"known": 1} and subjects(server)["Table"] == []
+    server.delete("Table")
+    assert sync(lake, server, **both) == {"known": 1}
+    lake.round()
+    assert subjects(server) == {"Stays": ["stays"]} and items(lake)["Table"] == ["rows", "undeleted"]
 
 
 @pytest.mark.data_loss

@@ -19,6 +19,7 @@ from pfspark.mail.mime import MAIL_BYTES
 from pfspark.spark.conversion import rows_of
 from tests.support.hosts import Sites
 from tests.support.lakes import DAY
+from tests.support.syncs import post_row_batch
 
 pytestmark = pytest.mark.integration
 
@@ -56,7 +57,7 @@ Content-Type: text/html
 
 @pytest.fixture(scope="module")
 def mail_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lake]:
-    """PFS1 has mail, a document and a deleted item in /Sales and /Sales/West. PFS2 has the offer in /Paris."""
+    """PFS1 has mail, a document, a batch and a deleted item in /Sales and /Sales/West. PFS2 has the offer in /Paris."""
     at = f"{DAY}00:00:00Z"
     with Lake.open(shutil.copytree(new_lake_path, tmp_path_factory.mktemp("mail") / "lake"), spark) as lake:
         lake.folder_create("PFS1", "/Sales/West", ["PFS1"], at=at)
@@ -68,6 +69,7 @@ def mail_lake(new_lake_path: Path, spark: SparkSession, tmp_path_factory: pytest
         lake.delete("PFS1", "/Sales", "deleted", at=at)
         for store, folder, body in (("PFS1", "/Sales/West", REPLY), ("PFS2", "/Paris", OFFER), ("PFS2", "/Paris", OFFER)):
             lake.post(store, folder, body, at=at)
+        post_row_batch(lake, "PFS1", "/Sales", "Rows offer", at=at)
         lake.round(at)
         yield lake
 
@@ -87,6 +89,14 @@ def test_mail_has_a_row_for_each_undeleted_item(mail_lake: Lake) -> None:
     }.items())  # fmt: skip
     assert list(document.values())[7:] == [None] * 12 + ["no_headers", None]
     assert (undated["subject"], undated["sent_at"], undated["text"]) == ("Undated offer", None, "")
+
+
+@pytest.mark.exhaustive
+def test_view_and_mail_exports_leave_out_the_batches_of_a_table(mail_lake: Lake, tmp_path: Path) -> None:
+    query = "SELECT * FROM {} WHERE store = 'PFS1' AND path = '/Sales'"
+    assert [mail_lake.sql(query.format(view)).count() for view in ("current_mail", "current_items")] == [3, 5]
+    for form in ("mbox", "eml", "maildir"):
+        assert mail_lake.export_mail("PFS1", "/Sales", tmp_path / form, form, left_out=lambda *each: pytest.fail(str(each))) == 3
 
 
 @pytest.mark.exhaustive

@@ -8,6 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 from pfspark import Lake
+from pfspark.model.constants import ROW_BATCH
 from tests.support.shortcuts import assert_no_shortcuts
 
 
@@ -54,6 +55,11 @@ def without_mailbox(response: bytes, name: str) -> bytes:
 
 def mail(subject: str, text: bytes = b"text\n") -> bytes:
     return f"From: ann@example.org\nSubject: {subject}\nMessage-ID: <{subject.replace(' ', '.')}@example.org>\n\n".encode() + text
+
+
+def post_row_batch(lake, store: str, folder: str, name: str = "rows", **options) -> None:
+    """Post a batch of a table's rows. Its body looks like mail, so that only its property can exclude it."""
+    lake.post(store, folder, mail(name), name, {ROW_BATCH: "{}"}, **options)
 
 
 def sync(lake, server, store: str = "A", direction: str = "both", **options) -> dict[str, int]:

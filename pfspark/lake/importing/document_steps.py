@@ -31,7 +31,7 @@ from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import MAX_BODY_BYTES, Action
 from pfspark.model.paths import escape_name
 from pfspark.model.units import TICK
-from pfspark.query.documents import DIRECTORIES, ITEMS, Status, compare, current_items
+from pfspark.query.documents import DIRECTORIES, ITEMS, Status, compare, current_items, is_row_batch
 from pfspark.replication.hosts.bodies import COMMIT_BYTES
 from pfspark.spark import limits
 from pfspark.spark.conversion import schema_of, struct
@@ -80,7 +80,7 @@ class DocumentImport:
             DIRECTORIES,
         )
         items = current_items(context.current(), org, store, {*match.existing.values(), *match.complete})
-        keyed = self._mapped(items, lambda rows: rows, reading.add_item_keys, f"{ITEMS}, keys array<binary>")
+        keyed = self._mapped(items, _without_row_batches, reading.add_item_keys, f"{ITEMS}, keys array<binary>")
         self._compared = self._evaluator.run(compare(hashed.node, keyed.node, directories=directories.node))
         self._counts, self._may_delete = Counter[str](), True
         for row in self._evaluator.records(_totals(self._compared.node), ["directory", "status"]):
@@ -205,6 +205,10 @@ class DocumentImport:
             self._left_out(path, row["problem"])
             self._counts[row["status"]] -= 1
             self._counts[Status.UNKEPT] += 1
+
+
+def _without_row_batches(items: DataFrame) -> DataFrame:
+    return items.where(~is_row_batch(F.map_keys("properties")))
 
 
 def _entries(tree: Tree) -> Iterator[Mapping[str, Any]]:

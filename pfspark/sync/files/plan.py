@@ -10,7 +10,7 @@ from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import CONFLICT_PATTERN
 from pfspark.model.constants import Action, MappingKind
 from pfspark.model.keys import CHANGE_KEY, ITEM_KEY
-from pfspark.query.documents import id_order, is_mail
+from pfspark.query.documents import id_order, is_mail, is_row_batch
 from pfspark.query.imap_mapping import Recorded
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items
@@ -90,7 +90,7 @@ def history(changes: DataFrame, pending: DataFrame, *, held: DataFrame, folders:
 
 @rule(VERSIONS)
 def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
-    """Return the versions of files that the store has, or that it has successors of. Mail is left out."""
+    """Return the versions of files that the store has, or that it has successors of. Mail and batches of rows are left out."""
     item, is_pending = Window.partitionBy(*ITEM_KEY), F.col("is_pending")
     is_head, reference, edit_id = ~F.col("dominated"), F.concat(F.lit("@"), "edit_id"), F.col("original_id")
     number, is_loser, is_obsolete = cnset.number_of("origin", "cn"), F.col("precedence") > 1, F.col("is_obsolete")
@@ -116,7 +116,8 @@ def versions(history: DataFrame, *, folders: DataFrame) -> DataFrame:
             "properties": F.map_from_arrays("properties.name", "properties.value"),
         }
     )
-    is_file = (F.col("action") != Action.DELETE) & F.col("hash").isNotNull() & ~is_mail(F.map_keys("properties"))
+    keys = F.map_keys("properties")
+    is_file = (F.col("action") != Action.DELETE) & F.col("hash").isNotNull() & ~is_mail(keys) & ~is_row_batch(keys)
     preference = F.struct(is_loser, F.length("name"), "name")
     name = F.min_by("name", preference).over(Window.partitionBy("pair", "source", "is_live"))
     return (

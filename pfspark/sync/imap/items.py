@@ -15,6 +15,7 @@ from pfspark.mail.posts import ENVELOPE
 from pfspark.model.constants import Action
 from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
 from pfspark.query import pending, store_state
+from pfspark.query.documents import is_row_batch
 from pfspark.query.lookup import Lookup
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items as item_rules
@@ -36,7 +37,10 @@ _VERSIONS = (
 
 
 def item_versions(lookup: Lookup, org: str, store: str, folders: Relation) -> Relation:
-    """Return one row for each body that an item in the `FOLDERS` has or had, including pending posts and deleted items."""
+    """Return one row for each body that an item in the `FOLDERS` has or had, including pending posts and deleted items.
+
+    Batches of a table's rows are left out.
+    """
     ids = lookup.values(folders, "folder")
     scope = Relation.of(({"org": org, "folder": each} for each in ids), "org string, folder string")
     state = lookup.state.restricted(scope).restricted(Relation.of([{"store": store}], "store string"))
@@ -80,7 +84,8 @@ def _versions(held: DataFrame, edits: DataFrame, *, winners: DataFrame, folders:
     # `when` makes the field nullable. Arrow rejects a null struct that has a required field.
     deletion = F.struct(F.when(is_deletion, F.col("is_pending")).alias("is_pending"), by_sync_at.alias("by_sync_at"))
     return (
-        rows.select(
+        rows.where(~is_row_batch(F.map_keys("properties")))
+        .select(
             "folder", "item", "name", "hash", "size", "action", "base", "is_pending", is_winner.alias("is_current"),
             *(F.try_element_at("properties", F.lit(name)).alias(name) for name in PROPERTIES),
             F.coalesce(F.min(F.when(is_post, F.col("edit_id"))).over(item), "edit_id").alias("edit_id"),
