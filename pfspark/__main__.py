@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from pfspark.cli.daemon import INTERRUPTED
+from pfspark.cli.daemon import INTERRUPTED, LAKE_VARIABLE
 from pfspark.cli.output.status_line import show_status
 from pfspark.config import capabilities
 from pfspark.config.resources import PROJECT_FILE
@@ -46,9 +46,11 @@ def serve() -> None:
     """Run as the daemon: start Spark, then serve at the socket named in `sys.argv`."""
     from pfspark.cli.daemon.server import Engine
     from pfspark.spark.session import open_session
+    from pfspark.storage import backlog
 
-    socket_path, lock = Path(sys.argv[1]), int(sys.argv[2])
-    open_session()  # The JVM keeps the streams that it inherits, so start it before a client's are attached.
+    socket_path, lock, lake = Path(sys.argv[1]), int(sys.argv[2]), os.environ.get(LAKE_VARIABLE)
+    # The JVM keeps the streams that it inherits, so start it before a client's are attached.
+    open_session(lasting=backlog.is_large_lake(lake) if lake else False)
     from pfspark.cli import run
 
     Engine(socket_path, run, lock).serve()

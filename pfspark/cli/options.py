@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
     from pfspark.lake import Lake
+    from pfspark.storage.backlog import Check, LazySession
 
 Ahead = Annotated[bool, typer.Option("--ahead", help="Allow a time more than one day in the future.")]
 ALLOW_AHEAD = ContextVar("ALLOW_AHEAD", default=False)
@@ -94,8 +95,12 @@ def _with_option(
 
 
 @contextmanager
-def open_lake(lake: str | None, activity: str = "reading", *, examine: bool = False) -> Iterator[Lake]:
+def open_lake(
+    lake: str | None, activity: str = "reading", *, examine: bool = False, input_bytes: int | None = 0, scans_lake: bool = False
+) -> Iterator[Lake]:
     """Open a lake while showing `activity` as progress. With `examine`, open it even if it is damaged.
+
+    See `lazy_session` for `input_bytes` and `scans_lake`.
 
     Raises:
         UsageError: If no lake is specified. The JVM is not started.
@@ -105,7 +110,7 @@ def open_lake(lake: str | None, activity: str = "reading", *, examine: bool = Fa
         from pfspark.lake import Lake
         from pfspark.lake.maintenance import tables_for_audit
 
-        start = functools.partial(start_session, where)
+        start = lazy_session(where, input_bytes=input_bytes, scans_lake=scans_lake)
         with Lake(tables_for_audit(where, start)) if examine else Lake.open(where, start, ahead=ALLOW_AHEAD.get()) as instance:
             yield instance
 
@@ -144,13 +149,29 @@ class _WarningPrinter(logging.Handler):
         screen.note((f"Warning: {record.getMessage()}", "yellow"))
 
 
-def start_session(where: str) -> SparkSession:
-    """Start a Spark session for a lake, showing progress meanwhile."""
-    with progress.activity("starting Spark"):
-        from pfspark.spark.session import open_session
-        from pfspark.storage import backlog
+def lazy_session(where: str, *, input_bytes: int | None = 0, scans_lake: bool = False) -> LazySession:
+    """Return a function that starts a session that suits the size of a command's work, including the lake's pending edits.
 
-        return open_session(lasting=backlog.is_large(where))
+    Args:
+        where: The lake.
+        input_bytes: The size of the command's input from outside the lake, or None if it is large or unknown.
+        scans_lake: Whether the work grows with the size of the lake.
+    """
+    from pfspark.storage import backlog
+
+    def is_large() -> bool:
+        is_large_input = input_bytes is None or input_bytes >= backlog.LARGE_BYTES
+        return is_large_input or (backlog.is_large_lake if scans_lake else backlog.is_large)(where)
+
+    return backlog.LazySession(start_session, is_large)
+
+
+def start_session(is_large: Check) -> SparkSession:
+    """Start a Spark session, showing progress meanwhile. The work is not measured if a session exists, as in the daemon."""
+    with progress.activity("starting Spark"):
+        from pfspark.spark.session import has_existing_session, open_session
+
+        return open_session(lasting=not has_existing_session() and is_large())
 
 
 def require_lake(lake: str | None) -> str:

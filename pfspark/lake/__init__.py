@@ -142,7 +142,8 @@ class Lake(
             LakeError: If the location does not contain a lake.
         """
         Tables.require_lake(where)
-        return cls(Tables.open(spark or (lambda: open_session(lasting=backlog.is_large(where))), where, hook), ahead=ahead)
+        start = backlog.LazySession(lambda is_large: open_session(lasting=is_large()), lambda: backlog.is_large(where))
+        return cls(Tables.open(spark or start, where, hook), ahead=ahead)
 
     def close(self) -> None:
         """Drop the cached state and release the writer lock. The instance remains usable."""

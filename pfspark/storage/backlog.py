@@ -1,13 +1,24 @@
-"""Estimate of a lake's pending edits, read from the Delta logs before Spark starts."""
+"""Estimates of the work ahead, read from Delta logs and file sizes before Spark starts.
+
+Much work gets a `lasting` session, whose JVM optimizes. It does not need `small=False`: large steps have their own settings in
+any session, and those are slower for the small steps of the same command (`tuning.BULK_ROWS`).
+"""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import NoReturn
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
 
 from pfspark.errors import LakeError
 from pfspark.storage import delta_rs, locations
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+Check = Callable[[], bool]
 
 LARGE_BACKLOG = 400_000
 """Number of pending edits from which a fully optimizing JVM finishes a round sooner than a JVM tuned for startup.
@@ -15,14 +26,53 @@ LARGE_BACKLOG = 400_000
 Measured process times (optimizing, fast startup): 11.3 and 10.6 s for 100,000 edits, 15.8 and 15.8 s for 300,000, and 30 and 41 s
 for a million.
 """
+LARGE_BYTES = 400_000_000
+"""The size of files or bodies that counts as much work: that of `LARGE_BACKLOG` mails of 1 KB."""
+
+
+class LazySession:
+    """A function that starts Spark. The checks run only then, so a command that needs no JVM does not pay for them.
+
+    Attributes:
+        checks: Each returns whether one part of the work is large.
+    """
+
+    def __init__(self, start: Callable[[Check], SparkSession], *checks: Check) -> None:
+        """`start` receives a function that returns whether any part is large."""
+        self._start, self.checks = start, [*checks]
+
+    def __call__(self) -> SparkSession:
+        """Start the session."""
+        return self._start(lambda: any(check() for check in self.checks))
+
+
+def is_large_amount(rows: int, size: int) -> bool:
+    """Return whether this many rows, or this many bytes, are much work."""
+    return rows >= LARGE_BACKLOG or size >= LARGE_BYTES
+
+
+def input_bytes(sizes: Iterable[int]) -> int:
+    """Return the total size of files, or `LARGE_BYTES` as soon as their size or number is large, so that a walk ends early."""
+    total = 0
+    for count, size in enumerate(sizes, 1):
+        if is_large_amount(count, total := total + size):
+            return LARGE_BYTES
+    return total
+
+
+def is_large_lake(where: str | os.PathLike[str]) -> bool:
+    """Return whether a lake has many edits or changes or large bodies, or False if measuring it needs Spark."""
+    if (lake_dir := _measurable_folder(where)) is None:
+        return False
+    tables = (lake_dir / name for name in ("content", "changes", "edits"))
+    return any(is_large_amount(*delta_rs.measure(table, None) or (0, 0)) for table in tables)
 
 
 def is_large(where: str | os.PathLike[str]) -> bool:
     """Return whether at least `LARGE_BACKLOG` edits arrived since the last round, or False if counting them needs Spark."""
     from pfspark.storage.tables import Tables
 
-    lake_dir = locations.local_folder(where)
-    if lake_dir is None or not delta_rs.can_access(lake_dir):
+    if (lake_dir := _measurable_folder(where)) is None:
         return False
     with suppress(LakeError):
         current = delta_rs.measure(lake_dir / "edits", None)
@@ -32,6 +82,11 @@ def is_large(where: str | os.PathLike[str]) -> bool:
         processed = delta_rs.measure(lake_dir / "edits", cursor)
         return processed is not None and current[0] - processed[0] >= LARGE_BACKLOG
     return False
+
+
+def _measurable_folder(where: str | os.PathLike[str]) -> Path | None:
+    lake_dir = locations.local_folder(where)
+    return lake_dir if lake_dir is not None and delta_rs.can_access(lake_dir) else None
 
 
 def _no_session() -> NoReturn:

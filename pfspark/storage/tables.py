@@ -26,6 +26,7 @@ from pfspark.model.schemas import OPTIONAL_TABLES, STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session, to_arrow
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import backup_files, certificates, damage, delta_log, locations, locks, table_creation, torn_commits
+from pfspark.storage.backlog import Check, LazySession
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
 from pfspark.storage.known_commits import KnownCommits
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
@@ -95,6 +96,11 @@ class Tables(TableIO):
         """Start Spark now if reading the ledger at one of these locations may need it."""
         if not all(map(locations.is_absolute_directory, peers)):
             _ = self.spark
+
+    def size_session_by(self, check: Check) -> None:
+        """Add a check for much work, if pfspark is still to start the session."""
+        if isinstance(self._spark, LazySession):
+            self._spark.checks.append(check)
 
     def poll_interval_s(self, peers: Iterable[str]) -> float:
         """Return the seconds between checks of this lake and of those at the `peers` locations."""

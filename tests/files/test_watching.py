@@ -121,7 +121,7 @@ import sys
 from pfspark.cli import main, options
 from tests.support.shared_jvm import attach
 session = attach()
-options.start_session = lambda where: session
+options.start_session = lambda is_large: session
 sys.stderr = sys.stdout
 main()
 """

@@ -718,7 +718,7 @@ def pfspark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     monkeypatch.chdir(tmp_path)
     # with Spark running, a bare path would be resolved through Spark
     monkeypatch.setenv("PFSPARK_LAKE", (tmp_path / "lake").as_uri())
-    monkeypatch.setattr("pfspark.cli.options.start_session", lambda where: no_spark())
+    monkeypatch.setattr("pfspark.cli.options.start_session", lambda is_large: no_spark())
     Path("org.toml").write_text(FILE)
 
     def run(*args: str) -> tuple[int, str, str]:
@@ -929,7 +929,7 @@ def test_option_link_and_suspend_commands(pfspark: Run, spark: SparkSession, mon
     assert pfspark("org", "set", "--profile", "exchange_2003")[0] == 0
     assert "suspended" not in pfspark("show")[1]
     assert [pfspark(command)[0] for command in ("suspend", "suspend")] == [0, 0]
-    monkeypatch.setattr("pfspark.cli.options.start_session", lambda where: spark)  # `status` is a Spark query
+    monkeypatch.setattr("pfspark.cli.options.start_session", lambda is_large: spark)  # `status` is a Spark query
     assert "suspended = true" in pfspark("show")[1] and "content replication is suspended" in pfspark("status")[1]
     assert pfspark("resume")[0] == 0
     assert "suspended" not in pfspark("status")[1]

@@ -98,7 +98,7 @@ def test_init_refuses_schema_in_temporary_warehouse(
 ) -> None:
     """Without an external session, the tables would be stored in the temporary directory of the command's session."""
     monkeypatch.setattr(session, "has_existing_session", lambda: False)
-    monkeypatch.setattr(options, "start_session", lambda where: spark)
+    monkeypatch.setattr(options, "start_session", lambda is_large: spark)
     run("init", "--lake", "spark_catalog.brief", code=1, stderr="would be stored in a temporary directory")
     assert "brief" not in [each.name for each in spark.catalog.listDatabases()]
     spark.sql(f"CREATE SCHEMA spark_catalog.lasting LOCATION '{tmp_path}/lasting.db'")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -125,7 +124,7 @@ def _open_or_create(where: str) -> Lake:
     from pfspark.spark import session
     from pfspark.storage import locations
 
-    is_external, start = session.has_existing_session(), partial(options.start_session, where)
+    is_external, start = session.has_existing_session(), options.lazy_session(where)
     try:
         return Lake.open(where, start)
     except NoLakeError:

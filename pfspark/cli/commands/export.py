@@ -40,7 +40,7 @@ def export(
     def record(name: str, reason: str) -> None:
         (folders if name.startswith("/") else items).append(f"Not exported: {name} ({reason})")
 
-    with options.open_lake(lake, "exporting") as opened:
+    with options.open_lake(lake, "exporting", scans_lake=True) as opened:
         write = opened.export_files if form == "files" else partial(opened.export_mail, form=form)
         written = write(store, folder, target, org=org, as_of=when, left_out=record, recursive=recursive)
     for line in folders + items[:MAX_LISTED_ITEMS]:

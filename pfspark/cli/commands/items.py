@@ -157,9 +157,10 @@ def import_mail(
         return
     if delete:
         raise UsageError("--delete applies only to documents. Add --as files, or omit it.")
-    ignored = len(discover(paths).ignored)  # also rejects invalid input before the lake is opened
+    found = discover(paths)  # also rejects invalid input before the lake is opened
+    size = sum({source.path: source.size for source in found.sources}.values())  # a PST file has a source for each folder
     folders: dict[str, dict[str, int]] = {}
-    with options.open_lake(lake, "importing") as opened:
+    with options.open_lake(lake, "importing", input_bytes=size) as opened:
         _warn_if_backdated(opened, at, store, org)
         counts = opened.import_mail(
             paths, store, folder, progress.update, org=org, at=at, left_out=_report_skipped, include_deleted=include_deleted,
@@ -170,7 +171,7 @@ def import_mail(
     if json:
         screen.print_counts("import", counts, json=True)
     else:
-        screen.print_line(_import_summary(counts, list(folders), ignored, dry_run=dry_run))
+        screen.print_line(_import_summary(counts, list(folders), len(found.ignored), dry_run=dry_run))
     if counts["unkept"]:
         raise typer.Exit(1)
 
@@ -189,7 +190,7 @@ def _import_files(
         elif status == "outdated":
             screen.note(f"Outdated: {path} ({store} has a later version. To replace that, touch the file and import again)")
 
-    with options.open_lake(lake, "importing") as opened:
+    with options.open_lake(lake, "importing", input_bytes=_tree_bytes(directory)) as opened:
         _warn_if_backdated(opened, at, store, org)
         counts = opened.import_files(
             directory, store, folder, org=org, at=at, delete=delete, dry_run=dry_run, left_out=_report_skipped, per_file=report
@@ -200,6 +201,14 @@ def _import_files(
         screen.print_line(_files_summary(counts, folder, dry_run=dry_run))
     if counts["unkept"]:
         raise typer.Exit(1)
+
+
+def _tree_bytes(directory: str) -> int:
+    """Estimate the size of a tree. Raise UsageError if it cannot be read."""
+    from pfspark.documents.walking import Tree
+    from pfspark.storage import backlog
+
+    return backlog.input_bytes(file.size for file in Tree(directory).files())
 
 
 def _files_summary(counts: dict[str, int], folder: str, *, dry_run: bool) -> str:

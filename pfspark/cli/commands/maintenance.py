@@ -83,7 +83,7 @@ def audit(
         raise UsageError("Cannot repair a past round. Remove --as-of to use --repair-plan or --repair.")
     if yes and not repair:
         raise UsageError("--yes confirms a repair. Add --repair, or remove --yes.")
-    with options.open_lake(lake, "checking invariants", examine=True) as opened:
+    with options.open_lake(lake, "checking invariants", examine=True, scans_lake=True) as opened:
         from pfspark.lake.maintenance import apply_repairs, plan_repairs
 
         checks, next_step = _audit(opened, when, peers=peers, json=json), "Run `pfspark log rounds` to see the write history."
@@ -135,7 +135,7 @@ def backup(
 
     Rounds and edits may continue meanwhile. A repeated backup copies only what is new.
     """
-    with options.open_lake(lake, "backing up") as opened:
+    with options.open_lake(lake, "backing up", scans_lake=True) as opened:
         from pfspark.storage import locations
 
         locations.require_persistent(target, lambda: opened._context.tables.spark)
@@ -154,7 +154,7 @@ def maintain(lake: options.LakeName = None, now: options.Now = None, json: optio
     Run it once a day. It changes no store's content, but `trace` and `report` then show less detail about earlier rounds.
     """
     at = options.parse_now(now)
-    with options.open_lake(lake, "compacting") as opened:
+    with options.open_lake(lake, "compacting", scans_lake=True) as opened:
         removed = opened.maintain(at, lambda message: screen.note((message, "dim")))
         screen.print_counts("maintain", removed, json=json)
 

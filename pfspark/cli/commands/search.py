@@ -41,7 +41,7 @@ def search(
     """
     when, first = options.round_or_time(as_of), options.optional_time(since)
     last = None if until is None else parse_last_time(until)
-    with options.open_lake(lake, "searching") as opened:
+    with options.open_lake(lake, "searching", scans_lake=True) as opened:
         from pfspark.lake.search import Criteria, search_mail
 
         criteria = Criteria(words or (), sender, recipient, first, last, has_attachment)

@@ -39,7 +39,7 @@ def sql(
     if json and form != Format.JSON:
         raise UsageError(f"Cannot combine --json with --format {form}. Use only one.")
     file_formats.check_output(form)
-    with options.open_lake(lake, "running the query") as opened:
+    with options.open_lake(lake, "running the query", scans_lake=True) as opened:
         from pfspark.lake.sql import stream_pages
 
         result = opened.sql(query, when, org=org)

@@ -23,6 +23,8 @@ MODE_VARIABLE = "PFSPARK_ENGINE"
 
 `off` never uses one, and `on` starts one if needed. By default, a running daemon is used, but only a terminal starts one.
 """
+LAKE_VARIABLE = "PFSPARK_LAKE"
+"""At the daemon's start, the lake of the command that starts it. Its size selects the JVM's options."""
 IDLE_S = 15 * 60
 INTERRUPTED = 130
 """The shell's exit code for Ctrl-C: 128 + SIGINT."""

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from pathlib import Path
 from types import FrameType
 from typing import TextIO
@@ -57,7 +58,7 @@ def run_in_daemon(args: Sequence[str]) -> int | None:
     if directory is None:
         return None
     may_start = mode == "on" or sys.stderr.isatty()
-    channel, started = connect(directory, may_start=may_start)
+    channel, started = connect(directory, may_start=may_start, args=args)
     if channel is None:
         return None
     code = _submit(channel, args)
@@ -88,11 +89,20 @@ def writes(args: Sequence[str]) -> bool:
     return not WRITING_ARGS.isdisjoint(args)
 
 
-def connect(directory: Path, *, may_start: bool) -> tuple[Channel | None, bool]:
+def lake_of(args: Sequence[str]) -> str:
+    """Return the lake of a command in a form that is independent of the working directory, or an empty string."""
+    lake = os.environ.get(daemon.LAKE_VARIABLE, "")
+    for previous, arg in pairwise(args):
+        if previous == "--lake" or arg.startswith("--lake="):
+            lake = arg.removeprefix("--lake=")
+    return os.path.abspath(lake) if os.path.isdir(lake) else lake
+
+
+def connect(directory: Path, *, may_start: bool, args: Sequence[str] = ()) -> tuple[Channel | None, bool]:
     """Connect to the daemon of this pfspark build, starting one if `may_start` is set and the directory is writable.
 
     Return the channel (None without a daemon) and whether this call tried to start one. A daemon of another build is stopped
-    first.
+    first. A new one is tuned for the lake of the command `args`.
     """
     name = daemon.name(os.environ)
     socket_path = directory / f"{name}.sock"
@@ -107,7 +117,7 @@ def connect(directory: Path, *, may_start: bool) -> tuple[Channel | None, bool]:
             return None, False
         if (channel := _connect_if_compatible(socket_path)) is not None:
             return channel, False
-        return _start_daemon(socket_path, lock), True
+        return _start_daemon(socket_path, lock, lake_of(args)), True
 
 
 def _acquire_start_lock(lock: TextIO) -> bool:
@@ -201,7 +211,7 @@ def _exchange(channel: Channel, message: Message) -> Message | None:
     return None
 
 
-def _start_daemon(socket_path: Path, lock: TextIO) -> Channel | None:
+def _start_daemon(socket_path: Path, lock: TextIO, lake: str) -> Channel | None:
     """Start a daemon and connect to it. The daemon inherits the start lock and holds it until it listens.
 
     Return None if it fails to start; the in-process run then reports the cause. Until the new daemon listens, the socket may
@@ -214,6 +224,7 @@ def _start_daemon(socket_path: Path, lock: TextIO) -> Channel | None:
             child = subprocess.Popen(
                 [sys.executable, "-c", script, str(socket_path), str(lock.fileno())], cwd="/", start_new_session=True,
                 pass_fds=[lock.fileno()], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+                env=os.environ | {daemon.LAKE_VARIABLE: lake},
             )  # fmt: skip
         from pfspark.cli.output import progress
 

@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 from pfspark.model.constants import MIN_TIME, Entry
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
-from pfspark.replication.hosts import rejoining
+from pfspark.replication.hosts import pull_size, rejoining
 from pfspark.replication.hosts.access import PeerError, PostponedError, committed_state, read_peer, unfinished_read
 from pfspark.replication.hosts.peers import Peer, PeerReader, postponed, unreachable
 from pfspark.replication.hosts.pull import MESSAGES, Pulled, Puller
@@ -27,6 +27,7 @@ from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
+from pfspark.storage.backlog import Check
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import TableIO
 from pfspark.storage.tables import Tables
@@ -76,6 +77,9 @@ class Exchange:
         self._warnings: dict[tuple[str, str], set[str]] = {}
         self._outages: set[tuple[str, str]] = set()
         self._is_continuous = False
+        self._is_large_pull: Check = lambda: False
+        """Judges the peers as they were last read. A round reads them before it needs Spark."""
+        tables.size_session_by(lambda: self._is_large_pull())
 
     def reset(self) -> None:
         """Start a new run: retry the peers that failed, and warn again about those that still do."""
@@ -109,6 +113,7 @@ class Exchange:
         for peer in peers:
             if not (peer.has_unread and (peer.org, peer.host) in self._failures):  # only a pull can show that it has recovered
                 self._report(peer)
+        self._is_large_pull = partial(pull_size.is_large, peers, runnable)
         return peers
 
     def _peers_of(self, org: str, peers: Iterable[Peer]) -> list[Peer]:
