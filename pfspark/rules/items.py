@@ -13,7 +13,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, Action, ReplicaStatus
 from pfspark.model.keys import ITEM_KEY, ORIGIN_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
-from pfspark.rules import undeletions
+from pfspark.rules import predecessors, undeletions
 from pfspark.spark.dag import rule
 
 
@@ -32,11 +32,11 @@ def held_versions(changes: DataFrame, *, applied: DataFrame) -> DataFrame:
 @rule("versions")
 def versions(held: DataFrame) -> DataFrame:
     """Add `dominated`: whether the store holds a version that derives from this one."""
-    predecessors = (
+    superseded = (
         held.select(*ITEM_KEY, F.inline("predecessors")).groupBy(*ITEM_KEY, "origin").agg(F.max("cn").alias("max_predecessor_cn"))
     )
     return (
-        held.join(predecessors, [*ITEM_KEY, "origin"], "left")
+        held.join(superseded, [*ITEM_KEY, "origin"], "left")
         .withColumn("dominated", F.coalesce(F.col("max_predecessor_cn") >= F.col("cn"), F.lit(False)))
         .drop("max_predecessor_cn")
     )
@@ -102,16 +102,17 @@ def lineage(versions: DataFrame) -> DataFrame:
 
     The predecessor lists are merged, so the new change derives from all undominated versions and resolves any conflict.
     """
-    version_numbers = versions.select(*ITEM_KEY, "origin", "cn")
-    predecessor_numbers = versions.select(*ITEM_KEY, F.inline("predecessors"))
-    highest = version_numbers.unionByName(predecessor_numbers).groupBy(*ITEM_KEY, "origin").agg(F.max("cn").alias("cn"))
-    predecessors = highest.groupBy(*ITEM_KEY).agg(F.array_sort(F.collect_list(F.struct("origin", "cn"))).alias("predecessors"))
-    winners = (
-        versions.where("not dominated")
-        .groupBy(*ITEM_KEY)
-        .agg(F.min(F.col("action") == Action.DELETE).alias("deleted"), F.max("name").alias("current_name"))
+    is_head = ~F.col("dominated")
+    own_numbers = F.array_append(F.coalesce("predecessors", predecessors.empty()), F.struct("origin", "cn"))
+    # One aggregation reads and shuffles the versions only once.
+    by_item = versions.groupBy(*ITEM_KEY).agg(
+        F.sort_array(F.flatten(F.collect_list(own_numbers))).alias("numbers"),
+        F.min(F.when(is_head, F.col("action") == Action.DELETE)).alias("deleted"),
+        F.max(F.when(is_head, F.col("name"))).alias("current_name"),
     )
-    return predecessors.join(winners, list(ITEM_KEY))
+    # `predecessors.merged` would take quadratic time in the length of the item's history.
+    highest = F.filter("numbers", lambda each, index: ~each["origin"].eqNullSafe(F.get("numbers", index + 1)["origin"]))
+    return by_item.where("deleted is not null").select(*ITEM_KEY, highest.alias("predecessors"), "deleted", "current_name")
 
 
 @rule("versions_held")
