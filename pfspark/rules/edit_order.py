@@ -4,11 +4,12 @@ An upsert modifies the item that has its name at that moment. Whether an item ha
 it, because they may be refused or lose a conflict. Whether these are refused depends in turn on the upserts before them. Such
 edits are therefore applied one by one, in a fold, which gives the same result as a separate round for each.
 
-- A *queue* is the edits of the items that can affect each other, in order. Most queues have one name or one item.
+- A *queue* is the edits of the items that can affect each other, in order (`edit_queues`). Most have one name or one item.
 - A *head* is an undominated version of an item. Several heads are a conflict.
-- A *step* is an ordinary edit of one item. An edit by name can have none or several, and any other edit has one.
+- A *step* is an ordinary edit of one item (`edit_steps`).
 
-The fold copies its state for each edit, so its cost is quadratic in the length of a queue.
+The fold copies its state for each edit, so its cost is quadratic in the length of a queue. Spark also interprets it, so an edit
+by name that nothing else can affect is in no queue, and gets its step from `item_names.apply_uncontended`.
 """
 
 from __future__ import annotations
@@ -21,51 +22,22 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import BIGINT_LIMIT, Action, Reason
 from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, REPLICA_KEY
-from pfspark.model.table import STABLE_JSON
-from pfspark.rules import edit_refs, predecessors
+from pfspark.rules import edit_refs, edit_steps, predecessors
 from pfspark.rules.items import precedence
 from pfspark.spark.dag import rule
 
-_ITEM, _NAME, _QUEUE = ([*REPLICA_KEY, column] for column in ("item", "name", "queue"))
+_ITEM, _QUEUE = ([*REPLICA_KEY, column] for column in ("item", "queue"))
 _POSITION = "struct<at:timestamp,place:bigint,edit_id:string>"
-_STEP = (
-    "struct<edit_id:string,action:string,item:string,name:string,current_name:string,reason:string,"
-    f"predecessors:{predecessors.TYPE},step_index:int>"
-)
 
 
-@rule("org string, store string, folder string, item string, queue string")
-def assign_queues(dependent: DataFrame, *, edits: DataFrame, versions: DataFrame) -> DataFrame:
-    """Return the queue of each item that the `dependent` edits can affect. `edits` are all item edits of the round.
-
-    The items that have or get a name that an edit addresses share the queue of that name. If an item has two such names, as
-    when it is renamed, it links them. All linked names of a folder share one queue. Any other item has its own.
-    """
-    heads = versions.where("not dominated").withColumnRenamed("object", "item")
-    names = _with_references(edits).select(*_ITEM, "name").union(heads.select(*_ITEM, "name"))
-    addressed = names.join(dependent.where(edit_refs.is_by_name()).select(*_NAME), _NAME, "left_semi")
-    with_a_base = dependent.where("item is not null").select(*_ITEM)
-    items = addressed.unionByName(with_a_base, allowMissingColumns=True).groupBy(*_ITEM).agg(F.collect_set("name").alias("names"))
-    linked = items.where(F.size("names") > 1).select(*REPLICA_KEY, F.explode("names").alias("name")).distinct()
-    marked = items.withColumn("name", F.array_min("names")).join(linked.withColumn("queue", F.lit("linked")), _NAME, "left")
-    queue = F.coalesce("queue", F.concat(F.lit("name "), "name"), F.concat(F.lit("item "), "item"))
-    return marked.select(*_ITEM, queue.alias("queue"))
-
-
-def _with_references(edits: DataFrame) -> DataFrame:
-    """Return the edits that are not refused yet. One without an `item` gets `@EDIT_ID`, which names the item that it may post."""
-    columns = {"by_name": edit_refs.is_by_name(), "item": F.coalesce("item", F.concat(F.lit("@"), "edit_id"))}
-    return edits.where("reason is null").withColumns(columns)
-
-
-@rule(f"org string, edit_id string, step {_STEP}")
+@rule(f"org string, edit_id string, step {edit_steps.TYPE}")
 def apply_in_order(
     queues: DataFrame, *, edits: DataFrame, compared: DataFrame, versions: DataFrame, lineage: DataFrame, replicas: DataFrame
 ) -> DataFrame:
     """Return the steps of the edits in the `queues`.
 
     Args:
-        queues: The result of `assign_queues`.
+        queues: The result of `edit_queues.assign_queues`.
         edits: All item edits of the round.
         compared: The result of `edit_bases.compare_with_base`.
         versions: The versions that the stores hold before the round's edits.
@@ -74,7 +46,7 @@ def apply_in_order(
     """
     labels = replicas.select(*REPLICA_KEY, cnset.label_of("store", "life").alias("label"))
     waiting = (
-        _with_references(edits)
+        edit_refs.with_own_items(edits)
         .join(queues, _ITEM)
         .join(compared, list(EDIT_KEY), "left")
         .join(labels, list(REPLICA_KEY), "left")
@@ -84,7 +56,7 @@ def apply_in_order(
     )
     existing = _existing_items(versions, lineage).join(queues, _ITEM).groupBy(*_QUEUE).agg(F.collect_list("state").alias("items"))
     items = F.sort_array(F.coalesce("items", F.slice("edits.new_item", 1, 0)))
-    folded = F.aggregate("edits", _struct(items=items, steps=F.array().cast(f"array<{_STEP}>")), _apply_edit)
+    folded = F.aggregate("edits", _struct(items=items, steps=F.array().cast(f"array<{edit_steps.TYPE}>")), _apply_edit)
     steps = waiting.join(existing, _QUEUE, "left").select("org", F.explode_outer(folded["steps"]).alias("step"))
     return steps.where("step is not null").select("org", "step.edit_id", "step")
 
@@ -92,13 +64,7 @@ def apply_in_order(
 @rule(amends="validated", needs=("dependent",))
 def with_steps(validated: DataFrame, *, dependent: DataFrame, steps: DataFrame) -> DataFrame:
     """Replace each edit that has steps with them. They keep its ID. An edit by name without any gets the reason `unchanged`."""
-    step = F.col("step")
-    kept = {name: F.col(name) for name in ("action", "item", "name", "current_name", "predecessors", "step_index")}
-    kept["reason"] = F.coalesce("reason", F.when(edit_refs.is_by_name(), Reason.UNCHANGED))
-    columns = {name: F.when(step.isNull(), value).otherwise(step[name]) for name, value in kept.items()}
-    has_content = ~(edit_refs.is_by_name() & step["action"].eqNullSafe(Action.DELETE))
-    columns |= {name: F.when(has_content, F.col(name)) for name in ("properties", "size", "hash")}
-    return validated.join(steps, list(EDIT_KEY), "left").withColumns(columns).select(*validated.columns)
+    return edit_steps.replace_edits(validated.join(steps, list(EDIT_KEY), "left")).select(*validated.columns)
 
 
 # The state of the fold
@@ -123,8 +89,7 @@ def _item(origin: Column, cn: Column, posted_by: Column, heads: Column, held: Co
 
 
 def _existing_items(versions: DataFrame, lineage: DataFrame) -> DataFrame:
-    content = _content(F.map_from_arrays("properties.name", "properties.value"))
-    head = _head(F.col("action"), F.col("made_at"), F.col("origin"), F.col("cn"), F.col("name"), content)
+    head = _head(F.col("action"), F.col("made_at"), F.col("origin"), F.col("cn"), F.col("name"), edit_steps.version_content())
     heads = versions.where("not dominated").groupBy(*REPLICA_KEY, "object").agg(F.collect_list(head).alias("heads"))
     origin, cn = F.substring_index("item", ":", 1), F.substring_index("item", ":", -1).try_cast("bigint")
     state = _item(origin, cn, F.lit(None).cast(_POSITION), F.col("heads"), F.col("predecessors"))
@@ -133,22 +98,16 @@ def _existing_items(versions: DataFrame, lineage: DataFrame) -> DataFrame:
 
 def _queued_edit() -> Column:
     """Describe an edit. Its `new_item` has no version yet, and stands for its item if the queue does not have that."""
-    label, cn, content = F.col("label"), F.lit(BIGINT_LIMIT), _content(F.col("properties"))
+    label, cn = F.col("label"), F.lit(BIGINT_LIMIT)
     no_heads = F.slice(F.array(_head(F.col("action"), F.col("at"), label, cn, F.col("name"), F.lit(""))), 1, 0)
     return _struct(
         **{name: F.col(name) for name in (*EDIT_ORDER, "action", "item", "name", "by_name", "label", "bases", "missed_own")},
-        content=content,
+        content=edit_steps.edit_content(),
         seen=F.coalesce("seen", predecessors.empty()),
         unknown_bases=F.coalesce("unknown_bases", "bases"),
         live_bases=F.coalesce("live_bases", predecessors.empty()),
         new_item=_item(label, cn, F.struct(*EDIT_ORDER), no_heads, predecessors.empty()),
     )
-
-
-def _content(properties: Column) -> Column:
-    entries = F.sort_array(F.map_entries(F.coalesce(properties, F.create_map().cast("map<string,string>"))))
-    content = F.struct("hash", F.coalesce("size", F.lit(0)).alias("size"), entries.alias("properties"))
-    return F.sha2(F.to_json(content, STABLE_JSON), 256)
 
 
 # One edit
@@ -179,19 +138,14 @@ def _plan_by_name(items: Column, edit: Column) -> Column:
     An upsert posts an item, or modifies the one with the lowest ID and deletes the others, which sites may have posted at once. A
     deletion deletes them all.
     """
-
-    def on(target: Column, action: Action) -> Column:
-        return _struct(action=F.lit(str(action)), target=target)
+    deletion = F.lit(str(Action.DELETE))
 
     def planned(live: Column) -> Column:
-        first, deletions = F.get(live, 0), F.transform(live, lambda each: on(each, Action.DELETE))
-        other_deletions = F.slice(deletions, 2, F.size(live))
-        return (
-            F.when(edit["action"] == Action.DELETE, deletions)
-            .when(first.isNull(), F.array(on(edit["new_item"], Action.POST)))
-            .when(_winner(first)["content"] == edit["content"], other_deletions)
-            .otherwise(F.concat(F.array(on(first, Action.MODIFY)), other_deletions))
-        )
+        first = F.get(live, 0)
+        action = edit_steps.action_by_name(edit["action"], edit["content"], _winner(first)["content"])
+        on_first = F.array(_struct(action=action, target=F.coalesce(first, edit["new_item"])))
+        on_others = F.transform(F.slice(live, 2, F.size(live)), lambda each: _struct(action=deletion, target=each))
+        return F.concat(F.filter(on_first, lambda each: each["action"].isNotNull()), on_others)
 
     return _let(F.filter(items, lambda each: _winner(each)["is_live"] & (_winner(each)["name"] == edit["name"])), planned)
 

@@ -10,7 +10,7 @@ from pfspark.model.constants import REPLICA_PREFIX, Action
 
 def resolve_ids(column: str, ids: DataFrame, rows: DataFrame) -> DataFrame:
     """Replace each `@edit_id` in `column` with the object ID that `ids` has for that edit, if there is one."""
-    lookup = ids.select("org", F.concat(F.lit("@"), "edit_id").alias(column), F.col("object").alias("_object"))
+    lookup = ids.select("org", own_item().alias(column), F.col("object").alias("_object"))
     return rows.join(lookup, ["org", column], "left").withColumn(column, F.coalesce("_object", column)).drop("_object")
 
 
@@ -22,6 +22,16 @@ def peer_of(entry: Column) -> Column:
 def is_by_name() -> Column:
     """Whether an edit addresses items by their name (`item_names`)."""
     return F.col("action").isin(Action.UPSERT, Action.DELETE) & F.col("item").isNull() & F.col("name").isNotNull()
+
+
+def own_item() -> Column:
+    """Return `@EDIT_ID`, which names the item that an edit may post."""
+    return F.concat(F.lit("@"), "edit_id")
+
+
+def with_own_items(edits: DataFrame) -> DataFrame:
+    """Return the edits that are not refused yet, with the column `by_name`. One without an `item` gets its `own_item`."""
+    return edits.where("reason is null").withColumns({"by_name": is_by_name(), "item": F.coalesce("item", own_item())})
 
 
 def bases_of(base: Column) -> Column:

@@ -5,11 +5,14 @@ import random
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from pyspark.sql import functions as F
 
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
+from pfspark.model.keys import REPLICA_KEY
 from pfspark.replication.phases import item_validation
 from pfspark.replication.state import SCHEMAS
-from pfspark.rules import intake, item_edits, items
+from pfspark.rules import edit_queues, edit_refs, intake, item_edits, items
+from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 from tests.support.frames import collected
 
@@ -146,3 +149,68 @@ def test_result_does_not_depend_on_the_division_into_rounds(spark):
         assert sorted({*map(repr, together[name].to_pylist())} ^ {*map(repr, rows)})[:4] == []
         assert together[name].num_rows == len(rows)
     assert {row["reason"] for row in apart["receipts"]} == {None, "stale_base", "unknown_base", "item_deleted"}
+
+
+def sparse_case(org):
+    """Return items with various histories, and so few edits that many have their name to themselves."""
+    rng, key = random.Random(org), {"org": org, "store": "M", "folder": "F"}
+    existing, edits, item_ids = [], [], []
+
+    def content():
+        return {"hash": rng.choice("xxxy"), "size": rng.choice([0, 0, None, 1])}, rng.choice([{}, {}, {"k": "1"}, {"k": None}])
+
+    for cn in range(1, 5):
+        name, seen = rng.choice("abcde"), []
+        item_ids.append(f"A:{cn}")
+        for origin in ["A", *rng.sample("BMZ", rng.choice([0, 0, 1, 2]))]:
+            body, properties = content()
+            is_concurrent, made_at = rng.random() < 0.3, AT + timedelta(hours=rng.choice([-1, -1, 1]))
+            existing.append(
+                {**key, **body, "origin": origin, "cn": cn, "object": f"A:{cn}", "name": rng.choice([name] * 5 + ["a"]),
+                 "action": rng.choice(["modify", "delete"]) if seen else "post", "made_at": made_at,
+                 "properties": [{"name": header, "value": value} for header, value in properties.items()],
+                 "predecessors": [{"origin": each, "cn": cn} for each in sorted(seen[:1] if is_concurrent else seen)]}
+            )  # fmt: skip
+            seen.append(origin)
+    for place in range(3):
+        body, properties = content()
+        edit = {**key, **body, "edit_id": f"e{place}", "at": AT, "now": AT, "place": place, "properties": properties or None}
+        edit |= {"action": rng.choice(["upsert"] * 5 + ["delete", "delete", "post"]), "name": rng.choice("abcdef")}
+        if rng.random() < 0.2:
+            edit |= {"action": rng.choice(["modify", "delete", "undelete"]), "item": rng.choice(item_ids)}
+            edit |= {"name": rng.choice([None, None, edit["name"]])}
+        else:
+            item_ids.append(f"@e{place}")
+        edits.append(edit)
+    return existing, edits
+
+
+@rule("org string, store string, folder string, item string, queue string")
+def queue_everything(by_name, conditional, *, others, versions):
+    edited = edit_refs.with_own_items(by_name.unionByName(others)).select(*REPLICA_KEY, "item")
+    return edited.union(versions.select(*REPLICA_KEY, "object")).distinct().withColumn("queue", F.lit("all"))
+
+
+def test_uncontended_edits_get_the_same_steps_as_in_the_fold(spark, monkeypatch):
+    cases = [sparse_case(f"case {seed}") for seed in range(300)]
+    existing, edits = ([row for case in cases for row in case[part]] for part in (0, 1))
+    assign_queues, graph = edit_queues.assign_queues, {}
+
+    def recording(*args, **kwargs):
+        return graph.setdefault("queues", assign_queues(*args, **kwargs))
+
+    monkeypatch.setattr(edit_queues, "assign_queues", recording)
+    found = ingest(spark, existing, edits)
+    monkeypatch.setattr(edit_queues, "assign_queues", queue_everything)
+    for name, rows in ingest(spark, existing, edits).items():
+        assert sorted({*map(repr, found[name].to_pylist())} ^ {*map(repr, rows.to_pylist())})[:4] == []
+        assert found[name].num_rows == rows.num_rows
+
+    by_name = {(edit["org"], f"@{edit['edit_id']}") for edit in edits if edit["action"] != "post" and "item" not in edit}
+    uncontended = by_name - {(row["org"], row["item"]) for row in collected(spark, graph, {})["queues"].to_pylist()}
+    assert len(by_name) / 4 < len(uncontended) < len(by_name)
+    receipts = [row for row in found["receipts"].to_pylist() if (row["org"], f"@{row['edit_id']}") in uncontended]
+    assert {(row["type"], row["outcome"], row["reason"]) for row in receipts} == {
+        *((action, "applied", None) for action in ("post", "modify", "delete")),
+        *((action, "nothing_new", reason) for action in ("upsert", "delete") for reason in (None, "late")),
+    }

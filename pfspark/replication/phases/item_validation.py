@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from pyspark.sql import DataFrame
 
-from pfspark.rules import edit_bases, edit_order, intake, item_edits, item_names, items
+from pfspark.rules import edit_bases, edit_order, edit_queues, intake, item_edits, item_names, items
 from pfspark.rules.dataframe_ops import append, union_all
 
 Transform = Callable[[DataFrame], DataFrame]
@@ -33,16 +33,18 @@ def validated_items(
 
     # The remaining rules run only if an edit depends on the edits before it.
     keyed, conditional = item_names.mark_late(by_name, versions=versions), validate_folder(edit_bases.conditional(edits))
-    dependent, all_edits = union_all(keyed, conditional), union_all(posts, revisions, keyed)
+    others = union_all(posts, revisions)
+    queues = edit_queues.assign_queues(by_name, conditional, others=others, versions=versions)
     steps = edit_order.apply_in_order(
-        edit_order.assign_queues(dependent, edits=all_edits, versions=versions),
-        edits=all_edits,
+        queues,
+        edits=union_all(others, keyed),
         compared=edit_bases.compare_with_base(conditional, history=history, versions=versions, replicas=replicas),
         versions=versions,
         lineage=lineage,
         replicas=replicas,
     )
-    return edit_order.with_steps(append(independent, keyed), dependent=dependent, steps=steps)
+    resolved = item_names.apply_uncontended(keyed, queues=queues, versions=versions, lineage=lineage)
+    return edit_order.with_steps(append(independent, resolved), dependent=union_all(keyed, conditional), steps=steps)
 
 
 def numbered_items(validated: DataFrame, *, replicas: DataFrame, applied: DataFrame) -> tuple[DataFrame, DataFrame]:
