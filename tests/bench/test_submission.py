@@ -3,6 +3,10 @@
     pytest --bench -s tests/bench/test_submission.py
 
 Each size runs in a new process. The rows have distinct bodies of 1 KB, and are read from Parquet files.
+
+    pytest --bench -s tests/bench/test_submission.py -k upserts
+
+This compares a round that upserts existing keys with the round that posted them, in the session of the tests.
 """
 
 import json
@@ -23,6 +27,7 @@ from tests.support.processes import ROOT, python
 
 SCRIPT = "from tests.bench.test_submission import measure; measure()"
 REPEATS = 3
+KEYS = 100_000
 
 
 def write_rows(spark, path, count):
@@ -87,3 +92,21 @@ def test_a_million_rows_go_in_and_come_out_equal(spark, tmp_path):
     large, small = run(1_000_000), run(100_000)
     print(f"peak memory, 1,000,000 against 100,000: {large['peak_mb'] / small['peak_mb']:.2f}")
     assert large["peak_mb"] <= 1.3 * small["peak_mb"]
+
+
+def test_round_of_upserts_against_round_of_posts(spark, tmp_path):
+    with Lake.create(tmp_path / "empty", spark) as lake:
+        empty_folder(lake)
+    times = {"post": [], "upsert": []}
+    for _ in range(REPEATS):
+        with Lake.open(shutil.copytree(tmp_path / "empty", tmp_path / "lake"), spark) as lake:
+            for hour, action in ((1, "post"), (4, "upsert")):
+                rows = spark.range(KEYS).selectExpr("concat('row ', id) as name", f"concat('{action} ', id) as body")
+                lake.submit(rows.withColumn("action", F.lit(action)), STORES[0], "/Sales", at=START + timedelta(hours=hour))
+                times[action].append(seconds(lake.round, START + timedelta(hours=hour + 1)))
+                lake.round(START + timedelta(hours=hour + 2))  # delivers the messages, which the next timed round would do
+            updated = lake.items(STORES[1], "/Sales", bodies=True).groupBy(F.col("body").cast("string").startswith("upsert"))
+            assert [tuple(row) for row in updated.count().collect()] == [(True, KEYS)]
+        shutil.rmtree(tmp_path / "lake")
+    posts, upserts = map(median, times.values())
+    print(f"\n{KEYS:,} rows: posts {posts:.1f} s, upserts {upserts:.1f} s; upserts take {upserts / posts:.2f} times as long")
