@@ -1,10 +1,12 @@
-"""The `Lake` methods that synchronize folders with an IMAP server or a directory. The work is done in `pfspark.sync`."""
+"""The `Lake` methods that synchronize folders with an IMAP server, a directory or a table. `pfspark.sync` does the work."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
 from importlib.util import find_spec
+
+from pyspark.sql import DataFrame
 
 from pfspark.documents.walking import Tree
 from pfspark.errors import ImapError
@@ -163,3 +165,91 @@ class Sync:
         return synchronize(
             open_store(context, org, store, folder, options), lambda: DirectoryTarget(root, options, is_lake), options, reports
         )
+
+    def sync_table(
+        self,
+        table: str | os.PathLike[str],
+        store: str,
+        folder: str,
+        *,
+        key: str | Iterable[str] | None = None,
+        direction: str = "pull",
+        delete: bool = False,
+        max_delete: int | None = None,
+        full: bool = False,
+        dry_run: bool = False,
+        org: str | None = None,
+        left_out: Callable[[str, str], object] | None = None,
+        progress: Callable[[int, int], object] | None = None,
+        reset: bool = False,
+        watch: bool = False,
+        rounds: bool = True,
+        on_pass: Callable[[dict[str, dict[str, int]]], object] | None = None,
+        wait: bool = True,
+    ) -> dict[str, dict[str, int]]:
+        """Synchronize the rows of a Delta table with a folder, in one pass that runs no rounds.
+
+        The rows stay on the executors. See `pfspark docs table-sync`.
+
+        Args:
+            table: Name in a catalog, or path. A push creates the table if it does not exist.
+            store: Store whose items are read and at which the edits are made.
+            folder: Folder path or ID. One folder holds one table.
+            key: Column or columns that identify a row. The folder's first pass records them, and later ones may omit them.
+            direction: `"pull"` changes only the lake, `"push"` only the table, and `"both"` either.
+            delete: Also apply deletions, in the same direction.
+            max_delete: Skip the deletions of a pass that has more than this many, if they are also over half of the rows.
+                Defaults to 100.
+            full: Compare all rows, instead of those that the table's change feed lists.
+            dry_run: Count without changing the lake or the table.
+            org: Organization name. Optional if the lake has only one.
+            left_out: Called with the folder path and reason for everything counted as `unkept`. The default logs a warning.
+            progress: Called with the completed and total number of rows before and after they are sent, and then written.
+            reset: Accept a table that was dropped or replaced, and pair the two sides by content. This deletes nothing.
+            watch: Repeat the pass whenever a side has changed, and run rounds, until interrupted or a callback raises.
+            rounds: With `watch`, whether to run rounds.
+            on_pass: Called with the counts of each pass.
+            wait: Leave out a first pass, and one after a restore of the lake, until the store has caught up with its peers. With
+                False, an old copy can bring back what was deleted elsewhere.
+
+        Returns:
+            For the folder's path, the numbers of rows that were `pulled` (sent), `pushed` (written), `known`, `deleted` (sent as
+            deletions), `expunged` (removed from the table) and `unkept` (left out).
+
+        Raises:
+            UsageError: If a value is invalid, the store or folder is unknown, the key is missing or unsuitable, the table is not
+                a Delta table, or a pull finds no table.
+            OtherWriterError: If another sync of the same table is running in this lake.
+            RefusedError: If the table was dropped or replaced, its key or columns conflict with the folder's, a constraint
+                refuses a row, or the store is retired, has no replica or belongs to another host.
+            LakeError: If the table or the lake cannot be read or written. The next call resumes.
+        """
+        from pfspark.lake.sync_store import open_store
+        from pfspark.sync.table.run import key_names, synchronize
+
+        options, names = Options(direction, (), delete, False, max_delete, dry_run, reset, watch, rounds, wait), key_names(key)
+        reports = Reports.of(left_out, progress, on_pass)
+        return synchronize(open_store(self._context, org, store, folder, options), table, names, options, reports, is_full=full)
+
+    def row_conflicts(self, store: str, folder: str, *, org: str | None = None) -> DataFrame:
+        """Return the versions of a synchronized table's rows that have lost a conflict, until somebody changes the row again.
+
+        Args:
+            store: Store whose items are read.
+            folder: Path or ID of the table's folder.
+            org: Organization name. Optional if the lake has only one.
+
+        Returns:
+            The table's columns, followed by `_store` (where the version was made), `_at` (the time of its commit) and `_deleted`.
+            A deletion has only its key columns.
+
+        Raises:
+            UsageError: If the store or folder is unknown, or the folder has no table.
+            RefusedError: If the store has no replica of the folder, or belongs to another host.
+        """
+        from pfspark.sync.table.conflicts import row_conflicts
+
+        context = self._context
+        with context.pinned():
+            org = context.resolve_org(org, store)
+            return row_conflicts(context.lookup(None, org), org, store, context.resolve_folder(org, store, folder), folder)

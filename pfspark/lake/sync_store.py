@@ -23,7 +23,7 @@ from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.lake.recent_checks import reusing_checks
 from pfspark.lake.submission import duplicates
-from pfspark.lake.submission.bulk import writable_org
+from pfspark.lake.submission.bulk import submit, writable_org
 from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, REMOVED, Action
 from pfspark.model.edit_rows import edit_row
@@ -116,6 +116,9 @@ class _LakeStore:
 
     def submit(self, edits: pa.Table, bodies: Bodies | None) -> None:
         append_edits(self._context, edits, bodies=bodies)
+
+    def submit_rows(self, rows: DataFrame) -> None:
+        submit(self._context, rows, self.name, self.root, org=self.org)
 
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
         store_blocks(self._context, body, load, commit_bytes=COMMIT_BYTES)

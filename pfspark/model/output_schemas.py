@@ -503,12 +503,12 @@ incomplete? | bigint | number of emails read with a loss; these are listed on st
         _record(
             "sync", "the result of a sync for one folder", "sync", """
 folder | string | folder path
-pulled | bigint | number of emails or files submitted from the target
-pushed | bigint | number of emails appended, or files written
-known | bigint | number of emails or files at the target that the lake already had
-deleted | bigint | number of emails or files deleted from the folder
-expunged | bigint | number of emails or files removed from the target
-unkept | bigint | number of emails, files, items, folders and deletions that were left out; these are listed on stderr
+pulled | bigint | number of emails, files or rows submitted from the target
+pushed | bigint | number of emails appended, or files or rows written
+known | bigint | number of emails, files or rows at the target that the lake already had
+deleted | bigint | number of emails, files or rows deleted from the folder
+expunged | bigint | number of emails, files or rows removed from the target
+unkept | bigint | number of emails, files, rows, items, folders and deletions that were left out; these are listed on stderr
 """),
         _record(
             "export", "the result of an export", "export, demo", """

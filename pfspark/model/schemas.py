@@ -26,6 +26,7 @@ from pfspark.model.table import (
     PROPERTY,
     RANGE,
     RECIPIENT,
+    ROW_VERSION,
     STATUS_RANGE,
     Table,
     by_name,
@@ -328,6 +329,7 @@ def _stored(view: Table) -> Table:
 TABLES |= by_name(_stored(view) for view in (*VIEWS.values(), _DEFERRED) if view.name in STATE_TABLES)
 
 IMAP_MAPPING, MICRO_BATCHES, PENDING_PURGES = "imap_mapping", "micro_batches", "pending_purges"
+TABLE_RECORDS = "table_records"
 OPTIONAL_TABLES = by_name(
     [
         Table(
@@ -386,6 +388,25 @@ after_round | bigint | last round of the ledger when the maintenance began
 at | timestamp | when the row was written
 """),
             "`pfspark maintain`",
+        ),
+        Table(
+            TABLE_RECORDS,
+            "what the sync of a Delta table knows about one key, or about the whole table; the latest step per key is current",
+            ("pair", "key", "step"),
+            columns(f"""
+pair | string | ID of the table, the store and the folder that are synchronized
+step | bigint | increasing number of the write; its rows count once a `state` of that step is confirmed
+key | string | the key columns of a row, encoded as text; null for a state
+hash | bigint | hash of the row when the table last agreed with one of its versions; null if it had no such row
+winner | {ROW_VERSION} | winning version; its `hash` is null for a deletion
+losers | array<{ROW_VERSION}> | other undominated versions; null if there are none
+superseded | array<{PREDECESSOR}> | merged predecessor lists of all known versions; null if empty
+seen | array<{PREDECESSOR}> | versions that an edit of the row supersedes; null for all known ones
+waits_for | string | pull if the table's row cannot be sent yet, or push if the winner cannot be written yet
+state | string | progress of the sync as JSON; null for a key
+at | timestamp | when the row was written
+"""),
+            "`pfspark sync --as table`",
         ),
     ]
 )

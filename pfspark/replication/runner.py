@@ -191,6 +191,10 @@ class Runner:
             if peer.org == org and peer.has_copies and not (peer.is_awaited or peer.has_unread or peer.is_ahead):
                 yield from head.hosts[org].stores_of(peer.host)
 
+    def is_rolled_back(self, org: str) -> bool:
+        """Return whether a readable peer knows rounds that this lake has lost, and no round has recovered from that yet."""
+        return any(peer.org == org and peer.is_ahead for peer in self.exchange.peers(self._refresh()))
+
     def last_snapshot(self) -> Snapshot:
         """Return the last round that this process has read or committed. Another writer may have committed since."""
         return self._head.snapshot if self._head else self.tables.recent_snapshot()

@@ -9,6 +9,8 @@ folders. Ids such as R88 cite the Exchange behaviour that a rule implements; `pf
 | `receiving` | Accepting or refusing a message, and discarding duplicate changes |
 | `intake` | Selecting and ordering due edits, and their receipts |
 | `folder_edits`, `item_edits` | Validating and numbering edits of folders and of items |
+| `item_names`, `edit_steps` | Turning upserts and deletions by name into edits of items |
+| `edit_queues`, `edit_order` | Applying one by one the edits that depend on each other |
 | `placement` | Cascading folder deletions and the depth limit within one round |
 | `hierarchy` | Each store's folder tree and replica lists |
 | `items` | Item versions, conflicts, and the version that readers see |
@@ -30,6 +32,9 @@ folders. Ids such as R88 cite the Exchange behaviour that a rule implements; `pf
 | `restore` | The state of a store that is restored from a backup |
 | `transfer` | The messages, change rows and bodies that a host takes from the lake of a peer |
 | `blocks` | The blocks that a large body needs |
+| `change_sets` | The batches of table rows that are complete and in order |
+| `row_versions` | The versions of a table's row, and their winner |
+| `row_decisions` | What the sync of a table sends, writes and records for each key |
 | `purges` | The bodies and blocks that maintenance is about to delete |
 | `rollback` | Recovery of a host whose whole lake was rolled back or replaced |
 | `round_invariants` | Invariants that every round checks before it commits |

@@ -60,6 +60,12 @@ def input_bytes(sizes: Iterable[int]) -> int:
     return total
 
 
+def table_bytes(path: str) -> int | None:
+    """Return the `input_bytes` of a user's Delta table, or None if measuring it needs Spark or it has yet to be filled."""
+    measured = delta_rs.measure(table_dir, None) if (table_dir := _measurable_folder(path)) and table_dir.is_dir() else None
+    return measured and (LARGE_BYTES if is_large_amount(*measured) else measured[1])
+
+
 def is_large_lake(where: str | os.PathLike[str]) -> bool:
     """Return whether a lake has many edits or changes or large bodies, or False if measuring it needs Spark."""
     if (lake_dir := _measurable_folder(where)) is None:

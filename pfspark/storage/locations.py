@@ -11,7 +11,7 @@ from pathlib import Path
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
-from pfspark.errors import LakeError, NoPlaceError
+from pfspark.errors import LakeError, NoPlaceError, UsageError
 from pfspark.spark.runtime.external_session import EXTERNAL_SESSION_VARIABLES
 from pfspark.spark.runtime.file_systems import files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
@@ -22,6 +22,7 @@ REMOTE = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
 PART = re.compile(r"`((?:[^`]|``)+)`|([^./\\:`]+)")
 SCHEMA = re.compile(rf"(?:{PART.pattern})(?:\.(?:{PART.pattern}))+")
 """A catalog and a schema: two names, or more for nested schemas. Each may be quoted with backticks as in SQL."""
+_TABLE_NAME = re.compile(rf"(?:{PART.pattern})(?:\.(?:{PART.pattern}))*")
 SESSION_CATALOG = "spark_catalog"
 """The built-in catalog of every Spark session."""
 
@@ -148,3 +149,24 @@ def as_directory(location: str) -> Path | None:
 def is_absolute_directory(location: str) -> bool:
     """Return whether a location has the form of a local directory. This needs no session and does not touch the location."""
     return os.path.isabs(normalize_path(location))
+
+
+def resolve_table(spark: SparkSession, table: str | os.PathLike[str]) -> tuple[str, str | None]:
+    """Return the quoted, fully qualified name of a user's Delta table, and its path unless it is in a catalog.
+
+    Raises:
+        UsageError: If it is neither a name nor a path.
+    """
+    text = os.fspath(table)
+    parts = split_schema(text) if _TABLE_NAME.fullmatch(text) and isinstance(table, str) else []
+    if len(parts) == 2 and parts[0].lower() == "delta" and "/" in parts[1]:
+        text, parts = parts[1], []
+    if parts and not os.path.isdir(os.path.join(text, "_delta_log")):
+        defaults = [spark.catalog.currentCatalog(), spark.catalog.currentDatabase()] if len(parts) < 3 else []
+        return quoting.identifier(*(each.lower() for each in (*defaults[: 3 - len(parts)], *parts))), None
+    if not text.strip():
+        raise UsageError("The table's name is empty. Specify a name, such as sales.products, or a path.")
+    path = normalize_path(text)
+    if not REMOTE.match(path) and (text.startswith("file:") or files_are_local(spark)):
+        path = f"file:{os.path.realpath(os.path.expanduser(path))}"
+    return quoting.identifier("delta", path), path

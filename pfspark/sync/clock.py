@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from pfspark.model.units import MAX_AHEAD
+from pfspark.query.lookup import Lookup
 from pfspark.replication.round_times import last_round_times
-from pfspark.sync.sync_pass import SyncPass
+from pfspark.sync.store import Store
 
 logger = logging.getLogger(__name__)
 
@@ -19,17 +20,17 @@ class ClockWarnings:
     def __init__(self) -> None:
         self._logged: list[str] = []
 
-    def check(self, sync: SyncPass) -> None:
+    def check(self, store: Store, lookup: Lookup) -> None:
         """Compare the lake with the system time."""
-        problems = [*_problems(sync)]
+        problems = [*_problems(store, lookup)]
         for problem in problems:
             if problem not in self._logged:
                 logger.warning('%s See "A wrong clock" in `pfspark docs synchronization`.', problem)
         self._logged = problems
 
 
-def _problems(sync: SyncPass) -> Iterator[str]:
-    store, lookup, limit = sync.store, sync.lookup, datetime.now(UTC) + MAX_AHEAD
+def _problems(store: Store, lookup: Lookup) -> Iterator[str]:
+    limit = datetime.now(UTC) + MAX_AHEAD
     snapshot = store.runner.last_snapshot()
     if (snapshot.latest_round_time or limit) > limit and (clock := last_round_times(snapshot).get(store.org, limit)) > limit:
         yield (

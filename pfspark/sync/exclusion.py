@@ -27,10 +27,13 @@ LEASE = timedelta(minutes=15)
 Renew = Callable[[], None]
 
 
-def exclusive(tables: Tables, scope: Mapping[str, str]) -> AbstractContextManager[Renew]:
-    """Exclude other syncs of the `endpoint` in `scope`, or raise OtherWriterError. Yield a function to call before each batch."""
+def exclusive(tables: Tables, scope: Mapping[str, str], *, is_deferred: bool = False) -> AbstractContextManager[Renew]:
+    """Exclude other syncs of the `endpoint` in `scope`, or raise OtherWriterError. Yield a function to call before each batch.
+
+    A lease that `is_deferred` starts with the first such call, so that a sync without work commits nothing.
+    """
     lock = tables.sync_lock(scope["endpoint"])
-    return _Lease(tables, scope).held() if lock is None else _locked(lock, scope["endpoint"])
+    return _Lease(tables, scope).held(is_deferred) if lock is None else _locked(lock, scope["endpoint"])
 
 
 def _running(account: str, detail: str = "") -> OtherWriterError:
@@ -55,14 +58,18 @@ class _Lease:
         self._written = MIN_TIME
 
     @contextmanager
-    def held(self) -> Iterator[Renew]:
+    def held(self, is_deferred: bool) -> Iterator[Renew]:
         if not table_creation.has_optional(self._tables, IMAP_MAPPING):
             table_creation.add_tables(self._tables, [IMAP_MAPPING])
         try:
-            self._renew()
+            if is_deferred:
+                self._require_no_other(datetime.now(UTC))
+            else:
+                self._renew()
             yield self._renew
         finally:
-            self._write(deleted=True)
+            if self._written > MIN_TIME:
+                self._write(deleted=True)
 
     def _write(self, *, deleted: bool) -> None:
         self._written = max(datetime.now(UTC), self._written + TICK)
@@ -75,10 +82,13 @@ class _Lease:
         if datetime.now(UTC) - self._written < LEASE / 3:
             return
         self._write(deleted=False)
+        self._require_no_other(self._written)
+
+    def _require_no_other(self, now: datetime) -> None:
         is_lease = (F.col("kind") == MappingKind.LEASE) & (F.col("endpoint") == self._account)
-        recent = self._tables.read_raw(IMAP_MAPPING).where(is_lease & (F.col("at") > F.lit(self._written - LEASE)))
+        recent = self._tables.read_raw(IMAP_MAPPING).where(is_lease & (F.col("at") > F.lit(now - LEASE)))
         for other in to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist():
-            is_misdated = other["at"] > self._written + MAX_AHEAD  # it would keep others out for as long as its clock was ahead
+            is_misdated = other["at"] > now + MAX_AHEAD  # it would keep others out for as long as its clock was ahead
             if other["id"] != self._row["id"] and not (is_misdated or _has_exited(other["stamp"])):
                 raise _running(self._account, f" (process {other['stamp']}, whose lease ends at {other['at'] + LEASE:%H:%M} UTC)")
 

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from pfspark.model.constants import HIERARCHY
 from pfspark.query.readiness import Lag, lags
 from pfspark.sync.folders import FolderTree
+from pfspark.sync.options import Options
 from pfspark.sync.pairing import Pairing, is_first_pass
 from pfspark.sync.summaries import Summaries
 from pfspark.sync.survey import FolderPath
@@ -52,6 +53,11 @@ def _lags(sync: SyncPass, folders: Collection[str]) -> dict[str, Lag]:
 
 
 def _report(sync: SyncPass, path: FolderPath, lag: Lag, subject: str, entries: int) -> None:
-    remedy = "Keep the rounds running at all sites" if sync.options.watch else "Run rounds at all sites, and repeat this sync"
-    risk = f"--no-wait starts at once, but can bring deleted {sync.traits.entry_noun}s back"
-    sync.report(path, f"the first pass waits, because {lag.describe(sync.store.name, subject)}. {remedy}. {risk}", entries)
+    cause = lag.describe(sync.store.name, subject)
+    sync.report(path, waiting_notice(cause, sync.options, sync.traits.entry_noun), entries)
+
+
+def waiting_notice(cause: str, options: Options, entry_noun: str) -> str:
+    """Explain why a first pass waits, and how to go on."""
+    remedy = "Keep the rounds running at all sites" if options.watch else "Run rounds at all sites, and repeat this sync"
+    return f"the first pass waits, because {cause}. {remedy}. --no-wait starts at once, but can bring deleted {entry_noun}s back"

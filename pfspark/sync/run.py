@@ -35,7 +35,7 @@ def synchronize(store: Store, open_target: Callable[[], Target], options: Option
         def run_pass(renew: Renew, reports: Reports, deferred: Deferred) -> SyncPass:
             with store.new_pass():
                 sync = SyncPass(store, target.endpoint, target.traits, options, reports, renew)
-                clock_warnings.check(sync)
+                clock_warnings.check(store, sync.lookup)
                 try:
                     _run(sync, target, deferred)
                 finally:

@@ -6,18 +6,16 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterable
-from typing import NoReturn
+from typing import NoReturn, Protocol
 
-from pfspark.errors import OtherWriterError
+from pfspark.errors import OtherWriterError, PfsparkError
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
 from pfspark.sync import activity
 from pfspark.sync.exclusion import Renew
-from pfspark.sync.options import Reports
+from pfspark.sync.options import Counts, Reports
 from pfspark.sync.store import Store
 from pfspark.sync.summaries import Deferred
-from pfspark.sync.sync_pass import SyncPass
-from pfspark.sync.target import Target
 
 logger = logging.getLogger(__name__)
 
@@ -27,10 +25,30 @@ RETRY_INTERVAL_S = 120.0
 FIRST_PAUSE_S, LAST_PAUSE_S = 2.0, 60.0
 """The pause after a failed pass, which doubles with each further one."""
 
-RunPass = Callable[[Reports, Deferred], SyncPass]
+
+class Watched(Protocol):
+    """The part of a `Target` that a table has too."""
+
+    lock_name: str
+    temporary_errors: tuple[type[PfsparkError], ...]
+
+    def wait(self, seconds: float) -> bool:
+        """Wait at most this long, and return whether a pass should look for changes."""
 
 
-def watch(store: Store, target: Target, run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool) -> NoReturn:
+class FinishedPass(Protocol):
+    """The outcome of a pass. `has_edits` is whether it has submitted any."""
+
+    has_edits: bool
+
+    def result(self) -> Counts:
+        """Return the counts as the API does."""
+
+
+RunPass = Callable[[Reports, Deferred], FinishedPass]
+
+
+def watch(store: Store, target: Watched, run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool) -> NoReturn:
     """Run until interrupted. The writer lock is held only during rounds."""
     passes, runner = _Passes(store, target, run_pass, reports), store.runner
     has_news, is_unflushed, flushed_at = True, False, -math.inf
@@ -76,7 +94,7 @@ def _run_rounds(runner: Runner, results: Iterable[RoundResult], on_round: Callab
 class _Passes:
     """Decides when a pass runs, and reports each notice and failure once for as long as it lasts."""
 
-    def __init__(self, store: Store, target: Target, run_pass: RunPass, reports: Reports) -> None:
+    def __init__(self, store: Store, target: Watched, run_pass: RunPass, reports: Reports) -> None:
         self._store, self._target, self._run_pass, self._reports = store, target, run_pass, reports
         self._deferred: Deferred = {}
         self._notices: set[tuple[str, str]] = set()

@@ -1,9 +1,10 @@
-"""`pfspark sync`: synchronize folders with an IMAP server or a directory."""
+"""`pfspark sync`: synchronize folders with an IMAP server, a directory or a Delta table."""
 
 from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
 from typing import Annotated
@@ -23,9 +24,12 @@ _CHANGES = ("pulled", "pushed", "deleted", "expunged")
 @commands.command(rich_help_panel=PANEL)
 def sync(
     target: Annotated[
-        str, typer.Argument(help="Directory, or a mailbox such as imaps://ann@mail.example.org/Public.", metavar="TARGET")
+        str, typer.Argument(help="Directory, table, or a mailbox such as imaps://ann@mail.example.org/Public.", metavar="TARGET")
     ],
     store: options.Store, folder: options.Folder,
+    kind: Annotated[str | None, typer.Option("--as", help="`table` if TARGET is a Delta table.", metavar="table")] = None,
+    key: Annotated[list[str] | None, typer.Option(help="Key column of the table. Repeatable.", metavar="COLUMN")] = None,
+    full: Annotated[bool, typer.Option("--full", help="Compare all rows of the table, without its change feed.")] = False,
     direction: Annotated[str, typer.Option(help="`pull` from the target, `push` to it, or `both`.")] = "pull",
     exclude: Annotated[list[str] | None, typer.Option(help="Leave out matching subtrees. Repeatable.", metavar="GLOB")] = None,
     delete: Annotated[bool, typer.Option("--delete", help="Also apply deletions, in the same direction.")] = False,
@@ -42,17 +46,19 @@ def sync(
     no_wait: Annotated[bool, typer.Option("--no-wait", help="Make a first pass before the store has caught up.")] = False,
     lake: options.LakeName = None, org: options.Org = None, json: options.Json = False,
 ) -> None:  # fmt: skip
-    """Synchronize a folder tree with a directory or with the mailboxes of an IMAP server.
+    """Synchronize a folder tree with a directory or the mailboxes of an IMAP server, or a folder with a Delta table.
 
     For IMAP, set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds without --watch. Exits with code 1 if
     anything is left out.
     """
+    from pfspark.storage import backlog
     from pfspark.sync import activity
     from pfspark.sync.imap.endpoint import Endpoint
 
     is_logged = watch and not json and not sys.stdout.isatty()
+    is_table = _is_table(kind, has_table_options=bool(key or full), has_other_options=bool(exclude or ca_file or delete_folders))
     is_directory = target.startswith(("/", "./", "../")) or os.path.isdir(target)
-    is_url = not is_directory and ("://" in target or "@" in target)  # which no message may repeat
+    is_url = not (is_table or is_directory) and ("://" in target or "@" in target)  # which no message may repeat
     if is_url:
         Endpoint.parse(target)  # rejects an invalid URL before the lake is opened
     elif ca_file is not None or (delete_folders and not delete):
@@ -69,10 +75,16 @@ def sync(
             screen.print_table(["folder", *headings], rows, "Dry run: nothing was changed" if dry_run else "")
 
     def synchronize() -> dict[str, dict[str, int]]:
-        with options.open_lake(lake, "synchronizing") as opened:
-            method = partial(opened.sync_imap, ca_file=ca_file, delete_folders=delete_folders) if is_url else opened.sync_files
+        with options.open_lake(lake, "synchronizing", input_bytes=backlog.table_bytes(target) if is_table else 0) as opened:
+            method: Callable[..., dict[str, dict[str, int]]]
+            if is_table:
+                method = partial(opened.sync_table, key=key, full=full)
+            elif is_url:
+                method = partial(opened.sync_imap, exclude=exclude or (), ca_file=ca_file, delete_folders=delete_folders)
+            else:
+                method = partial(opened.sync_files, exclude=exclude or ())
             return method(
-                target, store, folder, direction=direction, exclude=exclude or (), delete=delete, max_delete=max_delete,
+                target, store, folder, direction=direction, delete=delete, max_delete=max_delete,
                 dry_run=dry_run, org=org, reset=reset, watch=watch, rounds=not no_rounds, wait=not no_wait,
                 on_pass=show if watch and not is_logged else None, progress=progress.update,
                 left_out=lambda path, reason: screen.note(f"Not synchronized: {path} ({reason})"),
@@ -86,3 +98,13 @@ def sync(
     show(folders := synchronize())
     if any(counts["unkept"] for counts in folders.values()):
         raise typer.Exit(1)
+
+
+def _is_table(kind: str | None, *, has_table_options: bool, has_other_options: bool) -> bool:
+    if kind not in (None, "table"):
+        raise UsageError(f"Invalid value {kind!r} for --as. Use `table`, or omit it for a directory or a mailbox.")
+    if kind is None and has_table_options:
+        raise UsageError("--key and --full are for a Delta table. Add --as table.")
+    if kind and has_other_options:
+        raise UsageError("--exclude, --ca-file and --delete-folders do not apply to a table, which is replicated whole.")
+    return kind is not None

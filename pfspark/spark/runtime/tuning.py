@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from pfspark.spark.runtime.external_session import is_classic
@@ -82,12 +82,24 @@ def max_tasks(spark: SparkSession, largest_body: int) -> int | None:
     return tasks if tasks < int(threads[1] if threads else runtime.availableProcessors()) else None
 
 
-@contextlib.contextmanager
-def limiting_tasks(spark: SparkSession, tasks: int | None) -> Iterator[None]:
+def limiting_tasks(spark: SparkSession, tasks: int | None) -> contextlib.AbstractContextManager[None]:
     """Limit the concurrent tasks of the Delta statements in the block, and restore the session's settings afterwards."""
-    previous = {} if tasks is None else {name: spark.conf.get(name, None) for name in TASK_SETTINGS}
-    for name in previous:
-        spark.conf.set(name, str(tasks))
+    return _with_settings(spark, {} if tasks is None else dict.fromkeys(TASK_SETTINGS, str(tasks)))
+
+
+def without_char_padding(spark: SparkSession) -> contextlib.AbstractContextManager[None]:
+    """Let a MERGE in the block refer to CHAR columns, which Delta cannot resolve if Spark pads them on reading.
+
+    Delta has padded the stored values already.
+    """
+    return _with_settings(spark, {"spark.sql.readSideCharPadding": "false"})
+
+
+@contextlib.contextmanager
+def _with_settings(spark: SparkSession, settings: Mapping[str, str]) -> Iterator[None]:
+    previous = {name: spark.conf.get(name, None) for name in settings}
+    for name, setting in settings.items():
+        spark.conf.set(name, setting)
     try:
         yield
     finally:

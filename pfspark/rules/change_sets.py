@@ -1,0 +1,66 @@
+"""Which batches of table rows a sync may apply.
+
+A *change set* is the batches that one pass submits together. It has the versions that one writer has numbered above `previous`,
+up to `number`. A sync keeps a *cursor* for each writer: the number up to which it has all versions.
+"""
+
+from __future__ import annotations
+
+from pyspark.sql import Column, DataFrame, Window
+from pyspark.sql import functions as F
+
+from pfspark import cnset
+from pfspark.model.constants import ROW_BATCH
+from pfspark.spark.dag import rule
+
+START = -1
+"""The `previous` number of a writer's first change set."""
+VERSION_COUNT = "pfspark.versions"
+"""The item property that has the number of versions in one batch."""
+CURSORS = "writer string, cursor bigint"
+BATCHES = "id string, writer string, item string, hash string, versions bigint, manifest string"
+_ORDERING = "previous bigint, number bigint, versions bigint"
+
+
+@rule(BATCHES)
+def batches(items: DataFrame) -> DataFrame:
+    """Return the items that are batches, each with the `id` and the `manifest` of its change set."""
+    manifest = F.try_element_at("properties", F.lit(ROW_BATCH))
+    versions = F.try_element_at("properties", F.lit(VERSION_COUNT)).try_cast("bigint")
+    fields = (F.get_json_object(manifest, f"$.{name}").alias(name) for name in ("id", "writer"))
+    return items.where(manifest.isNotNull()).select(
+        *fields, "item", "hash", versions.alias("versions"), manifest.alias("manifest")
+    )
+
+
+@rule("manifest string, is_complete boolean, is_linked boolean, is_ready boolean")
+def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
+    """Return each change set of which the store has a batch.
+
+    It `is_complete` if the store has all its batches. It `is_ready` if complete change sets also lead to it from the writer's
+    cursor, and it `is_linked` if they do from the start. Change sets overlap if one replaces others.
+    """
+    distinct = batches.select("manifest", "writer", "hash", "versions").distinct()  # a recovery can post a batch again
+    held = distinct.groupBy("manifest", "writer").agg(F.sum("versions").alias("held"))
+    sets = held.select("*", F.inline(F.array(F.from_json("manifest", _ORDERING)))).join(cursors, "writer", "left")
+    is_complete = F.coalesce(F.col("held") == F.col("versions"), F.lit(False))
+    ordered = Window.partitionBy("writer").orderBy("previous", "number", "manifest")
+    covered = F.max(F.when(is_complete, F.col("number"))).over(ordered.rowsBetween(Window.unboundedPreceding, -1))
+
+    def is_reached(start: Column) -> Column:
+        follows_gap = F.col("previous") > F.greatest(start, F.col("covered"), F.lit(START))
+        return is_complete & ~F.max(follows_gap).over(ordered.rowsBetween(Window.unboundedPreceding, 0))
+
+    return sets.withColumn("covered", covered).select(
+        "manifest",
+        is_complete.alias("is_complete"),
+        is_reached(F.lit(START)).alias("is_linked"),
+        is_reached(F.col("cursor")).alias("is_ready"),
+    )
+
+
+@rule("store string")
+def stores_with_lost_changes(gaps: DataFrame) -> DataFrame:
+    """Return the stores of which a replica lacks changes that no peer can supply, and no others. Waiting for them is useless."""
+    by_store = gaps.groupBy(cnset.store_of("origin").alias("store")).agg(F.bool_and("lost").alias("are_all_lost"))
+    return by_store.where("are_all_lost").select("store")

@@ -1,0 +1,321 @@
+"""What the sync of a table sends, writes and records for each key.
+
+A key's record has the `hash` of the row that the table had when it last agreed with a version. If the table has another row now,
+a user has edited it. That edit becomes a version which supersedes what the table had `seen`, and so competes with any that have
+arrived since. If the winner then differs from the table's row, it is written. `row_versions` describes the other columns.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from pyspark.sql import Column, DataFrame, Window
+from pyspark.sql import functions as F
+
+from pfspark.model.table import ROW_VERSION
+from pfspark.rules import predecessors, row_versions
+from pfspark.rules.row_versions import or_empty, or_null
+from pfspark.spark.dag import rule
+
+NULL_KEY = ""
+"""Stands for all keys that have a null column."""
+ROWS = "key string, hash bigint"
+CHANGED = "key string, commit_cn bigint, commit_at timestamp"
+"""A key to compare, with its last commit if the change feed has one."""
+SETTINGS = "writer string, floor bigint, number bigint, latest_at timestamp, resend_above bigint"
+"""The pass's writer, which numbers its versions above `floor` and up to `number`. `latest_at` is the time of the table's last
+change. If the folder has lost versions of this writer, `resend_above` is the number up to which it has all."""
+TARGETS = "key string, composed_hash bigint, is_unavailable boolean"
+"""The result of `row_versions.composed` for a key that `needs_values`."""
+RECORD = (
+    f"key string, hash bigint, winner {ROW_VERSION}, losers array<{ROW_VERSION}>, superseded {predecessors.TYPE}, "
+    f"seen {predecessors.TYPE}, waits_for string"
+)
+RECORD_COLUMNS = ("key", "hash", "winner", "losers", "superseded", "seen", "waits_for")
+_SENT = f"struct<cn:bigint,made_at:timestamp,rank:int,predecessors:{predecessors.TYPE}>"
+_DECISIONS = (
+    f"{RECORD}, current bigint, copies bigint, edit string, action string, sent {_SENT}, needs_values boolean, "
+    "is_updated boolean, had_row boolean, recorded_row boolean, waited_for string"
+)
+
+
+class Wait(StrEnum):
+    """Why later passes must look at a key again."""
+
+    PULL = "pull"
+    PUSH = "push"
+
+
+class Edit(StrEnum):
+    """What becomes of a user's change of a key."""
+
+    SENT = "sent"
+    WITHHELD = "withheld"
+    INVALID = "invalid"
+
+
+class RowAction(StrEnum):
+    """What becomes of a winner that the table does not show."""
+
+    WRITE = "write"
+    REMOVE = "remove"
+    SPARE = "spare"
+    """It is a deletion, and the options or the limit keep the row."""
+    BLOCKED = "blocked"
+    """Writing it would overwrite an edit that is not sent."""
+    UNAVAILABLE = "unavailable"
+    """The store no longer has its values."""
+
+
+@dataclass(frozen=True)
+class Mode:
+    """What a pass may do, and what it knows about the table.
+
+    Attributes:
+        is_full: Whether all rows are compared, and not only those of the changed keys.
+        is_first: Whether the table is new to the folder. A row of its own yields to the folder's version.
+        is_recovering: Whether the table has a history that the records lack. A row that differs from them may then be an old
+            version and no edit, so it yields to any concurrent version.
+        has_mixed_columns: Whether the versions of a key can lack different columns.
+    """
+
+    pulls: bool
+    pushes: bool
+    sends_deletions: bool
+    removes_rows: bool
+    is_full: bool
+    is_first: bool
+    is_recovering: bool
+    has_mixed_columns: bool
+
+
+@rule(RECORD, adds="recorded_row boolean", inline=True)
+def current_records(stored: DataFrame) -> DataFrame:
+    """Return the latest record of each key. `recorded_row` is whether it has a `hash`."""
+    latest = stored.withColumn("position", F.row_number().over(Window.partitionBy("key").orderBy(F.desc("step"))))
+    return latest.where("position = 1").select(*RECORD_COLUMNS, F.col("hash").isNotNull().alias("recorded_row"))
+
+
+@rule(row_versions.VERSIONS, adds="position bigint", inline=True)
+def proven_versions(versions: DataFrame, *, written: DataFrame, settings: DataFrame, written_cn: DataFrame) -> DataFrame:
+    """Return the versions that the table is known to have had, each with a `position` in its history.
+
+    These are the table's own, and those that equal its rows after a write of the sync that the records lack. `written` has
+    these rows, and `written_cn` has the number of that commit, or no row if there is none.
+    """
+    marked = versions.crossJoin(F.broadcast(settings))
+    own = marked.where("origin = writer").withColumn("position", 2 * F.col("cn"))
+    others = marked.where("origin != writer").crossJoin(F.broadcast(written_cn))
+    equal = others.join(written.withColumnRenamed("hash", "written"), "key", "left").where("hash <=> written")
+    columns = (*versions.columns, "position")
+    return own.select(*columns).union(equal.withColumn("position", 2 * F.col("written_cn") + 1).select(*columns))
+
+
+@rule(amends="records", needs=("proven",))
+def with_proven(records: DataFrame, *, proven: DataFrame) -> DataFrame:
+    """Bring the records up to date with the `proven_versions` that they have not seen."""
+    explicit = records.withColumn("explicit", F.coalesce("seen", row_versions.all_known()))
+    number = F.struct("origin", "cn")
+    known = proven.join(explicit.select("key", "explicit"), "key", "left")
+    new = known.where(~predecessors.covers(or_empty(F.col("explicit")), number)).groupBy("key").agg(
+        F.max(F.struct("position", "hash")).alias("last"),
+        F.flatten(F.collect_list(F.array_append(or_empty(F.col("predecessors")), number))).alias("lineage"),
+    )  # fmt: skip
+    is_proven, seen = F.col("last").isNotNull(), predecessors.merged(F.concat(or_empty(F.col("explicit")), F.col("lineage")))
+    columns = {
+        "hash": F.when(is_proven, F.col("last.hash")).otherwise(F.col("hash")),
+        "seen": F.when(is_proven, seen).otherwise(F.col("seen")),
+    }
+    return explicit.join(new, "key", "full").withColumns(columns).select(*records.columns)
+
+
+@rule(_DECISIONS, drives=("rows", "changed", "incoming", "records"))
+def decide(
+    rows: DataFrame, *, changed: DataFrame, incoming: DataFrame, records: DataFrame, targets: DataFrame, settings: DataFrame,
+    mode: Mode,
+) -> DataFrame:  # fmt: skip
+    """Return the decision and the new record for each key that is not settled.
+
+    Args:
+        rows: The table's `ROWS`: all, or those of the `changed` keys.
+        changed: The `CHANGED` keys.
+        incoming: The versions that the records lack, by key.
+        records: The records of all these keys or, if all rows are compared, all records.
+        targets: The `TARGETS`. They are computed from a first result of this rule, if it has a key that `needs_values`.
+        settings: One row of `SETTINGS`.
+        mode: The options.
+    """
+    present = rows.groupBy("key").agg(F.min("hash").alias("found"), F.count(F.lit(1)).alias("copies"))
+    joined = (
+        present.join(changed.withColumn("is_listed", F.lit(True)), "key", "full")
+        .join(incoming, "key", "full")
+        .join(records, "key", "full")
+        .join(targets, "key", "left")
+        .crossJoin(F.broadcast(settings))
+    )
+    is_compared = F.lit(True) if mode.is_full else F.col("is_listed").isNotNull()
+    compared = joined.withColumns(
+        {
+            "current": F.when(is_compared, F.col("found")).otherwise(F.col("hash")),
+            "is_invalid": F.coalesce(F.col("copies") > F.when(F.col("key") == NULL_KEY, 0).otherwise(1), F.lit(False)),
+        }
+    )
+    unsettled = compared.where(
+        "not current <=> hash or is_invalid or version is not null or waits_for is not null or resend_above is not null"
+    )
+    before = unsettled.withColumn("had_seen", _had_seen())
+    with_edits = _with_edits(row_versions.with_versions(before, F.col("version"), F.col("more")), mode)
+    own = F.struct(
+        F.col("writer").alias("origin"),
+        "sent.cn",
+        "sent.made_at",
+        "sent.rank",
+        F.col("current").alias("hash"),
+        "sent.predecessors",
+    )
+    resolved = row_versions.with_versions(with_edits.withColumn("own", F.when(_is_sent(), own)), F.col("own"), F.lit(None))
+    return _with_records(_with_actions(resolved, mode), mode)
+
+
+def _had_seen() -> Column:
+    """Return what an edit supersedes, or null for nothing but versions of this writer."""
+    has_only_own = F.expr("losers is null and superseded is null and (winner is null or winner.origin = writer)")
+    return F.coalesce("seen", F.when(~has_only_own, row_versions.all_known()))
+
+
+def _is_sent() -> Column:
+    return F.col("edit").eqNullSafe(Edit.SENT)
+
+
+def _with_edits(rows: DataFrame, mode: Mode) -> DataFrame:
+    """Add the outcome of a user's `edit`, and the new version if it is `sent`."""
+    current, winner = F.col("current"), F.col("winner")
+    is_lost = F.lit(False)
+    if mode.is_recovering:
+        is_own_loss = F.exists(
+            row_versions.heads(), lambda each: (each["origin"] == F.col("writer")) & (each["cn"] > F.col("resend_above"))
+        )
+        is_lost = F.when(F.col("resend_above").isNull(), False).otherwise(is_own_loss)
+    is_paired = _is_paired(mode)
+    may_send = F.lit(mode.pulls) & (current.isNotNull() | F.lit(mode.sends_deletions))
+    edit = (
+        F.when(F.col("is_invalid"), Edit.INVALID)
+        .when(~is_lost & (current.eqNullSafe(F.col("hash")) | is_paired), F.lit(None))
+        .when(may_send, Edit.SENT)
+        .otherwise(Edit.WITHHELD)
+    )
+    yields = F.lit(mode.is_recovering) | (F.lit(mode.is_first) & winner.isNotNull())
+    others = or_null(F.filter("had_seen", lambda each: each["origin"] != F.col("writer")))
+    sent = F.struct(
+        F.greatest(F.coalesce("commit_cn", "number"), F.col("floor") + 1).alias("cn"),
+        F.coalesce("commit_at", "latest_at").alias("made_at"),
+        F.when(yields, F.least(winner["rank"], F.lit(0)) - 1).otherwise(0).alias("rank"),
+        F.when(F.col("had_seen").isNotNull(), others).alias("predecessors"),
+    )
+    return rows.withColumn("edit", edit).withColumn("sent", F.when(_is_sent(), sent))
+
+
+def _is_paired(mode: Mode) -> Column:
+    """Return whether a row that differs from its record is a version that the folder has, and therefore no edit."""
+    if not (mode.is_first or mode.is_recovering):
+        return F.lit(False)
+    current, hashes = F.col("current"), or_empty(F.col("losers.hash"))
+    if mode.is_recovering:
+        incoming = F.when(F.col("version").isNotNull(), F.concat(F.array("version.hash"), or_empty(F.col("more.hash"))))
+        hashes = F.concat(hashes, or_empty(incoming))
+    is_another = F.exists(hashes, lambda each: each.eqNullSafe(current))
+    return F.when(F.col("winner").isNull(), False).when(F.col("winner.hash").eqNullSafe(current), True).otherwise(is_another)
+
+
+def _with_actions(rows: DataFrame, mode: Mode) -> DataFrame:
+    """Add the hash of the row that the table should show (`target`), and the `action` if it shows another."""
+    current, target, is_withheld = F.col("current"), F.col("target"), F.col("edit").eqNullSafe(Edit.WITHHELD)
+    action = (
+        F.when(F.lit(not mode.pushes) | F.col("winner").isNull() | F.col("is_invalid") | target.eqNullSafe(current), F.lit(None))
+        .when(is_withheld & target.eqNullSafe(F.col("hash")), F.lit(None))
+        .when(is_withheld & current.isNotNull(), RowAction.BLOCKED)
+        .when(target.isNull(), RowAction.REMOVE if mode.removes_rows else RowAction.SPARE)
+        .when(F.col("is_unavailable"), RowAction.UNAVAILABLE)
+        .otherwise(RowAction.WRITE)
+    )
+    shown = F.when(F.col("winner.hash").isNotNull(), F.coalesce("composed_hash", "winner.hash"))
+    return rows.withColumn("target", shown).withColumn("action", action)
+
+
+def _has_arrived(head: Column) -> Column:
+    """Return whether a version is among the incoming ones, so that the store is sure to have its values."""
+
+    def is_head(version: Column) -> Column:
+        return version["origin"].eqNullSafe(head["origin"]) & version["cn"].eqNullSafe(head["cn"])
+
+    return F.when(is_head(F.col("version")), True).when(F.col("more").isNull(), False).otherwise(F.exists("more", is_head))
+
+
+def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
+    """Replace the columns of the record with those that hold once the decisions are carried out."""
+    current, action, edit = F.col("current"), F.col("action"), F.col("edit")
+    is_applied = action.eqNullSafe(RowAction.WRITE) | action.eqNullSafe(RowAction.REMOVE)
+    shows_winner = is_applied | (~F.col("is_invalid") & F.col("winner").isNotNull() & F.col("target").eqNullSafe(current))
+    is_unsent = edit.isNotNull() & ~_is_sent()
+    own_number = F.array_compact(F.array(F.when(_is_sent(), row_versions.number_of(F.col("own")))))
+    new = {
+        "hash": F.when(shows_winner, F.col("target")).when(is_unsent, F.col("hash")).otherwise(current),
+        "seen": F.when(~shows_winner, predecessors.merged(F.concat(or_empty(F.col("had_seen")), own_number))),
+        "waits_for": F.when(shows_winner, F.lit(None)).when(is_unsent, Wait.PULL).when(F.col("winner").isNotNull(), Wait.PUSH),
+    }
+    is_same = new["hash"].eqNullSafe(F.col("hash")) & new["waits_for"].eqNullSafe(F.col("waits_for"))
+    is_contested = F.lit(mode.pushes and mode.has_mixed_columns) & F.col("losers").isNotNull()
+    is_rewritten = action.eqNullSafe(RowAction.WRITE) & ~_has_arrived(F.col("winner"))
+    return rows.withColumns(
+        {
+            **new,
+            "needs_values": F.col("target").isNotNull() & (is_contested | is_rewritten),
+            "is_updated": F.col("version").isNotNull() | _is_sent() | ~is_same,
+            "had_row": F.col("hash").isNotNull(),
+            "waited_for": F.col("waits_for"),
+        }
+    )
+
+
+COUNTS = {
+    "sent_rows": f"edit = '{Edit.SENT}' and current is not null",
+    "sent_deletions": f"edit = '{Edit.SENT}' and current is null",
+    "withheld_deletions": f"edit = '{Edit.WITHHELD}' and current is null and waits_for is not null",
+    "written": f"action = '{RowAction.WRITE}'",
+    "removed": f"action = '{RowAction.REMOVE}'",
+    "spared": f"action = '{RowAction.SPARE}'",
+    "blocked": f"action = '{RowAction.BLOCKED}'",
+    "unavailable": f"action = '{RowAction.UNAVAILABLE}'",
+    "known": "current is not null and edit is null and action is null",
+    "shown_edits": f"edit = '{Edit.SENT}' and current is not null and action is null",
+    "need_values": "needs_values",
+    "updated_records": "is_updated",
+    "new_keys": "is_updated and recorded_row is null",
+    "recorded_rows": "recorded_row",
+    "rows_before": "had_row",
+    "rows_in_table": "current is not null",
+    "rows_after": "hash is not null",
+    "waited_for_pull": f"waited_for = '{Wait.PULL}'",
+    "waited_for_push": f"waited_for = '{Wait.PUSH}'",
+    "wait_for_pull": f"waits_for = '{Wait.PULL}'",
+    "wait_for_push": f"waits_for = '{Wait.PUSH}'",
+}
+"""The conditions by which `totals` counts decisions."""
+
+
+@rule(", ".join(f"{name} bigint" for name in (*COUNTS, "invalid_rows")))
+def totals(decisions: DataFrame) -> DataFrame:
+    """Return one row with the `COUNTS`, and with the number of rows whose key is null or not unique."""
+    invalid = F.coalesce(F.sum(F.when(F.col("edit") == Edit.INVALID, F.col("copies"))), F.lit(0))
+    return decisions.agg(*(F.count_if(F.expr(each)).alias(name) for name, each in COUNTS.items()), invalid.alias("invalid_rows"))
+
+
+@rule(row_versions.VERSIONS, inline=True)
+def sent_versions(decisions: DataFrame, *, settings: DataFrame) -> DataFrame:
+    """Return the new versions of the table's writer."""
+    sent = decisions.where(_is_sent()).crossJoin(F.broadcast(settings))
+    return sent.select(
+        "key", F.col("writer").alias("origin"), "sent.cn", "sent.made_at", "sent.rank", F.col("current").alias("hash"),
+        "sent.predecessors",
+    )  # fmt: skip

@@ -1,0 +1,8 @@
+"""Synchronize a Delta table with a folder, whose items are batches of row versions.
+
+- A *writer* is one table at one store. Its versions are numbered by the versions of that table.
+- A *change set* is the batches that one pass submits together. Its *manifest* is a property of each.
+- The *records* are the lake's table `table_records`. They have a row for each key, and the *state* of the sync.
+
+Start reading at `table_pass`, which orders the steps of a pass. The decisions are made in `rules.row_decisions`.
+"""

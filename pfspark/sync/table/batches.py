@@ -1,0 +1,138 @@
+"""Read the versions of change sets from their batches, and turn versions into the edits that post a change set."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from itertools import combinations
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+from pyspark.sql.types import StructType
+
+from pfspark.errors import LakeError
+from pfspark.model.constants import ROW_BATCH, Action
+from pfspark.replication.hosts.bodies import LOCATIONS, added_between, content_of
+from pfspark.rules import change_sets, row_versions
+from pfspark.rules.dataframe_ops import union_all
+from pfspark.spark.conversion import struct
+from pfspark.spark.dag import rule
+from pfspark.spark.relation import Relation
+from pfspark.storage.quoting import literal
+from pfspark.sync.table import columns, encoding
+from pfspark.sync.table.manifests import Listing, Manifest
+from pfspark.sync.table.row_identity import RowIdentity
+
+AUDIT = "Run `pfspark audit --repair-plan`."
+ROWS_PER_TASK = 100_000
+"""A change set with fewer versions is encoded in one task, so that a scan of many files does not make many tiny batches."""
+
+
+class BatchReader:
+    """The versions of some complete change sets, in the columns of a portable `schema` that includes all of theirs."""
+
+    def __init__(self, listing: Listing, manifests: Collection[Manifest], schema: StructType) -> None:
+        """Find the bodies without reading them. Raise LakeError if one is missing."""
+        self._listing, self._schema, self._key = listing, schema, listing.key
+        self._manifests = [each for each in manifests if each.versions]
+        self.count = sum(each.versions for each in self._manifests)
+        """The number of versions, with any repetitions."""
+        self._bodies = self._locate() if self._manifests else None
+
+    @property
+    def are_keys_unique(self) -> bool:
+        """Whether no key can have several versions."""
+        return len(self._manifests) < 2
+
+    def versions(self) -> Relation:
+        """Return the `row_versions.VERSIONS`, unread. They may repeat. Of the values, only the key columns are decoded."""
+        schema = struct(row_versions.VERSIONS)
+        if not self.count:
+            return Relation.empty(schema)
+        return Relation(
+            lambda _spark: self._decode(has_values=False).select(*schema.names), schema=schema, estimated_rows=self.count
+        )
+
+    def with_values(self) -> DataFrame:
+        """Return each version once, with its `key`, its `origin` and the columns of a batch."""
+        if not self.count:
+            spark, stored = self._listing.lookup.evaluator.spark, encoding.batch_schema(self._schema)
+            return spark.createDataFrame([], StructType([*struct("key string, origin string"), *stored]))
+        versions = self._decode(has_values=True)
+        overlaps = (
+            first.writer == second.writer and first.previous < second.number and second.previous < first.number
+            for first, second in combinations(self._manifests, 2)
+        )
+        return versions.dropDuplicates([*row_versions.IDENTITY]) if any(overlaps) else versions
+
+    def _locate(self) -> Relation:
+        """Return rows of `content` among which each batch has exactly one."""
+        lookup, ids = self._listing.lookup, [each.id for each in self._manifests]
+        assert lookup.snapshot is not None
+        evaluator, content = lookup.evaluator, content_of(lookup.snapshot)
+        hashes = evaluator.run(_distinct_hashes(lookup.where(self._listing.batches, id=ids).node))
+        stored = evaluator.matching(content.select(LOCATIONS), hashes).fetched()
+        [found] = evaluator.collect(_extent(stored.node)).to_pylist() or [{"bodies": 0}]
+        if found["bodies"] != hashes.count:
+            raise LakeError(f"A batch of rows in folder {self._listing.path} has no body. {AUDIT}")
+        bodies = added_between(content, found["first"], found["last"]).select(struct("hash string, body binary"))
+        bodies = evaluator.matching(bodies, hashes)
+        return bodies if found["rows"] == found["bodies"] else evaluator.view(_one_intact_copy(bodies.node))
+
+    def _decode(self, *, has_values: bool) -> DataFrame:
+        by_schema = defaultdict[str, list[Manifest]](list)
+        for each in self._manifests:
+            by_schema[each.table_schema.json()].append(each)
+        return union_all(*(self._decode_alike(each, has_values) for each in by_schema.values()))
+
+    def _decode_alike(self, manifests: Sequence[Manifest], has_values: bool) -> DataFrame:
+        assert self._bodies is not None
+        lookup, stored = self._listing.lookup, manifests[0].table_schema
+        spark, identity = lookup.evaluator.spark, RowIdentity(stored, self._key)
+        batches = lookup.where(self._listing.batches, "id", "writer", "hash", id=[each.id for each in manifests]).frame(spark)
+        wanted = batches.distinct().select(F.col("writer").alias("origin"), "hash")
+        bodies = self._bodies.frame(spark).join(F.broadcast(wanted), "hash")
+        decoded = encoding.decode(bodies, stored, [*(range(len(stored)) if has_values else identity.key_fields)])
+        versions = f"{identity.key} AS key", *row_versions.FIELDS, "predecessors"
+        return decoded.selectExpr(*versions, *(in_columns(stored, self._schema) if has_values else ()))
+
+
+def in_columns(source: StructType, target: StructType) -> list[str]:
+    """Return SQL for `lacks` and the values of a version, converted from one portable schema to a wider one."""
+    absent = [literal(each.name.lower()) for each in target if not columns.field_named(source, each.name)]
+    lacks = f"array_union(coalesce(lacks, array()), array({', '.join(absent)}))" if absent else "lacks"
+    return [f"{lacks} AS lacks", *columns.converted_values(source, target)]
+
+
+def posts(versions: DataFrame, manifest: Manifest) -> DataFrame:
+    """Return the rows for `Lake.submit` that post a change set. One without versions only announces its columns."""
+    if not manifest.versions:
+        batches = versions.sparkSession.range(1).select(F.lit(b"").alias("body"), F.lit(0).alias("versions"))
+    else:
+        gathered = versions.repartition(1) if manifest.versions < ROWS_PER_TASK else versions
+        batches = encoding.encode(gathered, manifest.table_schema)
+    count = F.col("versions").cast("string")
+    properties = F.create_map(F.lit(ROW_BATCH), F.lit(manifest.model_dump_json()), F.lit(change_sets.VERSION_COUNT), count)
+    return batches.select(
+        "body",
+        F.lit(f"rows {manifest.id}").alias("name"),
+        properties.alias("properties"),
+        F.lit(str(Action.POST)).alias("action"),
+    )
+
+
+@rule("hash string")
+def _distinct_hashes(batches: DataFrame) -> DataFrame:
+    return batches.select("hash").distinct()
+
+
+@rule("rows bigint, bodies bigint, first timestamp, last timestamp")
+def _extent(locations: DataFrame) -> DataFrame:
+    counts = F.count(F.lit(1)).alias("rows"), F.count_distinct("hash").alias("bodies")
+    return locations.agg(*counts, F.min("at").alias("first"), F.max("at").alias("last"))
+
+
+@rule(like="bodies")
+def _one_intact_copy(bodies: DataFrame) -> DataFrame:
+    intact = F.when(F.sha2("body", 256) == F.col("hash"), F.col("body"))
+    return bodies.repartition("hash").groupBy("hash").agg(F.first(intact, ignorenulls=True).alias("body"))

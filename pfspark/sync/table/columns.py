@@ -1,0 +1,177 @@
+"""The columns of a replicated table, and how those of different sites are combined.
+
+Names are compared without regard to case and order. Nullability, collations and lengths are local constraints, and do not travel.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from pyspark.sql import types as T
+
+from pfspark.errors import RefusedError
+from pfspark.storage.quoting import identifier, literal
+
+INTEGERS = (T.ByteType, T.ShortType, T.IntegerType, T.LongType)
+FLOATS = (T.FloatType, T.DoubleType)
+TEXTS = (T.StringType, T.CharType, T.VarcharType)
+MAX_PRECISION = 38
+
+Path = tuple[str, ...]
+"""A column or a nested field, as `ALTER TABLE` names it."""
+
+
+class IncompatibleError(Exception):
+    """Two types of a column have no common one that holds all their values. The message describes them."""
+
+
+class Difference(NamedTuple):
+    """A column or nested field that a table must add, or must widen to `data_type`."""
+
+    path: Path
+    data_type: T.DataType
+    is_added: bool
+
+    def statement(self, table: str) -> str:
+        """Return the statement that makes the change."""
+        change = "ADD COLUMN {} {}" if self.is_added else "ALTER COLUMN {} TYPE {}"
+        return f"ALTER TABLE {table} {change.format(identifier(*self.path), sql_type(self.data_type))}"
+
+
+def field_named(schema: T.StructType, name: str) -> T.StructField | None:
+    """Find a column in any letter case."""
+    return next((each for each in schema if each.name.lower() == name.lower()), None)
+
+
+def portable(schema: T.StructType, path: Path = ()) -> T.StructType:
+    """Return a schema without its local constraints, and without columns of the type `void`, which Delta does not store.
+
+    Raises:
+        RefusedError: If it has a user-defined type.
+    """
+    stored = (each for each in schema if not isinstance(each.dataType, T.NullType))
+    return T.StructType([T.StructField(each.name, _portable(each.dataType, (*path, each.name))) for each in stored])
+
+
+def _portable(kind: T.DataType, path: Path) -> T.DataType:
+    if isinstance(kind, T.StructType):
+        return portable(kind, path)
+    if isinstance(kind, T.ArrayType):
+        return T.ArrayType(_portable(kind.elementType, path))
+    if isinstance(kind, T.MapType):
+        return T.MapType(_portable(kind.keyType, path), _portable(kind.valueType, path))
+    if isinstance(kind, T.UserDefinedType):
+        raise RefusedError(
+            f"Column {'.'.join(path)} has a user-defined type, which cannot be replicated. Store its values in a built-in type, "
+            "such as an array."
+        )
+    return T.StringType() if isinstance(kind, TEXTS) else kind
+
+
+def sql_type(kind: T.DataType) -> str:
+    """Return a portable type in SQL. Unlike `simpleString`, this quotes the names of fields."""
+    if isinstance(kind, T.StructType):
+        return f"STRUCT<{', '.join(f'{identifier(each.name)}: {sql_type(each.dataType)}' for each in kind)}>"
+    if isinstance(kind, T.ArrayType):
+        return f"ARRAY<{sql_type(kind.elementType)}>"
+    if isinstance(kind, T.MapType):
+        return f"MAP<{sql_type(kind.keyType)}, {sql_type(kind.valueType)}>"
+    return kind.simpleString().upper()
+
+
+def combined(first: T.StructType, second: T.StructType, path: Path = ()) -> T.StructType:
+    """Return the columns of both portable schemas, each in the wider of its types. Raise IncompatibleError if there is none."""
+    fields = []
+    for each in first:
+        other = field_named(second, each.name)
+        fields.append(T.StructField(each.name, _wider(each.dataType, other.dataType, (*path, each.name))) if other else each)
+    return T.StructType([*fields, *(each for each in second if not field_named(first, each.name))])
+
+
+def _wider(first: T.DataType, second: T.DataType, path: Path) -> T.DataType:
+    if isinstance(first, T.StructType) and isinstance(second, T.StructType):
+        return combined(first, second, path)
+    if isinstance(first, T.ArrayType) and isinstance(second, T.ArrayType):
+        return T.ArrayType(_wider(first.elementType, second.elementType, (*path, "element")))
+    if isinstance(first, T.MapType) and isinstance(second, T.MapType):
+        key = _wider(first.keyType, second.keyType, (*path, "key"))
+        return T.MapType(key, _wider(first.valueType, second.valueType, (*path, "value")))
+    if wider := first if first == second else _widened(first, second) or _widened(second, first):
+        return wider
+    raise IncompatibleError(f"column {'.'.join(path)} has the types {sql_type(first)} and {sql_type(second)}")
+
+
+def _widened(narrow: T.DataType, wide: T.DataType) -> T.DataType | None:
+    """Return the common type if Delta's type widening leads from `narrow` to the kind of `wide`."""
+    if isinstance(wide, T.DecimalType) and isinstance(narrow, (*INTEGERS, T.DecimalType)):
+        decimal = narrow if isinstance(narrow, T.DecimalType) else T.DecimalType(20 if isinstance(narrow, T.LongType) else 10)
+        scale = max(decimal.scale, wide.scale)
+        precision = max(decimal.precision - decimal.scale, wide.precision - wide.scale) + scale
+        return T.DecimalType(precision, scale) if precision <= MAX_PRECISION else None
+    if isinstance(narrow, INTEGERS) and isinstance(wide, INTEGERS):
+        return wide if INTEGERS.index(type(narrow)) < INTEGERS.index(type(wide)) else None
+    to_double = isinstance(wide, T.DoubleType) and isinstance(narrow, (T.ByteType, T.ShortType, T.IntegerType, T.FloatType))
+    return wide if to_double or (isinstance(narrow, T.DateType) and isinstance(wide, T.TimestampNTZType)) else None
+
+
+def differences(present: T.DataType, wanted: T.DataType, path: Path = ()) -> Iterator[Difference]:
+    """Yield the changes that turn a portable type into one that was `combined` from it."""
+    if isinstance(present, T.StructType) and isinstance(wanted, T.StructType):
+        for each in wanted:
+            if own := field_named(present, each.name):
+                yield from differences(own.dataType, each.dataType, (*path, own.name))
+            else:
+                yield Difference((*path, each.name), each.dataType, is_added=True)
+    elif isinstance(present, T.ArrayType) and isinstance(wanted, T.ArrayType):
+        yield from differences(present.elementType, wanted.elementType, (*path, "element"))
+    elif isinstance(present, T.MapType) and isinstance(wanted, T.MapType):
+        yield from differences(present.keyType, wanted.keyType, (*path, "key"))
+        yield from differences(present.valueType, wanted.valueType, (*path, "value"))
+    elif present != wanted:
+        yield Difference(path, wanted, is_added=False)
+
+
+def lacking(schema: T.StructType, other: T.StructType) -> list[Difference]:
+    """Return what a portable schema needs to hold all values of another. Raise IncompatibleError if it never can."""
+    return [*differences(schema, combined(schema, other))]
+
+
+def converted(value: str, source: T.DataType, target: T.DataType, depth: int = 0) -> str:
+    """Return SQL that converts a value to a type that holds all its values. Unlike a cast, it matches fields by name."""
+    each = f"element_{depth}"
+    if source == target:
+        return value
+    if isinstance(source, T.StructType) and isinstance(target, T.StructType):
+        fields = (f"{literal(field.name)}, {converted_field(f'{value}.', source, field, depth)}" for field in target)
+        return f"IF({value} IS NULL, NULL, named_struct({', '.join(fields)}))"
+    if isinstance(source, T.ArrayType) and isinstance(target, T.ArrayType):
+        return f"transform({value}, {each} -> {converted(each, source.elementType, target.elementType, depth + 1)})"
+    if isinstance(source, T.MapType) and isinstance(target, T.MapType):
+        keys = converted(f"map_keys({value})", T.ArrayType(source.keyType), T.ArrayType(target.keyType), depth)
+        values = converted(f"map_values({value})", T.ArrayType(source.valueType), T.ArrayType(target.valueType), depth)
+        return f"map_from_arrays({keys}, {values})"
+    return f"CAST({value} AS {sql_type(target)})"
+
+
+def converted_field(prefix: str, source: T.StructType, field: T.StructField, depth: int = 0) -> str:
+    """Return SQL for a field of the target, which is null if the source lacks it."""
+    if (own := field_named(source, field.name)) is None:
+        return f"CAST(NULL AS {sql_type(field.dataType)})"
+    return converted(prefix + identifier(own.name), own.dataType, field.dataType, depth)
+
+
+def value_names(schema: T.StructType) -> list[str]:
+    """Return the names that a table's columns have beside those of a version. The user's could collide, or need quoting."""
+    return [f"c{index}" for index in range(len(schema))]
+
+
+def converted_values(source: T.StructType, target: T.StructType) -> list[str]:
+    """Return SQL that turns the `value_names` of one portable schema into those of another."""
+    positions = {each.name.lower(): (name, each) for name, each in zip(value_names(source), source, strict=True)}
+    values = []
+    for name, field in zip(value_names(target), target, strict=True):
+        own = positions.get(field.name.lower())
+        value = converted(own[0], own[1].dataType, field.dataType) if own else f"CAST(NULL AS {sql_type(field.dataType)})"
+        values.append(f"{value} AS {name}")
+    return values

@@ -1,0 +1,107 @@
+"""Replace a store's change sets with fewer and smaller ones, so that a lake's size follows that of the table.
+
+A replacement covers the same numbers, and has the same versions except for the dominated ones. A site that has applied the
+originals therefore skips it, and any other reaches the same winners. Deletion marks stay, because they are undominated.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections import defaultdict
+from collections.abc import Sequence
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.model.constants import Action
+from pfspark.rules import row_decisions, row_versions
+from pfspark.rules.change_sets import START
+from pfspark.spark.dag import rule
+from pfspark.spark.relation import Relation
+from pfspark.sync.store import Store
+from pfspark.sync.table import batches
+from pfspark.sync.table.batches import BatchReader
+from pfspark.sync.table.manifests import Listing, Manifest
+from pfspark.sync.table.records import Records, State
+from pfspark.sync.table.request import Request
+from pfspark.sync.table.sizing import for_join
+from pfspark.sync.table.survey import Survey, open_folder
+
+MAX_CHANGE_SETS = 32
+"""The number of one writer's change sets above which the small ones are merged."""
+CHECKS_PER_TURNOVER = 8
+"""Counting the superseded versions reads all of the store's, so it waits until this fraction of their number are new."""
+
+
+def may_be_mostly_superseded(survey: Survey, state: State, sent: int) -> bool:
+    """Return whether to count the store's superseded versions after a pass. Each key has at least one that is not."""
+    applied = [each for each in survey.listing.complete if each.number <= state.cursors.get(each.writer, START)]
+    own = sent + sum(each.versions for each in applied if each.store == survey.request.store.name)
+    superseded = sent + sum(each.versions for each in applied) - state.tally.keys
+    return 0 < own < 2 * superseded and state.tally.unchecked * CHECKS_PER_TURNOVER >= own
+
+
+def compact(request: Request, state: State, *, counts_superseded: bool) -> bool:
+    """Replace the change sets that are due, given the state that a pass has just committed. Return whether any were."""
+    store, lookup = request.store, request.store.current()
+    folder = open_folder(lookup, store.org, store.name, store.root, store.root_path)
+    listing = Listing(lookup, store.org, store.name, folder, store.root_path, state.cursors)
+    records, has_edits = Records(store.tables, lookup.evaluator, request.pair).of_state(state), False
+    for manifests in _by_writer(listing, state, store.name):
+        if counts_superseded and _replace(store, listing, manifests, records, if_mostly_superseded=True):
+            has_edits = True
+        elif len(manifests) > MAX_CHANGE_SETS:
+            has_edits = _replace(store, listing, _small_ones(manifests), records, if_mostly_superseded=False)
+    return has_edits
+
+
+def _by_writer(listing: Listing, state: State, store: str) -> list[list[Manifest]]:
+    """Return the change sets that the records include, of each of the store's writers of which it has them all."""
+    recorded, linked = defaultdict[str, list[Manifest]](list), set()
+    for each in sorted(listing.sets, key=lambda each: each.manifest.number):
+        manifest = each.manifest
+        if manifest.store == store and manifest.number <= (cursor := state.cursors.get(manifest.writer, START)):
+            recorded[manifest.writer].append(manifest)
+            if each.is_linked and manifest.number == cursor:
+                linked.add(manifest.writer)
+    return [recorded[writer] for writer in sorted(linked)]
+
+
+def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
+    """Leave out the leading change sets that are larger than all later ones together, so that each row is rewritten rarely."""
+    first = 0
+    while first < len(manifests) // 2 and manifests[first].versions > sum(each.versions for each in manifests[first + 1 :]):
+        first += 1
+    return manifests[first:]
+
+
+def _replace(
+    store: Store, listing: Listing, manifests: Sequence[Manifest], records: Relation, *, if_mostly_superseded: bool
+) -> bool:
+    """Post one change set and delete the batches of consecutive ones, in one commit. Return whether that was done."""
+    evaluator, complete = listing.lookup.evaluator, [each for each in manifests if each in listing.complete]
+    schema = listing.schema(complete)
+    reader = BatchReader(listing, complete, schema)
+    versions = evaluator.run(reader.versions().node)
+    relevant = row_decisions.current_records(_with_keys_of(records.node, versions=versions.node))
+    survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant))
+    if if_mostly_superseded and 2 * survivors.estimated_rows >= reader.count:
+        return False
+    update = {
+        "id": uuid.uuid4().hex,
+        "previous": min(each.previous for each in manifests),
+        "versions": survivors.estimated_rows,
+        "columns": schema.jsonValue(),
+        "is_mixed": any(each.is_mixed or len(each.table_schema) < len(schema) for each in complete),
+    }
+    manifest = Manifest.model_validate(manifests[-1].model_dump() | update)
+    kept = reader.with_values().join(for_join(evaluator.spark, survivors), [*row_versions.IDENTITY], "left_semi")
+    replaced = listing.lookup.where(listing.batches, "item", id=[each.id for each in manifests]).frame(evaluator.spark)
+    deletions = replaced.withColumn("action", F.lit(str(Action.DELETE)))
+    store.submit_rows(batches.posts(kept, manifest).unionByName(deletions, allowMissingColumns=True))
+    return True
+
+
+@rule(like="records", inline=True)
+def _with_keys_of(records: DataFrame, *, versions: DataFrame) -> DataFrame:
+    return records.join(versions.select("key"), "key", "left_semi").select(*records.columns)

@@ -1,0 +1,39 @@
+"""List the versions of a table's rows that have lost a conflict. This reads the batches, so it needs no pass."""
+
+from __future__ import annotations
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark import cnset
+from pfspark.errors import UsageError
+from pfspark.query.lookup import Lookup
+from pfspark.rules import row_versions
+from pfspark.spark.relation import Relation
+from pfspark.sync.table import columns
+from pfspark.sync.table.batches import BatchReader
+from pfspark.sync.table.manifests import Listing
+from pfspark.sync.table.run import reporting_failures
+from pfspark.sync.table.sizing import for_join, reusable
+from pfspark.sync.table.survey import open_folder
+
+
+def row_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str) -> DataFrame:
+    """See `Lake.row_conflicts`."""
+    listing, evaluator = Listing(lookup, org, store, open_folder(lookup, org, store, folder, path), path, {}), lookup.evaluator
+    if not listing.sets:
+        raise UsageError(f"Folder {path} has no table at {store}. Synchronize one with it, or run rounds until its rows arrive.")
+    schema = listing.schema(each.manifest for each in listing.sets)
+    has_rivals = len({each.writer for each in listing.complete}) > 1
+    with reporting_failures(f"The conflicts of folder {path} cannot be listed"):
+        reader = BatchReader(listing, listing.complete if has_rivals else (), schema)
+        losers = evaluator.run(row_versions.conflicts(reusable(evaluator, reader.versions()).node))
+        if losers.is_empty:
+            reader = BatchReader(listing, (), schema)
+        rows = reader.with_values().join(for_join(evaluator.spark, losers), [*row_versions.IDENTITY], "left_semi")
+        described = rows.select(
+            *columns.value_names(schema), cnset.store_of("origin").alias("store"), "made_at", F.isnull("hash").alias("is_deleted")
+        )
+        plan = Relation(lambda _spark: described, schema=described.schema, estimated_rows=reader.count)
+        result = described if losers.is_empty else evaluator.dataframe(evaluator.spilled(Relation.lazy(evaluator.frame(plan))))
+    return result.toDF(*schema.names, "_store", "_at", "_deleted")

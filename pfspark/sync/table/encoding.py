@@ -1,0 +1,84 @@
+"""The body of a batch: an Arrow IPC stream, compressed with Zstandard.
+
+Its columns are the `VERSION_COLUMNS` and the table's `value_names`. A deletion has only its key columns. Python never converts a
+value, so each arrives exactly. The functions that the executors run are closures that need only PyArrow, and not pfspark.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+
+import pyarrow as pa
+from pyspark.sql import DataFrame
+from pyspark.sql import types as T
+
+from pfspark.rules import predecessors
+from pfspark.spark.conversion import arrow_schema, struct
+from pfspark.sync.table.columns import value_names
+
+VERSION_COLUMNS = f"cn bigint, made_at timestamp, rank int, hash bigint, predecessors {predecessors.TYPE}, lacks array<string>"
+"""`lacks` has the lower-case names of the batch's columns that the version's table did not have, or is null."""
+BATCH_BYTES, DECODED_BYTES = 4 << 20, 64 << 20
+"""A batch ends at either size. The second keeps the tasks even if the values compress well."""
+DAMAGED = "A batch of rows does not match its hash"
+
+
+def batch_schema(schema: T.StructType) -> T.StructType:
+    """Return the columns of a batch, given those of its table."""
+    values = (T.StructField(name, each.dataType) for name, each in zip(value_names(schema), schema, strict=True))
+    return T.StructType([*struct(VERSION_COLUMNS), *values])
+
+
+def encode(versions: DataFrame, schema: T.StructType) -> DataFrame:
+    """Return the `body` of each batch, with the number of its `versions`."""
+    limit, decoded_limit = BATCH_BYTES, DECODED_BYTES
+
+    def pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        for batch in batches:
+            waiting = [batch] if batch.num_rows else []
+            while waiting:
+                if (piece := waiting.pop()).nbytes > limit and (half := piece.num_rows // 2):
+                    waiting += piece.slice(half), piece.slice(0, half)
+                else:
+                    yield piece
+
+    def write(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        options, remaining = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False), pieces(batches)
+        for first in remaining:
+            sink, count, size = pa.BufferOutputStream(), first.num_rows, first.nbytes
+            with pa.ipc.new_stream(sink, first.schema, options=options) as stream:
+                stream.write_batch(first)
+                while sink.tell() < limit and size < decoded_limit and (piece := next(remaining, None)) is not None:
+                    stream.write_batch(piece)
+                    count, size = count + piece.num_rows, size + piece.nbytes
+            yield pa.record_batch({"body": [sink.getvalue().to_pybytes()], "versions": [count]})
+
+    return versions.select(*batch_schema(schema).names).mapInArrow(write, struct("body binary, versions bigint"))
+
+
+def decode(bodies: DataFrame, schema: T.StructType, values: list[int]) -> DataFrame:
+    """Return the `origin` and the `VERSION_COLUMNS` of the versions in some bodies, and the table's columns at some positions.
+
+    `bodies` has `origin`, `hash` and `body`. Reading the result fails with `DAMAGED` if a body does not match its hash.
+    """
+    stored, offset, problem = batch_schema(schema), len(struct(VERSION_COLUMNS)), DAMAGED
+    included = [*range(offset), *(offset + index for index in sorted(values))]
+
+    result = T.StructType([*(stored[index] for index in included), T.StructField("origin", T.StringType())])
+    common = arrow_schema(result)
+
+    def read(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        options = pa.ipc.IpcReadOptions(included_fields=included, use_threads=False)
+        for batch in batches:
+            for origin, digest, body in zip(*batch.columns, strict=True):
+                if not body.is_valid or hashlib.sha256(body.as_buffer()).hexdigest() != digest.as_py():
+                    raise ValueError(problem)
+                for piece in pa.ipc.open_stream(body.as_buffer(), options=options):
+                    # A batch marks the fields that its query could never make null, but a task's results need one schema.
+                    arrays = zip((*piece.columns, pa.repeat(origin, piece.num_rows)), common.types, strict=True)
+                    yield pa.record_batch(
+                        [each if each.type == kind else each.cast(kind) for each, kind in arrays], schema=common
+                    )
+
+    return bodies.select("origin", "hash", "body").mapInArrow(read, result)

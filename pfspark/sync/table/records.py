@@ -1,0 +1,180 @@
+"""Read and write the rows of `table_records` that belong to one table, store and folder.
+
+A pass appends its records together with its state, in one commit. If it also writes the user's table, that state is only
+*intended*. The commit in the user's table then decides whether the records count: it carries the state's `marker`.
+"""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import Any
+
+from pydantic import BaseModel
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+from pyspark.sql.types import StructType
+
+from pfspark.model.schemas import OPTIONAL_TABLES, TABLE_RECORDS
+from pfspark.replication.loading import scan
+from pfspark.rules import row_decisions
+from pfspark.rules.row_decisions import RECORD_COLUMNS, Wait
+from pfspark.spark.conversion import schema_of, struct
+from pfspark.spark.dag import rule
+from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
+from pfspark.storage import table_creation
+from pfspark.storage.quoting import literal
+from pfspark.storage.tables import Tables
+from pfspark.sync.table.manifests import Commit
+
+MIN_SUPERSEDED = 1_000
+MIN_WRITES = 200
+KEYS_PER_WRITE = 1_000
+"""The records are rewritten once most of them, and at least `MIN_SUPERSEDED`, are superseded. They are also rewritten after
+`MIN_WRITES` passes, or later if that would rewrite more than `KEYS_PER_WRITE` keys for each."""
+_STAMP = "pair string, step bigint, at timestamp"
+
+
+class Tally(BaseModel):
+    """Running counts, which save a scan of the records.
+
+    Attributes:
+        rows: The keys whose record has a `hash`.
+        stored: The records, including superseded ones.
+        writes: The passes that have written these.
+        unchecked: The versions that have arrived or were sent since a pass last looked for superseded ones.
+    """
+
+    keys: int = 0
+    rows: int = 0
+    stored: int = 0
+    writes: int = 0
+    unchecked: int = 0
+    waiting: dict[Wait, int] = {}
+
+
+class State(BaseModel):
+    """What a pass has left behind.
+
+    Attributes:
+        first_step: The step from which records count.
+        marker: The text by which the last write of the sync is found in the table's history.
+        table_id: The Delta ID of the table, or None until it has been created.
+        commit: The version of the table that the records describe.
+        columns: The portable schema that the table had then, as JSON.
+        incarnation: That of the store's replica. It changes when the store recovers from a loss.
+        cursors: See `rules.change_sets`.
+        past_gaps: The IDs of the change sets that were applied although earlier ones are lost.
+        options: A digest of the options that can release a waiting key.
+        held: The directions in which the limit holds deletions back.
+        is_feed_advised: Whether the user was told that a change feed would be faster.
+        known: The number of rows that both sides have.
+        notices: The reasons and amounts that a pass without work repeats.
+    """
+
+    step: int = 0
+    first_step: int = 0
+    is_intended: bool = False
+    marker: str | None = None
+    writer: str
+    key: tuple[str, ...]
+    table_id: str | None = None
+    commit: Commit | None = None
+    columns: dict[str, Any]
+    incarnation: int
+    cursors: dict[str, int] = {}
+    past_gaps: list[str] = []
+    options: str = ""
+    held: list[Wait] = []
+    is_feed_advised: bool = False
+    known: int = 0
+    notices: list[tuple[str, int]] = []
+    tally: Tally = Tally()
+
+    @property
+    def table_schema(self) -> StructType:
+        """The parsed `columns`."""
+        return StructType.fromJson(self.columns)
+
+
+def next_step(after: int) -> int:
+    """Return a new step. It is the system time if possible, so that a restored lake does not use a marker twice."""
+    return max(time.time_ns() // 1000, after + 1)
+
+
+class Records:
+    """The records of a pair as a pass found them, and their writer."""
+
+    def __init__(self, tables: Tables, evaluator: Evaluator, pair: str) -> None:
+        """Nothing is read yet."""
+        self._tables, self._evaluator, self.pair = tables, evaluator, pair
+
+    @cached_property
+    def _stored(self) -> Relation:
+        return scan(self._tables.recent_snapshot(), TABLE_RECORDS).where(lambda column: column("pair") == self.pair)
+
+    @cached_property
+    def states(self) -> list[State]:
+        """The last state, and the last confirmed one before it."""
+        stored = self._stored.where(lambda column: column("state") != "").select(
+            struct("step bigint, state string, at timestamp")
+        )
+        rows = self._evaluator.collect(_last_states(stored.node)).sort_by([("step", "descending")])
+        return [*map(State.model_validate_json, rows["state"].to_pylist())]
+
+    def is_outdated(self) -> bool:
+        """Return whether another process has written a state since this one was read."""
+        return Records(self._tables, self._evaluator, self.pair).states[:1] != self.states[:1]
+
+    def of_state(self, state: State) -> Relation:
+        """Return the rows from which `row_decisions.current_records` selects."""
+        if not state.tally.keys:
+            return Relation.empty(schema_of(TABLE_RECORDS))
+        in_steps = self._stored.where(lambda column: (column("step") >= state.first_step) & (column("step") <= state.step))
+        return in_steps.where(lambda column: column("key") >= row_decisions.NULL_KEY)
+
+    def append(self, state: State, records: Relation | None = None) -> None:
+        """Commit a state, with any new `row_decisions.RECORD` rows."""
+        stamp = {"pair": self.pair, "step": state.step, "at": datetime.now(UTC)}
+        rows = Relation.of([stamp | {"state": state.model_dump_json()}], schema_of(TABLE_RECORDS))
+        if records is not None and not records.is_empty:
+            rows = self._evaluator.view(_stamped(records.node, stamp=Relation.of([stamp], _STAMP).node)).union(rows)
+        if not self.states and not table_creation.has_optional(self._tables, TABLE_RECORDS):
+            table_creation.add_tables(self._tables, [TABLE_RECORDS])
+        self._tables.append(TABLE_RECORDS, self._evaluator.writable(rows))
+
+    def discard(self, intended: State) -> None:
+        """Delete the rows of a pass that did not write the table."""
+        self._delete(f"step = {intended.step}")
+
+    def discard_before(self, state: State) -> None:
+        """Delete the rows that a rewrite or a reset has replaced."""
+        self._delete(f"step < {state.first_step}")
+
+    def _delete(self, condition: str) -> None:
+        self._tables.delete(TABLE_RECORDS, f"pair = {literal(self.pair)} AND {condition}")
+
+    def rewrite_if_due(self, state: State) -> None:
+        """Replace the records with a copy of the current ones, if that removes enough."""
+        tally = state.tally
+        is_due = tally.stored - tally.keys > max(tally.keys, MIN_SUPERSEDED)
+        if is_due or tally.writes > max(MIN_WRITES, tally.keys // KEYS_PER_WRITE):
+            step, tally = next_step(state.step), tally.model_copy(update={"stored": tally.keys, "writes": 1})
+            rewritten = state.model_copy(update={"step": step, "first_step": step, "tally": tally})
+            self.append(rewritten, self._evaluator.view(row_decisions.current_records(self.of_state(state).node)))
+            self.discard_before(rewritten)
+
+
+@rule("step bigint, state string")
+def _last_states(states: DataFrame) -> DataFrame:
+    is_confirmed = F.get_json_object("state", "$.is_intended") == "false"
+    by_step = states.groupBy("step").agg(F.max_by("state", F.struct(is_confirmed, "at")).alias("state"))
+    return by_step.orderBy(F.desc("step")).limit(2)
+
+
+@rule(OPTIONAL_TABLES[TABLE_RECORDS].ddl, inline=True)
+def _stamped(records: DataFrame, *, stamp: DataFrame) -> DataFrame:
+    stamped = records.select(*RECORD_COLUMNS).crossJoin(F.broadcast(stamp))
+    return stamped.withColumn("state", F.lit(None).cast("string")).select(*OPTIONAL_TABLES[TABLE_RECORDS].names)

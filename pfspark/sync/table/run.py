@@ -1,0 +1,95 @@
+"""Run the sync of a table: one pass, or passes whenever a side has changed."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, nullcontext
+
+from pfspark.errors import LakeError, PfsparkError, RefusedError, UsageError
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage import locations
+from pfspark.storage.failures import SPARK_ERRORS, error_text, read_cause, short_cause
+from pfspark.sync.activity import Activity
+from pfspark.sync.clock import ClockWarnings
+from pfspark.sync.exclusion import exclusive
+from pfspark.sync.options import Counts, Options, Reports
+from pfspark.sync.store import Store
+from pfspark.sync.summaries import Deferred
+from pfspark.sync.table import batches, encoding
+from pfspark.sync.table.manifests import Commit
+from pfspark.sync.table.request import Request
+from pfspark.sync.table.table_pass import TablePass
+from pfspark.sync.table.user_table import TableName
+from pfspark.sync.watch import watch
+
+logger = logging.getLogger(__name__)
+
+
+def key_names(key: str | Iterable[str] | None) -> tuple[str, ...]:
+    """Return the `Request.key` for one column or several. Raise UsageError if a column is named twice."""
+    names = sorted(each.lower() for each in ([key] if isinstance(key, str) else key or ()))
+    if len({*names}) < len(names):
+        raise UsageError(f"The key ({', '.join(names)}) has a column twice. Name each column once.")
+    return tuple(names)
+
+
+def synchronize(
+    store: Store, table: str | os.PathLike[str], key: tuple[str, ...], options: Options, reports: Reports, *, is_full: bool
+) -> Counts:
+    """See `Lake.sync_table`."""
+    name = TableName(os.fspath(table), *locations.resolve_table(store.tables.spark, table))
+    request, clock_warnings = Request(store, name, key, options, is_full), ClockWarnings()
+    watched = _WatchedTable(request)
+    lock = exclusive(store.tables, {"org": store.org, "store": store.name, "endpoint": watched.lock_name}, is_deferred=True)
+    with nullcontext(lambda: None) if options.dry_run else lock as renew:
+
+        def run_pass(reports: Reports, _deferred: Deferred) -> TablePass:
+            table_pass = TablePass(request, reports, renew, clock_warnings)
+            try:
+                with reporting_failures(f"Table {name.shown} cannot be synchronized"):
+                    table_pass.run()
+            finally:
+                if not options.dry_run:
+                    Activity().log({store.root_path: table_pass.counts}, "row")
+            return table_pass
+
+        if options.watch:
+            store.runner.exchange.reset()
+            with store.runner.exchange.continuously():
+                watch(store, watched, run_pass, reports, renew, runs_rounds=options.rounds)
+        counts = run_pass(reports, {}).result()
+    reports.on_pass(counts)
+    return counts
+
+
+@contextmanager
+def reporting_failures(subject: str) -> Iterator[None]:
+    """Convert Spark's errors to a LakeError that starts with `subject`."""
+    try:
+        yield
+    except SPARK_ERRORS as error:
+        if encoding.DAMAGED in error_text(error):
+            raise LakeError(f"{subject}. {encoding.DAMAGED}. {batches.AUDIT}") from error
+        raise LakeError(f"{subject}: {read_cause(error)}. Fix the cause and try again.") from error
+
+
+class _WatchedTable:
+    temporary_errors: tuple[type[PfsparkError], ...] = (RefusedError, LakeError)
+
+    def __init__(self, request: Request) -> None:
+        self._request, self.lock_name = request, request.name.sql
+        self._latest: Commit | None = None
+
+    def wait(self, seconds: float) -> bool:
+        time.sleep(seconds)
+        earlier = self._latest
+        try:
+            with suppress_error_logs():
+                self._latest = self._request.name.history(self._request.store.tables.spark, 1)[0].commit
+        except SPARK_ERRORS as error:  # the pass reports it, unless the table has yet to be created
+            logger.info("Cannot read the history of %s: %s", self._request.name.shown, short_cause(error))
+            self._latest = None
+        return self._latest != earlier

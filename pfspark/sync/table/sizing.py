@@ -1,0 +1,33 @@
+"""Choose how to compute and join the rows of a pass by their number, which ranges from one to a whole table."""
+
+from __future__ import annotations
+
+from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql import functions as F
+
+from pfspark.spark.conversion import struct
+from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
+from pfspark.spark.runtime.tuning import BULK_ROWS
+
+BROADCAST_KEYS = 500_000
+
+
+def lazy(frame: DataFrame, columns: str, estimated_rows: int) -> Relation:
+    """Wrap a DataFrame with these columns, which reads about this many rows."""
+    return Relation(lambda _spark: frame, schema=struct(columns), estimated_rows=estimated_rows)
+
+
+def reusable(evaluator: Evaluator, rows: Relation) -> Relation:
+    """Materialize few rows, so that the steps which read them are small. Many cost less if they are computed as they are read."""
+    return evaluator.run(rows.node) if rows.estimated_rows < BULK_ROWS else rows
+
+
+def hinted(keys: DataFrame, count: int) -> DataFrame:
+    """Prepare keys for a join with values. Spark might otherwise broadcast the values, because their files are compressed."""
+    return F.broadcast(keys) if count <= BROADCAST_KEYS else keys.hint("merge")
+
+
+def for_join(spark: SparkSession, keys: Relation) -> DataFrame:
+    """Return materialized keys as a `hinted` DataFrame."""
+    return hinted(keys.frame(spark), keys.estimated_rows)

@@ -1,0 +1,91 @@
+"""Tables at several sites, for the tests of `sync --as table`."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from pfspark import Lake
+from pfspark.model.constants import ROW_BATCH
+from tests.support.syncs import lake_with_stores
+from tests.support.templates import built_once
+
+FOLDER = "/Shared"
+FEED = {"delta.enableChangeDataFeed": "true"}
+
+
+class Copy:
+    """One site's table. `notices` has what its last pass left out."""
+
+    def __init__(self, lake: Lake, store: str, path: Path, folder: str = FOLDER) -> None:
+        self.lake, self.store, self.path, self.folder, self.name = lake, store, path, folder, f"delta.`{path}`"
+        self.spark, self.notices = lake._context.tables.spark, []
+
+    def create(self, query: str, properties: dict[str, str] = FEED) -> Copy:
+        pairs = ", ".join(f"'{name}' = '{value}'" for name, value in properties.items())
+        self.spark.sql(f"CREATE TABLE {self.name} USING delta {f'TBLPROPERTIES ({pairs})' if pairs else ''} AS {query}")
+        return self
+
+    def sql(self, *statements: str) -> None:
+        """Run statements in which `$t` stands for the table."""
+        for each in statements:
+            self.spark.sql(each.replace("$t", self.name))
+
+    def sync(self, **options) -> dict[str, int]:
+        """Make a pass, by default in both directions and with deletions. Return the counts that are not zero."""
+        self.notices = []
+        options = {"direction": "both", "delete": True, "left_out": lambda _, reason: self.notices.append(reason), **options}
+        return {
+            name: count
+            for name, count in self.lake.sync_table(self.path, self.store, self.folder, **options)[self.folder].items()
+            if count
+        }
+
+    def send(self, **options) -> dict[str, int]:
+        """Make a pass and flush."""
+        counts = self.sync(**options)
+        self.lake.run(flush=True)
+        return counts
+
+    @property
+    def version(self) -> int:
+        return max(int(file.stem) for file in (self.path / "_delta_log").glob("?" * 20 + ".json"))
+
+    def rows(self, *columns: str) -> list[tuple]:
+        return sorted(map(tuple, self.spark.table(self.name).select(*columns or "*").collect()), key=str)
+
+    def values(self, column: str = "v") -> dict:
+        """Return one column by the key `id`, which must be unique."""
+        rows = self.rows("id", column)
+        assert len(dict(rows)) == len(rows), rows
+        return dict(rows)
+
+    def conflicts(self, *columns: str) -> list[tuple]:
+        listed = self.lake.row_conflicts(self.store, self.folder).select(*columns or ("id", "v"), "_store", "_deleted")
+        return sorted(map(tuple, listed.collect()), key=str)
+
+    def batches(self) -> list[dict[str, str]]:
+        """Return the properties of the store's undeleted batches."""
+        items = self.lake.items(self.store, self.folder).where("not deleted").select("properties").collect()
+        properties = (each if isinstance(each, dict) else {one["name"]: one["value"] for one in each} for (each,) in items)
+        return [each for each in properties if ROW_BATCH in each]
+
+
+def commits(*directories: Path) -> set[Path]:
+    """Return the commit files of all Delta tables in some directories."""
+    return {file for each in directories for file in Path(each).rglob("_delta_log/*.json")}
+
+
+@contextmanager
+def paired_tables(spark, tmp_path_factory, root: Path) -> Iterator[tuple[Copy, Copy, Copy]]:
+    """Yield the tables of the stores A, B and C of one lake. Only A's exists, with the keys 0 to 9, and it was not synchronized."""
+
+    def build(path: Path) -> None:
+        with lake_with_stores(path / "lake", spark, "ABC") as lake:
+            Copy(lake, "A", path / "a").create("SELECT int(id), 'old' AS v FROM range(0, 10, 1, 1)")
+
+    shutil.copytree(built_once(tmp_path_factory, "tables", build), root, dirs_exist_ok=True)
+    with Lake.open(root / "lake", spark) as lake:
+        yield Copy(lake, "A", root / "a"), Copy(lake, "B", root / "b"), Copy(lake, "C", root / "c")

@@ -1,0 +1,159 @@
+"""Kills, concurrent commits, missing batches, and lakes that are restored or rebuilt."""
+
+import shutil
+from datetime import UTC, datetime
+
+import pytest
+
+from pfspark import Lake
+from pfspark.errors import LakeError
+from pfspark.sync.table import encoding
+from tests.support.hosts import TWO, Sites, declaration
+from tests.support.selection import only
+from tests.support.syncs import Killed, killing
+from tests.support.table_sync import FOLDER, Copy, commits
+
+pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
+OLD = dict.fromkeys(range(10), "old")
+
+
+def at_write(action, *, after=False):
+    """Return a `progress` function that acts once, just before or after a pass without edits of its own writes the table."""
+    actions = [action]
+    return lambda done, total: bool(done) == after and actions and actions.pop()()
+
+
+def kill():
+    raise Killed
+
+
+def test_commit_during_a_pass_or_after_its_kill_is_not_overwritten(pair):
+    a, b = pair
+    a.sql("UPDATE $t SET v = 'a' WHERE id < 4")
+    a.send()
+    racing = at_write(lambda: b.sql("UPDATE $t SET v = 'raced' WHERE id = 0"))
+    with pytest.raises(Killed):  # the second attempt sends one row, and then writes three
+        b.sync(progress=lambda done, total: kill() if done == total == 3 else racing(done, total))
+    b.sql("UPDATE $t SET v = 'old' WHERE id = 1", "DELETE FROM $t WHERE id = 2")
+    assert b.send() == {"pulled": 1, "deleted": 1, "known": 8}
+    a.sync()
+    assert a.values() == b.values() == {key: value for key, value in (OLD | {0: "raced", 3: "a"}).items() if key != 2}
+    assert a.conflicts() == [(0, "a", "A", False)]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("statement", ["DELETE FROM $t WHERE id = 1", "INSERT INTO $t VALUES (10, 'b')"])
+def test_concurrent_deletion_or_insertion_becomes_a_conflict(pair, statement):
+    a, b = pair
+    a.sql("UPDATE $t SET v = 'a' WHERE id = 1", "INSERT INTO $t VALUES (10, 'a')")
+    a.send()
+    b.sync(progress=at_write(lambda: b.sql(statement)))
+    is_deletion = statement.startswith("DELETE")
+    assert b.values() == OLD | {1: "a", 10: "a" if is_deletion else "b"}
+    assert b.conflicts() == [(1, None, "B", True) if is_deletion else (10, "a", "A", False)]
+
+
+@pytest.mark.exhaustive
+def test_pass_that_is_killed_at_each_commit_in_turn_ends_like_any_other(copies, as_shipped, tmp_path):
+    """Each pass gets one commit further than the one before, or finds less to do."""
+
+    def despite_kills(copy, **options):
+        for point in range(20):
+            copy.lake._context.tables.hook = killing(point)
+            try:
+                copy.sync(**options)
+                break
+            except Killed:
+                pass
+        copy.lake._context.tables.hook = lambda point: None
+        copy.lake.run(flush=True)
+
+    a, b, _ = copies
+    despite_kills(a, key="id"), despite_kills(b)
+    a.sql("UPDATE $t SET v = 'a' WHERE id < 2", "DELETE FROM $t WHERE id = 9")
+    b.sql("UPDATE $t SET v = 'b' WHERE id IN (1, 2)")
+    a.send(), despite_kills(b), a.sync()
+    assert a.values() == b.values() == {key: "old" for key in range(3, 9)} | {0: "a", 1: "b", 2: "b"}
+    assert a.conflicts() == [(1, "a", "A", False)] and len(a.batches()) == 3
+    before = commits(tmp_path)
+    assert (a.sync(), b.sync(), commits(tmp_path)) == ({"known": 9}, {"known": 9}, before)
+
+
+@pytest.mark.exhaustive
+def test_change_sets_wait_for_a_missing_batch_which_its_writer_sends_again(copies, pair, monkeypatch):
+    a, b, c = copies
+    monkeypatch.setattr(encoding, "BATCH_BYTES", 50)
+    c.sync()
+    a.sql("UPDATE $t SET v = 'first' WHERE id < 4")
+    a.send()
+    [last] = a.lake.items("A", FOLDER).selectExpr("max_by(item, cast(split(item, ':')[1] AS INT))").first()
+    a.sql("UPDATE $t SET v = 'second' WHERE id = 5")
+    c.sql("UPDATE $t SET v = 'c' WHERE id = 9")
+    a.sync(direction="pull"), c.sync(direction="pull")
+    a.lake.delete("A", FOLDER, last)
+    a.lake.run(flush=True)
+    assert b.sync() == {"pushed": 1, "known": 9, "unkept": 5} and "waiting with 5 changes from A" in b.notices[0]
+    assert b.values() == OLD | {9: "c"}
+    a.send(), b.sync()
+    assert a.values() == b.values() == OLD | dict.fromkeys(range(4), "first") | {5: "second", 9: "c"}
+    assert b.notices == [] and b.conflicts() == []
+
+
+@pytest.mark.exhaustive
+def test_damaged_batch_is_never_applied(copies):
+    a, b, _ = copies
+    a.send(key="id")
+    a.spark.sql(f"UPDATE delta.`{a.lake.where}/content` SET body = concat(body, X'00')")
+    with pytest.raises(LakeError, match=r"does not match its hash.*audit"):
+        b.sync()
+    assert not b.path.exists()
+
+
+@pytest.mark.parametrize("loss", only("restore", among=["restore", "rejoin", "restore with the table"]))
+def test_lake_that_lost_its_records_takes_nothing_back(loss, spark, tmp_path):
+    """After the backup, A has sent 1 to 3 and received 4 and 5. B then changes 2, 3 and 5 again, and A's users 4 and 6."""
+    declared = declaration(tmp_path, TWO, {FOLDER: ["PFS1", "PFS2"]}, backfill_timeouts_remote=["1s", "1h", "1h"])
+    del declared["start"]
+    with Sites(spark, declared, datetime.now(UTC)) as sites:
+        a, b = (Copy(sites.init(host), store, tmp_path / store) for host, [store] in TWO.items())
+
+        def deliver(*order):
+            for each in order:
+                each.lake.run(flush=True)
+
+        deliver(a, b)
+        a.create("SELECT int(id), 'old' AS v FROM range(0, 10, 1, 1)", {}).send(key="id")
+        deliver(b), b.sync(), deliver(a)
+        backup, old_table = sites.backup("redmond"), shutil.copytree(a.path, tmp_path / "old table")
+        a.sql("UPDATE $t SET v = 'a' WHERE id IN (1, 2, 3)")
+        b.sql("UPDATE $t SET v = 'b' WHERE id IN (4, 5)")
+        b.send(), deliver(a), a.send(), deliver(b), b.sync(direction="push")
+        b.sql("UPDATE $t SET v = 'newer' WHERE id IN (2, 5)", "DELETE FROM $t WHERE id = 3")
+        b.send()
+        a.sql("UPDATE $t SET v = 'after' WHERE id IN (4, 6)")
+        expected = {
+            key: value for key, value in (OLD | {1: "a", 2: "newer", 4: "after", 5: "newer", 6: "after"}).items() if key != 3
+        }
+
+        if loss == "rejoin":
+            sites.destroy("redmond")
+            a.lake = sites.init("redmond", rejoin=True)
+        else:
+            sites.roll_back("redmond", backup)
+            a.lake = Lake.open(sites.path("redmond"), spark)
+            sites.lakes["redmond"] = a.lake
+        if loss == "restore":
+            assert a.sync().keys() == {"unkept"} and "rolled back" in a.notices[0]
+        elif loss == "restore with the table":
+            shutil.rmtree(a.path)
+            shutil.copytree(old_table, a.path)
+            spark._jvm.org.apache.spark.sql.delta.DeltaLog.clearCache()
+            expected |= {4: "b", 6: "old"}
+        for _ in range(12):
+            deliver(a, b)
+            if a.lake.folders().where(f"path = '{FOLDER}'").count() and len(a.batches()) == len(b.batches()):
+                break
+        assert "unkept" not in a.send(), a.notices
+        deliver(b), b.sync()
+        assert a.values() == b.values() == expected
+        assert b.conflicts() == []

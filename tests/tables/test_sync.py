@@ -1,0 +1,191 @@
+"""Two tables follow each other: statements, conflicts, deletions, invalid keys, sites with rows of their own, and the command."""
+
+import json
+import logging
+import re
+import shutil
+
+import pytest
+
+from pfspark.errors import OtherWriterError, RefusedError, UsageError
+from pfspark.model.constants import ROW_BATCH
+from pfspark.sync.table import compaction, encoding, records
+from tests.support.lakes import failed_checks
+from tests.support.syncs import Killed
+from tests.support.table_sync import FOLDER, Copy, commits
+
+pytestmark = pytest.mark.data_loss
+OLD = dict.fromkeys(range(10), "old")
+
+
+@pytest.mark.integration
+def test_edits_at_two_sites_merge_and_conflicts_are_listed(pair, tmp_path):
+    a, b = pair
+    a.sql("UPDATE $t SET v = if(id = 3, 'same', 'a') WHERE id <= 3", "INSERT INTO $t VALUES (10, 'a'), (NULL, 'x'), (9, 'twice')")
+    b.sql("DELETE FROM $t WHERE id IN (2, 4)", "UPDATE $t SET v = if(id = 3, 'same', 'b') WHERE id IN (1, 3, 5)")
+    assert a.send() == {"pulled": 5, "known": 5, "unkept": 3}
+    assert a.notices == ["3 rows with a key that is null or not unique: a null key; id '9' (2 rows). Correct or delete them"]
+    version = b.version
+    assert b.send() == {"pulled": 3, "deleted": 2, "pushed": 3, "known": 4}
+    assert a.sync() == {"pushed": 2, "expunged": 1, "known": 7, "unkept": 3}
+    expected = OLD | {0: "a", 1: "b", 2: "a", 3: "same", 5: "b", 10: "a"}
+    del expected[4]
+    assert (b.values(), b.version) == (expected, version + 1)
+    assert a.rows() == sorted([*expected.items(), (None, "x"), (9, "twice")], key=str)
+    assert a.conflicts() == [(1, "a", "A", False), (2, None, "B", True)]
+
+    for file in tmp_path.glob("[ab]/*.parquet"):
+        file.unlink()
+    before = commits(tmp_path)
+    assert (a.sync(), b.sync(), commits(tmp_path)) == ({"known": 9, "unkept": 3}, {"known": 10}, before)
+
+
+@pytest.mark.integration
+def test_mass_deletion_is_held_and_a_replaced_table_needs_a_reset(pair):
+    """The new table has an equal row, a differing one, one that the folder has deleted, and a new one."""
+    a, b = pair
+    a.sql("DELETE FROM $t WHERE id > 2")
+    assert a.sync(max_delete=6) == {"known": 3, "unkept": 7}
+    assert "the limit is 6, and the pass would delete 7 of 10 rows" in a.notices[0]
+    assert a.send(max_delete=7) == {"known": 3, "deleted": 7}
+    assert (b.sync(max_delete=6)["unkept"], b.values()) == (7, OLD)
+
+    shutil.rmtree(b.path)
+    b.create("VALUES (0, 'old'), (1, 'own'), (5, 'old'), (20, 'own') AS rows(id, v)")
+    with pytest.raises(RefusedError, match=r"dropped and created again.*--reset"):
+        b.sync()
+    assert b.send(reset=True) == {"known": 1, "pulled": 3, "pushed": 2, "unkept": 1}
+    assert b.values() == {0: "old", 1: "old", 2: "old", 5: "old", 20: "own"}
+    assert (a.sync(), a.values()) == ({"known": 3, "pushed": 1}, {0: "old", 1: "old", 2: "old", 20: "own"})
+    assert a.conflicts() == [(1, "own", "B", False), (5, "old", "B", False)]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("has_feed", [True, False])
+def test_net_effect_of_each_statement_arrives(pair, has_feed, caplog):
+    a, b = pair
+    caplog.set_level(logging.WARNING)
+    if not has_feed:
+        a.sql("ALTER TABLE $t UNSET TBLPROPERTIES (delta.enableChangeDataFeed)")
+    merge = "ON t.id = s.id WHEN MATCHED AND s.id = 8 THEN DELETE WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
+    for statement, sent in (
+        (f"MERGE INTO $t AS t USING (SELECT int(id), 'merged' AS v FROM range(8, 12)) AS s {merge}", {"pulled": 3, "deleted": 1}),
+        ("OPTIMIZE $t", {}),
+        ("UPDATE $t SET v = v", {}),
+        ("INSERT OVERWRITE $t SELECT id, if(id = 5, 'old', 'new') FROM range(5, 8)", {"pulled": 2, "deleted": 8}),
+        ("TRUNCATE TABLE $t", {"deleted": 3}),
+        ("RESTORE TABLE $t TO VERSION AS OF 0", {"pulled": 10}),
+    ):
+        a.sql(statement)
+        version, counts = b.version, a.send(direction="pull")
+        assert {name: count for name, count in counts.items() if name != "known"} == sent, statement
+        b.sync(direction="push")
+        assert (b.values(), b.version) == (a.values(), version + bool(sent)), statement
+    assert sum("has no change feed" in each for each in caplog.messages) == (not has_feed)
+    assert any(re.fullmatch(r"Deleted 8 rows\. .*RESTORE TABLE .* TO VERSION AS OF \d`\.", each) for each in caplog.messages)
+
+
+@pytest.mark.exhaustive
+def test_options_limit_what_a_pass_changes(pair, tmp_path):
+    a, b = pair
+    a.sql("DELETE FROM $t WHERE id < 2", "UPDATE $t SET v = 'a' WHERE id IN (2, 3)")
+    b.sql("UPDATE $t SET v = 'b' WHERE id IN (3, 4)")
+    before = commits(tmp_path)
+    assert (a.sync(dry_run=True), commits(tmp_path)) == ({"pulled": 2, "deleted": 2, "known": 6}, before)
+    assert a.send(delete=False) == {"pulled": 2, "known": 6}
+    assert a.send() == {"deleted": 2, "known": 8}
+    assert b.sync(direction="push", delete=False) == {"pushed": 1, "known": 5, "unkept": 1}
+    assert b.values() == OLD | {2: "a", 3: "b", 4: "b"} and "id '3'. Use --direction both" in b.notices[0]
+    assert b.send()["expunged"] == 2
+    a.sync()
+    assert a.values() == b.values() == {each: "old" for each in range(5, 10)} | {2: "a", 3: "b", 4: "b"}
+
+    assert a.conflicts() == [(3, "a", "A", False)]
+    a.sql("UPDATE $t SET v = 'settled' WHERE id = 3", "INSERT INTO $t VALUES (5, 'twice')")
+    b.sql("UPDATE $t SET v = 'b' WHERE id = 5")
+    b.send(), a.send()
+    assert b.conflicts() == [] and (5, "b") not in a.rows()
+    a.sql("DELETE FROM $t WHERE v = 'twice'")
+    assert a.sync() == {"pushed": 1, "known": 7} and a.values()[5] == "b"
+
+
+@pytest.mark.exhaustive
+def test_lost_feed_falls_back_to_a_full_comparison(pair):
+    a, b = pair
+    a.sql("UPDATE $t SET v = 'new' WHERE id = 1")
+    shutil.rmtree(a.path / "_change_data")
+    assert a.send() == {"pulled": 1, "known": 9}
+    assert (a.sync(full=True), b.sync(), b.values()) == ({"known": 10}, {"pushed": 1, "known": 9}, OLD | {1: "new"})
+
+
+@pytest.mark.exhaustive
+def test_compaction_changes_nothing_for_sites_that_are_current_away_or_new(copies, pair, monkeypatch):
+    a, b, c = copies
+    monkeypatch.setattr(records, "MIN_SUPERSEDED", 0)
+    monkeypatch.setattr(compaction, "MAX_CHANGE_SETS", 2)
+    monkeypatch.setattr(encoding, "BATCH_BYTES", 100)
+    b.sql("UPDATE $t SET v = 'b' WHERE id = 1")
+    a.sql("DELETE FROM $t WHERE id = 0")
+    for number in range(2):
+        a.sql(f"UPDATE $t SET v = 'a{number}'")
+        a.send(direction="pull")
+
+    def sizes():
+        return sorted(each["versions"] for each in map(json.loads, {each[ROW_BATCH] for each in a.batches()}))
+
+    assert sizes() == [10] and len(a.batches()) > 1
+    assert a.lake.sql("SELECT * FROM table_records WHERE winner.origin LIKE 'A~%'").count() == 20  # with those of B
+    for key in (20, 21):
+        a.sql(f"INSERT INTO $t VALUES ({key}, 'a')")
+        a.send()
+    assert sizes() == [2, 10]
+    b.send(), c.sync()
+    assert a.values() == b.values() == c.values() == dict.fromkeys(range(1, 10), "a1") | {20: "a", 21: "a"}
+    assert c.conflicts() == [(1, "b", "B", False)]
+    a.lake.maintain()
+    assert failed_checks(a.lake) == set() and a.sync() == {"known": 11}
+
+
+@pytest.mark.exhaustive
+def test_command_synchronizes_and_explains_mistakes(copies, run, tmp_path):
+    a, b, _ = copies
+    a.lake.close()
+
+    def command(copy, *args, **expected):
+        where = "--store", copy.store, "--folder", FOLDER, "--lake", a.lake.where
+        return run("sync", str(copy.path), *where, *args, **expected)
+
+    command(a, "--key", "id", code=2, stderr="Add --as table")
+    command(a, "--as", "table", "--exclude", "v", code=2, stderr="do not apply to a table")
+    command(a, "--as", "table", code=2, stderr="Name the key columns with --key")
+    command(a, "--as", "table", "--key", "di", code=2, stderr="no key column 'di'")
+    command(b, "--as", "table", code=2, stderr="does not exist")
+    command(b, "--as", "table", "--direction", "push", code=1, stderr="no rows have arrived")
+    assert json.loads(command(a, "--as", "table", "--key", "ID", "--json"))["pulled"] == 10
+    command(a, "--as", "table", "--key", "id", "--key", "v", code=1, stderr="has the key (id), not (id, v)")
+    a.spark.range(1).write.parquet(str(b.path))
+    command(b, "--as", "table", "--direction", "both", code=2, stderr="is not a Delta table")
+    with pytest.raises(UsageError, match="has no table at B"):
+        b.conflicts()
+    other = Copy(a.lake, "A", tmp_path / "other").create("SELECT 1 AS id, 2 AS price")
+    with pytest.raises(RefusedError, match="it has price, but lacks v"):
+        other.sync()
+    with pytest.raises(OtherWriterError):
+        a.sql("DELETE FROM $t WHERE id = 0")
+        a.sync(progress=lambda *_: a.sync())
+
+
+@pytest.mark.exhaustive
+def test_watching_sync_sends_each_change_and_runs_rounds(pair):
+    (a, b), passes = pair, []
+
+    def on_pass(counts):
+        passes.append(counts[FOLDER]["pulled"])
+        if len(passes) == 1:
+            a.sql("UPDATE $t SET v = 'new' WHERE id = 1")
+        elif passes[-2:] == [1, 0] and len(b.batches()) == 2:
+            raise Killed
+
+    with pytest.raises(Killed):
+        a.sync(watch=True, on_pass=on_pass)
+    assert (sum(passes), b.sync()) == (1, {"pushed": 1, "known": 9})
