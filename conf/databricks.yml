@@ -1,15 +1,16 @@
-# Databricks asset bundle with the wheel and three jobs: rounds, nightly maintenance and the tutorial notebooks. Copy this
-# file to the repository root before deploying. See `pfspark docs deployment`.
+# Databricks asset bundle with the wheel and four jobs: rounds, nightly maintenance, the sync of a table and the tutorial
+# notebooks. Copy this file to the repository root before deploying. See `pfspark docs deployment`.
 #
 #   export BUNDLE_VAR_catalog=CATALOG                 # required; `SELECT current_catalog()` shows the workspace's default
 #   databricks bundle deploy                          # target dev: serverless compute, a per-user lake, schedules paused
 #   databricks bundle run rounds --params until=2d    # run once; add lake=CATALOG.SCHEMA to use another lake
+#   databricks bundle run table --params table=sales.products,key=sku,store=PFS1,folder=/Products
 #   databricks bundle run notebooks                   # run the notebooks in separate schemas
 #   databricks bundle deploy --target prod            # serverless compute
 #   databricks bundle deploy --target classic         # a cluster for each run
 #
 # A nonzero exit code fails the task and notifies the `alert` address:
-#   1  The operation was rejected. See the error message.
+#   1  The operation was rejected, or `sync` left rows out. See the error message.
 #   2  `run` could not find the lake or the results volume.
 #   3  `check` found overdue work, or `audit` found a violated invariant. Investigate these.
 #   4  Another writer was active during `run` or `maintain`. The next run catches up.
@@ -117,6 +118,45 @@ resources:
             package_name: pfspark
             entry_point: pfspark
             parameters: [audit, "--lake={{job.parameters.lake}}"]
+    # One pass over a table. The rounds job carries its batches. To replicate a table regularly, set the defaults of these
+    # parameters and unpause the schedule. Copy the task for each further table.
+    table:
+      name: pfspark table
+      max_concurrent_runs: 1
+      queue:
+        enabled: false
+      parameters:
+        - name: lake
+          default: ${var.catalog}.${var.schema}
+        - name: table
+          default: ${var.catalog}.default.products
+        - name: key
+          default: id
+        - name: store
+          default: PFS1
+        - name: folder
+          default: /Products
+      schedule:
+        quartz_cron_expression: 0 10/15 * * * ?  # five minutes before each run of the rounds job
+        timezone_id: UTC
+        pause_status: PAUSED
+      email_notifications: *told
+      notification_settings: *not_of_skipped
+      tasks:
+        - task_key: sync
+          python_wheel_task:
+            package_name: pfspark
+            entry_point: pfspark
+            parameters:
+              - sync
+              - "{{job.parameters.table}}"
+              - --as=table
+              - --key={{job.parameters.key}}
+              - --store={{job.parameters.store}}
+              - --folder={{job.parameters.folder}}
+              - --direction=both
+              - --delete
+              - --lake={{job.parameters.lake}}
     # Each notebook installs pfspark from its checkout. Notebooks that need a lake use their own schema, whose name starts
     # with the `course` parameter.
     notebooks:
@@ -156,6 +196,9 @@ resources:
         - task_key: dataframes_and_mail
           notebook_task:
             notebook_path: ./notebooks/10_dataframes_and_mail.py
+        - task_key: replicating_a_table
+          notebook_task:
+            notebook_path: ./notebooks/11_replicating_a_table.py
 
 targets:
   dev:
@@ -188,6 +231,12 @@ targets:
               environment_key: pfspark
               disable_auto_optimization: true
             - task_key: audit
+              environment_key: pfspark
+              disable_auto_optimization: true
+        table:
+          environments: *environments
+          tasks:
+            - task_key: sync
               environment_key: pfspark
               disable_auto_optimization: true
   prod:
@@ -227,6 +276,12 @@ targets:
             - task_key: audit
               job_cluster_key: pfspark
               libraries: *wheel
+        table:
+          job_clusters: *clusters
+          tasks:
+            - task_key: sync
+              job_cluster_key: pfspark
+              libraries: *wheel
         notebooks:
           job_clusters: *clusters
           tasks:
@@ -249,4 +304,6 @@ targets:
             - task_key: losing_a_site
               job_cluster_key: pfspark
             - task_key: dataframes_and_mail
+              job_cluster_key: pfspark
+            - task_key: replicating_a_table
               job_cluster_key: pfspark

@@ -3,8 +3,8 @@
 # MAGIC # Check a Databricks workspace
 # MAGIC
 # MAGIC You will learn whether pfspark works on your compute, and how long it takes. The notebook creates a lake in a new
-# MAGIC schema, then replicates, backfills, travels in time, streams, maintains and audits. It ends with a table of each step's
-# MAGIC result and time.
+# MAGIC schema, then replicates, backfills, travels in time, streams, copies a table, maintains and audits. It ends with a table
+# MAGIC of each step's result and time.
 # MAGIC
 # MAGIC Choose **Run all**. You need permission to create a schema in the current catalog. To use another catalog, change the
 # MAGIC `course` widget. The notebook drops only the schema that it has created. It also runs on any other Spark with Delta.
@@ -90,7 +90,8 @@ def received(as_of: int | None = None) -> dict[str, str]:
 with step("create"):
     lake = Lake.create(schema, spark)
     stores = {"PFS1": {"site": "Redmond"}, "PFS2": {"site": "Redmond"}}
-    lake.apply({"profile": "modern", "start": at(0), "stores": stores, "folders": {"/Sales": {"replicas": [*stores]}}}, at=at(0))
+    folders = {path: {"replicas": [*stores]} for path in ("/Sales", "/Products")}
+    lake.apply({"profile": "modern", "start": at(0), "stores": stores, "folders": folders}, at=at(0))
 
 # COMMAND ----------
 
@@ -171,6 +172,28 @@ with step("stream"), tempfile.TemporaryDirectory() as files:
 
 # COMMAND ----------
 # MAGIC %md
+# MAGIC ## Replicate a table
+# MAGIC
+# MAGIC A pass at PFS1 sends the rows of a table, and one at PFS2 creates a copy. An update of the copy then travels back. A pass
+# MAGIC dates its edits by the system clock, so the simulated time ends here.
+
+# COMMAND ----------
+
+with step("table"):
+    source, copy = f"{schema}.products", f"{schema}.products_copy"
+    rows = "VALUES ('chair', 45), ('desk', 120) AS products(sku, price)"
+    spark.sql(f"CREATE TABLE {source} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {rows}")
+    lake.sync_table(source, "PFS1", "/Products", key="sku")
+    lake.run(flush=True)
+    lake.sync_table(copy, "PFS2", "/Products", direction="push")
+    spark.sql(f"UPDATE {copy} SET price = 110 WHERE sku = 'desk'")
+    lake.sync_table(copy, "PFS2", "/Products")
+    lake.run(flush=True)
+    lake.sync_table(source, "PFS1", "/Products", direction="push")
+    expect(dict(spark.table(source).collect()), {"chair": 45, "desk": 110})
+
+# COMMAND ----------
+# MAGIC %md
 # MAGIC ## Maintain and audit
 # MAGIC
 # MAGIC Maintenance compacts the tables and must not change any item. The audit checks the tables against the replication
@@ -180,7 +203,7 @@ with step("stream"), tempfile.TemporaryDirectory() as files:
 # COMMAND ----------
 
 with step("maintain"):
-    lake.maintain(at(50))
+    lake.maintain()
     expect(received(), posted)
 
 # COMMAND ----------

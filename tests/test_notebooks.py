@@ -102,6 +102,16 @@ def test_dataframes_notebook_keeps_a_table_current_and_charts_mail(spark: SparkS
     assert {sender.partition("@")[0]: tuple(counts) for sender, counts in chart.iterrows()} == namespace["mails_by_month"]
 
 
+@pytest.mark.exhaustive
+def test_table_notebook_merges_an_outage_and_undoes_a_mistake(spark: SparkSession) -> None:
+    namespace, merged = run("11_replicating_a_table.py"), {"chair": 45, "desk": 110, "shelf": 80}
+    assert [*namespace["copied"].values()] == [{"chair": 45, "desk": 120, "lamp": 30}] * 2
+    assert [prices["desk"] for prices in namespace["apart"].values()] == [130, 110]
+    assert [*namespace["merged"].values()] == [*namespace["restored"].values()] == [merged] * 2
+    assert [*namespace["mistaken"].values()] == [dict.fromkeys(merged, 0)] * 2
+    assert namespace["conflicts"][["sku", "price", "_store"]].values.tolist() == [["desk", 130, "PFS1"]]
+
+
 def test_every_notebook_has_goals_and_two_exercises() -> None:
     for notebook in sorted(NOTEBOOKS.glob("*.py")):
         text = notebook.read_text()

@@ -78,6 +78,7 @@ class Mode:
         is_recovering: Whether the table has a history that the records lack. A row that differs from them may then be an old
             version and no edit, so it yields to any concurrent version.
         has_mixed_columns: Whether the versions of a key can lack different columns.
+        are_keys_unique: Whether the table is known to have no key twice, which saves a shuffle.
     """
 
     pulls: bool
@@ -88,6 +89,7 @@ class Mode:
     is_first: bool
     is_recovering: bool
     has_mixed_columns: bool
+    are_keys_unique: bool = False
 
 
 @rule(RECORD, adds="recorded_row boolean", inline=True)
@@ -146,7 +148,10 @@ def decide(
         settings: One row of `SETTINGS`.
         mode: The options.
     """
-    present = rows.groupBy("key").agg(F.min("hash").alias("found"), F.count(F.lit(1)).alias("copies"))
+    if mode.are_keys_unique:
+        present = rows.select("key", F.col("hash").alias("found"), F.lit(1).cast("bigint").alias("copies"))
+    else:
+        present = rows.groupBy("key").agg(F.min("hash").alias("found"), F.count(F.lit(1)).alias("copies"))
     joined = (
         present.join(changed.withColumn("is_listed", F.lit(True)), "key", "full")
         .join(incoming, "key", "full")

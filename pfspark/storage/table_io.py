@@ -24,7 +24,7 @@ from pyspark.sql import functions as F
 
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
-from pfspark.model.schemas import ADDED_COLUMNS, STORED_TABLES, TABLES
+from pfspark.model.schemas import ADDED_COLUMNS, STORED_TABLES, TABLE_RECORDS, TABLES
 from pfspark.spark import connect, limits, row_groups
 from pfspark.spark.conversion import Session, arrow_schema_of, schema_of, to_records
 from pfspark.spark.relation import Fetched, Relation
@@ -77,6 +77,9 @@ THREADS = 4
 
 LOG_CLEANUP = "delta.enableExpiredLogCleanup"
 """The table property without which Spark and delta-rs delete expired log files after a commit."""
+
+RECORD_STATISTICS = {"delta.dataSkippingStatsColumns": "pair,step,waits_for,state"}
+"""No query of `table_records` skips files by another column, and statistics slow the writing of each row."""
 
 MAINTENANCE_OPERATIONS = ("OPTIMIZE", "REORG", "VACUUM START", "VACUUM END", "SET TBLPROPERTIES", "UNSET TBLPROPERTIES")
 """Delta operations that do not change a table's rows."""
@@ -333,11 +336,12 @@ class TableIO(WithAliases):
         self._updated_tables.add(name)
 
     def required_properties(self, name: str) -> dict[str, str]:
-        """Return the properties for large bodies and Bloom filters, and that leave a local log to `log_files.remove_expired`."""
+        """Return the properties for bodies and file skipping, and that leave a local log to `log_files.remove_expired`."""
         for_bodies = row_groups.PARQUET_SETTINGS if _has_bodies(name) else {}
         return {
             **for_bodies,
             **bloom_filters.table_properties(name),
+            **(RECORD_STATISTICS if name == TABLE_RECORDS else {}),
             **({} if self.local_dir is None else {LOG_CLEANUP: "false"}),
         }
 

@@ -1,6 +1,6 @@
-"""The same backfill without the cache and on S3 gives the same tables.
+"""A table is replicated on two executors, and the same backfill without the cache and on S3 gives the same tables.
 
-test_submit.py runs it on separate executors, and test_connect.py through Spark Connect.
+test_submit.py runs the backfill on separate executors, and test_connect.py through Spark Connect.
 """
 
 import shutil
@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from pfspark.lake import Lake
-from tests.support import cluster
+from tests.support import cluster, table_story
 from tests.support.lakes import failed_checks
 from tests.support.processes import ROOT, python
 from tests.support.s3 import s3_jars, s3_server
@@ -24,6 +24,28 @@ def test_backfill_without_the_cache(with_gaps, backfilled, spark, tmp_path, monk
         patch.setenv("PFSPARK_CACHE_ROWS", "0")
         cluster.run_backfill(directory, spark, rounds=1)
     cluster.assert_same_lake(directory, backfilled, spark)
+
+
+TABLE_ON_EXECUTORS = """
+import sys
+from pfspark import Lake
+from tests.support import cluster, processes, table_story
+
+root, lake = sys.argv[1:]
+spark = cluster.start_cluster(f"{root}/events", settings=processes.SHORT_LIVED)
+with Lake.open(lake, spark) as opened:
+    print(table_story.replicate(opened, spark, f"delta.`{root}/source`", f"delta.`{root}/copy`"))
+spark.stop()
+"""
+
+
+@pytest.mark.exhaustive
+@pytest.mark.data_loss
+def test_table_is_replicated_on_two_executors(idle_lake_path, tmp_path):
+    done = python(TABLE_ON_EXECUTORS, str(tmp_path), str(idle_lake_path), cwd=ROOT)
+    assert done.returncode == 0, done.stderr[-5000:]
+    assert done.stdout.splitlines()[-1] == table_story.EXPECTED
+    assert {task["Task Info"]["Executor ID"] for task in cluster.logged(tmp_path / "events", "TaskEnd")} == {"0", "1"}
 
 
 ON_S3 = """

@@ -189,6 +189,15 @@ def test_directory_sync_pulls_and_pushes(directory_sync):
 
 
 @pytest.mark.data_loss
+def test_table_is_copied_and_its_conflict_is_listed(table_sync):
+    first, created, updated, merged, idle = table_sync.counts
+    assert (first, created, updated) == ({"pulled": 3}, {"pushed": 3}, {"pulled": 2, "known": 1})
+    assert (merged, idle, table_sync.idle_commits) == ({"pulled": 1, "pushed": 1, "known": 1}, {"known": 3}, 0)
+    assert table_sync.rows == [(0, "source", "[1]"), (1, "copy", "[1]"), (2, "old", "[1]")]
+    assert table_sync.conflicts == [(1, "source", "PFS1")]
+
+
+@pytest.mark.data_loss
 def test_lease_keeps_a_second_sync_out(directory_pull):
     assert (directory_pull.second_sync_codes, directory_pull.counts) == ([4], {"pulled": 1})
 

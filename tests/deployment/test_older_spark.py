@@ -14,6 +14,7 @@ import pytest
 from pfspark.config.resources import conf_folder
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
+from tests.support import table_story
 from tests.support.processes import ROOT, SHORT_LIVED
 
 pytestmark = pytest.mark.older_spark
@@ -21,7 +22,7 @@ pytestmark = pytest.mark.older_spark
 SCENARIO = "hole_and_backfill.toml"
 """Its rounds run the reused plans on different rows."""
 REPLICATE = f"""
-import json, os
+import json, os, runpy
 from pyspark.sql import SparkSession
 from pfspark import Lake
 from pfspark.config.resources import conf_folder
@@ -42,6 +43,8 @@ with Lake.create("spark_catalog.mail", spark) as lake:
     lake.submit(offers, "PFS1", "/Sales", at="2026-01-05T00:00:00Z")
     lake.run("2026-01-05T00:05:00Z")
     [item] = lake.items("PFS2", "/Sales", bodies=True).selectExpr("item", "name", "string(body)").collect()
+    story = runpy.run_path({table_story.__file__!r})
+    assert story["replicate"](lake, spark, "mail.products", "mail.copy") == story["EXPECTED"]
 records = list(play(read([conf_folder() / "scenarios" / {SCENARIO!r}], conf_folder()), spark))
 print(json.dumps(records))
 assert small._children(spark).reuse.cache is not None, "plans are not reused"

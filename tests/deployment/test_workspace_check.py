@@ -16,7 +16,7 @@ from tests.support.connect import FOR_SMALL_LAKES
 from tests.support.processes import ROOT, SHORT_LIVED, environment
 
 NOTEBOOK = str(ROOT / "notebooks" / "08_databricks.py")
-STEPS = ["create", "replicate", "backfill", "time travel", "stream", "maintain", "audit", "clean up"]
+STEPS = ["create", "replicate", "backfill", "time travel", "stream", "table", "maintain", "audit", "clean up"]
 SCRIPT = f"""
 import runpy
 seen = runpy.run_path({NOTEBOOK!r})

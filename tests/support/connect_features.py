@@ -446,6 +446,36 @@ def directory_sync(story, seen):
     )
 
 
+@feature({"/Products": BOTH})
+def table_sync(story, seen):
+    """Copy a managed table, and let both sites change one row. Then count the commits of a pass without work."""
+    lake, spark = story.lake, story.spark
+    source, copy = f"{story.schema}.products", f"{story.schema}.copy"
+
+    def sync(table, store):
+        return nonzero(lake.sync_table(table, store, "/Products", key="id", direction="both", delete=True)["/Products"])
+
+    def commits():
+        location = spark.sql(f"DESCRIBE DETAIL {source}").first()["location"]
+        return len([*Path(location.removeprefix("file:")).parent.glob("*/_delta_log/*.json")])
+
+    rows = "SELECT id, 'old' AS v, parse_json('[1]') AS details FROM range(0, 3, 1, 1)"
+    spark.sql(f"CREATE TABLE {source} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {rows}")
+    seen.counts = [sync(source, "PFS1")]
+    yield After.ROUND_2
+    spark.sql(f"UPDATE {source} SET v = 'source' WHERE id < 2")
+    yield After.ROUND_3
+    seen.counts += sync(copy, "PFS2"), sync(source, "PFS1")
+    spark.sql(f"UPDATE {copy} SET v = 'copy' WHERE id = 1")
+    yield After.COUNTED_ROUND
+    seen.counts.append(sync(copy, "PFS2"))
+    seen.rows = sorted(map(tuple, spark.table(copy).selectExpr("id", "v", "to_json(details)").collect()))
+    seen.conflicts = [*map(tuple, lake.row_conflicts("PFS2", "/Products").select("id", "v", "_store").collect())]
+    before = commits()
+    seen.counts.append(sync(copy, "PFS2"))
+    seen.idle_commits = commits() - before
+
+
 @feature({"/Public": ONE})
 def public_api(story, seen):
     """A client whose private API has changed opens the lake, flushes and reads."""

@@ -99,18 +99,18 @@ def replicate(programs: Path, corpus: Corpus) -> Iterator[tuple[str, float]]:
         publisher = stack.enter_context(running_cluster(programs, home / "publisher", wal_level="logical"))
         subscribers = [stack.enter_context(running_cluster(programs, home / name)) for name in ("paris", "tokyo")]
         publisher.sql("CREATE PUBLICATION mail FOR TABLE mail")
-        _subscribe(publisher, subscribers, copy_data=False)
+        subscribe(publisher, subscribers, copy_data=False)
         for mails in corpus.batches():
             publisher.insert(mails)
             last, _ = mails[-1]
         yield "change stream", _catch_up(publisher, subscribers, corpus, last)
         for subscriber in subscribers:
             subscriber.sql(f"DROP SUBSCRIPTION {subscriber.directory.name}", "TRUNCATE mail")
-        _subscribe(publisher, subscribers, copy_data=True)
+        subscribe(publisher, subscribers, copy_data=True)
         yield "initial copy", _catch_up(publisher, subscribers, corpus, last)
 
 
-def _subscribe(publisher: Cluster, subscribers: Sequence[Cluster], *, copy_data: bool) -> None:
+def subscribe(publisher: Cluster, subscribers: Sequence[Cluster], *, copy_data: bool) -> None:
     for subscriber in subscribers:
         subscriber.sql(
             # By default, a worker starts no sooner than five seconds after the previous one, which would count as work.

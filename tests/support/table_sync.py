@@ -80,7 +80,7 @@ def commits(*directories: Path) -> set[Path]:
 
 @contextmanager
 def paired_tables(spark, tmp_path_factory, root: Path) -> Iterator[tuple[Copy, Copy, Copy]]:
-    """Yield the tables of the stores A, B and C of one lake. Only A's exists, with the keys 0 to 9, and it was not synchronized."""
+    """Yield the tables of the stores A, B and C of one lake. Only A's exists, with the keys 0 to 9. None is synchronized."""
 
     def build(path: Path) -> None:
         with lake_with_stores(path / "lake", spark, "ABC") as lake:

@@ -1,3 +1,5 @@
+"""The tables that the stories start from."""
+
 import pytest
 
 from tests.support.table_sync import paired_tables

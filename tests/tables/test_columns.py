@@ -53,7 +53,8 @@ def test_each_refusal_has_a_remedy_that_works(pair, tmp_path):
         (["CREATE OR REPLACE TABLE $t USING delta AS SELECT 1 AS id, 2 AS v"], "column v has the types INT and STRING"),
     ):
         a.sql(*statements)
-        assert cause in (message := refusal(a, tmp_path))
+        message = refusal(a, tmp_path)
+        assert cause in message
         a.sql(re.search(r"`(RESTORE .* \d+)`", message)[1])
         assert a.sync() == {"known": 10}
 
@@ -105,7 +106,8 @@ def test_columns_match_in_any_order_and_case_and_follow_where_delta_allows(copie
     [
         ("tinyint", "bigint", "BIGINT"), ("int", "double", "DOUBLE"), ("float", "double", "DOUBLE"),
         ("date", "timestamp_ntz", "TIMESTAMP_NTZ"), ("int", "decimal(5,2)", "DECIMAL(12,2)"),
-        ("decimal(12,2)", "decimal(12,4)", "DECIMAL(14,4)"), ("map<int,array<float>>", "map<bigint,array<double>>", "MAP<BIGINT, ARRAY<DOUBLE>>"),
+        ("decimal(12,2)", "decimal(12,4)", "DECIMAL(14,4)"),
+        ("map<int,array<float>>", "map<bigint,array<double>>", "MAP<BIGINT, ARRAY<DOUBLE>>"),
         ("bigint", "double", None), ("int", "float", None), ("decimal(38,0)", "decimal(38,1)", None), ("date", "timestamp", None),
         ("int", "string", None), ("array<int>", "int", None),
     ],

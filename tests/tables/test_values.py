@@ -120,7 +120,9 @@ DIFFERENT = {
     "DATE": ["'0001-01-01'", "'1582-10-10'", "'+10000-01-01'"],
     "TIMESTAMP": ["'2026-01-05'", "'2026-01-05 00:00:00.000001'", "'0001-01-01'"],
     "TIMESTAMP_NTZ": ["'2026-01-05'", "'2026-01-05 00:00:00.000001'", "'1969-12-31 23:59:59'"],
-    "ARRAY<ARRAY<INT>>": ["array()", "array(NULL)", "array(array())", "array(array(NULL))", "array(array(1), array(2))", "array(array(1, 2))"],
+    "ARRAY<ARRAY<INT>>": [
+        "array()", "array(NULL)", "array(array())", "array(array(NULL))", "array(array(1), array(2))", "array(array(1, 2))",
+    ],
     "MAP<INT, INT>": ["map()", "map(1, NULL)", "map(1, 2)", "map(2, 1)", "map(1, 1, 2, 2)", "map(1, 2, 2, 1)"],
     "STRUCT<a: INT, b: INT>": ["struct(NULL, NULL)", "struct(1, NULL)", "struct(NULL, 1)"],
     "VARIANT": ["parse_json('null')", "1", "'1'", "parse_json('[1]')", "DATE'2026-01-05'", "'2026-01-05'"],
@@ -150,8 +152,8 @@ def test_key_and_hash_are_stable_and_survive_changes_of_the_schema(spark):
     """Stored batches and records have these values."""
     narrow = T.StructType.fromDDL("i INT, j INT, f FLOAT, d DECIMAL(5,1), day DATE, s STRING, n STRUCT<x: ARRAY<INT>>")
     wide = T.StructType.fromDDL(
-        "N STRUCT<new: INT, X: ARRAY<BIGINT>>, S STRING, day TIMESTAMP_NTZ, d DECIMAL(20,5), f DOUBLE, j DECIMAL(12,2), I DOUBLE, "
-        "added STRING"
+        "N STRUCT<new: INT, X: ARRAY<BIGINT>>, S STRING, day TIMESTAMP_NTZ, d DECIMAL(20,5), f DOUBLE, j DECIMAL(12,2), "
+        "I DOUBLE, added STRING"
     )
     row = spark.sql(
         "SELECT 7 c0, -10 c1, 0.1F c2, CAST(2.5 AS DECIMAL(5,1)) c3, DATE'2026-01-05' c4, 'é' c5, named_struct('x', array(1)) c6"

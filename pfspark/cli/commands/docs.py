@@ -20,10 +20,10 @@ from pfspark.model.table import Column
 from pfspark.model.units import did_you_mean
 
 USER_TOPICS = (
-    "concepts", "tutorial", "python-api", "dataframes", "import-export", "outlook", "outlook-items", "mail-export", "search",
-    "documents", "synchronization", "directories", "large-files", "permissions", "imap", "troubleshooting", "event-logs",
-    "scenarios", "configuration", "tables", "sql", "hosts", "two-sites", "deployment", "operations", "backups", "recovery",
-    "performance",
+    "concepts", "tutorial", "python-api", "table-sync", "dataframes", "import-export", "outlook", "outlook-items", "mail-export",
+    "search", "documents", "synchronization", "directories", "large-files", "permissions", "imap", "troubleshooting",
+    "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "two-sites", "deployment", "operations", "backups",
+    "recovery", "performance",
 )  # fmt: skip
 CONTRIBUTOR_TOPICS = ("architecture", "testing", "benchmarks")
 TOPICS = (*USER_TOPICS, *CONTRIBUTOR_TOPICS)

@@ -83,13 +83,22 @@ class Comparison:
         self._decide()
 
     def _decide(self) -> None:
-        decided = row_decisions.decide(
+        """In a first copy, the decisions are a projection of the one side that has rows. That costs less than storing them."""
+        evaluator = self.evaluator
+        is_one_sided = self._records.is_empty and (self._rows.is_empty or (self._incoming.is_empty and self._changed.is_empty))
+        is_projection = is_one_sided and self.reader.are_keys_unique and None in (self._rows.count, self._incoming.count)
+        self.decisions = evaluator.plan(self._decided()) if is_projection else evaluator.run(self._decided())
+        [totals] = evaluator.collect(row_decisions.totals(self.decisions.node)).to_pylist() or [{}]
+        self.totals: dict[str, int] = dict.fromkeys((*row_decisions.COUNTS, "invalid_rows"), 0) | totals
+        if is_projection and not self.totals["invalid_rows"]:
+            self._mode = replace(self._mode, are_keys_unique=True)
+            self.decisions = evaluator.plan(self._decided())
+
+    def _decided(self) -> DataFrame:
+        return row_decisions.decide(
             self._rows.node, changed=self._changed.node, incoming=self._incoming.node, records=self._records.node,
             targets=self._targets.node, settings=self.settings.node, mode=self._mode,
         )  # fmt: skip
-        self.decisions = self.evaluator.run(decided)
-        [totals] = self.evaluator.collect(row_decisions.totals(self.decisions.node)).to_pylist() or [{}]
-        self.totals: dict[str, int] = dict.fromkeys((*row_decisions.COUNTS, "invalid_rows"), 0) | totals
 
     def _apply_limit(self) -> None:
         """Hold back deletions that suggest a mistake. They stay held when the table grows, until the limit is raised."""

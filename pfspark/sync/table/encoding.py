@@ -11,14 +11,16 @@ from collections.abc import Iterator
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
 from pyspark.sql import types as T
 
 from pfspark.rules import predecessors
+from pfspark.rules.row_versions import or_empty, or_null
 from pfspark.spark.conversion import arrow_schema, struct
 from pfspark.sync.table.columns import value_names
 
 VERSION_COLUMNS = f"cn bigint, made_at timestamp, rank int, hash bigint, predecessors {predecessors.TYPE}, lacks array<string>"
-"""`lacks` has the lower-case names of the batch's columns that the version's table did not have, or is null."""
+"""`lacks` has the lower-case names of the batch's columns that the version's table did not have."""
 BATCH_BYTES, DECODED_BYTES = 4 << 20, 64 << 20
 """A batch ends at either size. The second keeps the tasks even if the values compress well."""
 DAMAGED = "A batch of rows does not match its hash"
@@ -54,7 +56,9 @@ def encode(versions: DataFrame, schema: T.StructType) -> DataFrame:
                     count, size = count + piece.num_rows, size + piece.nbytes
             yield pa.record_batch({"body": [sink.getvalue().to_pybytes()], "versions": [count]})
 
-    return versions.select(*batch_schema(schema).names).mapInArrow(write, struct("body binary, versions bigint"))
+    # Spark measures its Arrow batch after each row, which takes quadratic time in a run of null arrays.
+    filled = versions.withColumns({name: or_empty(F.col(name)) for name in ("predecessors", "lacks")})
+    return filled.select(*batch_schema(schema).names).mapInArrow(write, struct("body binary, versions bigint"))
 
 
 def decode(bodies: DataFrame, schema: T.StructType, values: list[int]) -> DataFrame:
@@ -81,4 +85,5 @@ def decode(bodies: DataFrame, schema: T.StructType, values: list[int]) -> DataFr
                         [each if each.type == kind else each.cast(kind) for each, kind in arrays], schema=common
                     )
 
-    return bodies.select("origin", "hash", "body").mapInArrow(read, result)
+    decoded = bodies.select("origin", "hash", "body").mapInArrow(read, result)
+    return decoded.withColumn("predecessors", or_null(F.col("predecessors")))

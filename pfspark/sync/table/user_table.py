@@ -16,6 +16,7 @@ from pyspark.sql.types import StructType
 from pfspark.errors import UsageError
 from pfspark.spark.conversion import to_records
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.spark.runtime.tuning import session_for_rows
 from pfspark.storage.failures import is_missing
 from pfspark.storage.quoting import identifier
 from pfspark.storage.table_io import MAINTENANCE_OPERATIONS
@@ -88,7 +89,7 @@ class UserTable:
 
     def __init__(self, spark: SparkSession, name: TableName) -> None:
         """Read the log, but no data file. Use `open` for a table that may not exist."""
-        self.spark, self.name = spark, name
+        self.name = name
         [detail] = spark.sql(f"DESCRIBE DETAIL {name.sql}").select("format", "id", "properties", "sizeInBytes").collect()
         if (detail["format"] or "").lower() != "delta":
             raise _not_delta(name)
@@ -96,6 +97,7 @@ class UserTable:
         self.properties: dict[str, str] = dict(detail["properties"])
         self.size: int = detail["sizeInBytes"]
         self.estimated_rows = self.size // BYTES_PER_ROW
+        self.spark = session_for_rows(spark, self.estimated_rows)
         self._history = name.history(spark, _RECENT_COMMITS)
         self._is_history_whole = len(self._history) < _RECENT_COMMITS
         self.commit = self._history[0].commit

@@ -1,0 +1,149 @@
+# Databricks notebook source
+# MAGIC %md
+# MAGIC # Replicating a table
+# MAGIC
+# MAGIC You will learn to keep a Delta table equal at two sites that both write to it: through an outage, a conflict and a mistake
+# MAGIC that `RESTORE` undoes. Each site has its own table and its own lake. See `pfspark docs table-sync`.
+
+# COMMAND ----------
+
+from os.path import abspath
+
+requirement = abspath("..") + "[pictures]"  # %pip may run in another directory than the notebook
+
+# COMMAND ----------
+
+# MAGIC %pip install -q "{requirement}"
+
+# COMMAND ----------
+
+# MAGIC %restart_python
+
+# COMMAND ----------
+
+import tempfile
+from pathlib import Path
+
+from pfspark import cntext
+from pfspark.lake import Lake
+from pfspark.query.reporting.plots import picture, show
+from pfspark.spark.session import open_session
+
+spark = open_session()
+STORES = {"redmond": "PFS1", "paris": "PFS2"}
+if "dbutils" in globals():  # drop and recreate one catalog schema per site
+    dbutils.widgets.text("course", f"`{spark.catalog.currentCatalog()}`.pfspark_course")
+    locations = {site: dbutils.widgets.get("course") + f"_table_{site}" for site in STORES}
+    tables = {site: f"{location}.products" for site, location in locations.items()}
+    for location in locations.values():
+        spark.sql(f"DROP SCHEMA IF EXISTS {location} CASCADE")
+else:
+    directory = Path(tempfile.mkdtemp())
+    locations = {site: str(directory / site) for site in STORES}
+    tables = {site: f"delta.`{directory}/products_{site}`" for site in STORES}
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Make the first copy
+# MAGIC
+# MAGIC A *pass* compares a site's table with a folder of its lake. It sends the table's changes as batches of rows, and writes those
+# MAGIC of the other sites. Rounds carry the batches between the lakes. Paris has no table yet, so its first pass creates one.
+
+# COMMAND ----------
+
+organization = {
+    "profile": "modern",
+    "hosts": {site: {"lake": location} for site, location in locations.items()},
+    "stores": {store: {"site": site, "host": site} for site, store in STORES.items()},
+    "folders": {"/Products": {"replicas": [*STORES.values()]}},
+}
+lakes = {site: Lake.create(location, spark) for site, location in locations.items()}
+for site, lake in lakes.items():
+    lake.apply(organization, host=site)
+
+
+def sync(site: str) -> dict[str, int]:
+    """Make one pass. The lake's rounds send and receive nothing meanwhile."""
+    return lakes[site].sync_table(tables[site], STORES[site], "/Products", key="sku", direction="both", delete=True)["/Products"]
+
+
+def exchange(*sites: str) -> None:
+    """Let each site in turn receive, make a pass and send."""
+    for site in sites:
+        lakes[site].run(flush=True)
+        sync(site)
+        lakes[site].run(flush=True)
+
+
+def prices() -> dict[str, dict[str, int]]:
+    return {site: dict(spark.table(table).orderBy("sku").collect()) for site, table in tables.items()}
+
+
+rows = "VALUES ('chair', 45), ('desk', 120), ('lamp', 30) AS products(sku, price)"
+spark.sql(f"CREATE TABLE {tables['redmond']} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {rows}")
+exchange("redmond", "paris")
+copied = prices()
+copied
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Write at both sites during an outage
+# MAGIC
+# MAGIC While the link is down, neither site pulls from the other. Both keep working, and both change the price of the desk.
+
+# COMMAND ----------
+
+spark.sql(f"UPDATE {tables['redmond']} SET price = 130 WHERE sku = 'desk'")
+spark.sql(f"INSERT INTO {tables['redmond']} VALUES ('shelf', 80)")
+spark.sql(f"UPDATE {tables['paris']} SET price = 110 WHERE sku = 'desk'")
+spark.sql(f"DELETE FROM {tables['paris']} WHERE sku = 'lamp'")
+for site in STORES:
+    sync(site)
+lakes["redmond"].run(flush=True)
+apart = prices()
+held = {
+    site: lake.state().where(f"folder = '/Products' AND store = '{STORES[site]}'").first()["applied"]
+    for site, lake in lakes.items()
+}
+show(picture({site: cntext.parse(applied) for site, applied in held.items()}, title="The batches of /Products in the outage"))
+apart
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Catch up, and list the conflict
+# MAGIC
+# MAGIC The new shelf and the deleted lamp merge. For the desk, the later commit wins at both sites. The other version is listed until
+# MAGIC somebody changes that row again.
+
+# COMMAND ----------
+
+exchange("paris", "redmond")
+merged = prices()
+conflicts = lakes["redmond"].row_conflicts("PFS1", "/Products").toPandas()
+conflicts
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Undo a mistake
+# MAGIC
+# MAGIC An update without a `WHERE` clause replicates like any other. So does Delta's `RESTORE`, which undoes it at both sites.
+
+# COMMAND ----------
+
+good_version = spark.sql(f"DESCRIBE HISTORY {tables['paris']} LIMIT 1").first()["version"]
+spark.sql(f"UPDATE {tables['paris']} SET price = 0")
+exchange("paris", "redmond")
+mistaken = prices()
+spark.sql(f"RESTORE TABLE {tables['paris']} TO VERSION AS OF {good_version}")
+exchange("paris", "redmond")
+restored = prices()
+for lake in lakes.values():
+    lake.close()
+restored
+
+# COMMAND ----------
+# MAGIC %md
+# MAGIC ## Two exercises
+# MAGIC
+# MAGIC 1. Let Paris delete the desk in the outage, instead of changing its price. Which version wins, and what is listed?
+# MAGIC 2. Add a column at Redmond in the outage, and fill it for the desk. What does the winning row have in that column?

@@ -1,0 +1,91 @@
+"""The winner of a table's row follows from the set of its versions, and change sets are applied whole and in order."""
+
+import json
+import random
+from datetime import UTC, datetime
+
+import pytest
+
+from pfspark.rules import change_sets, row_decisions, row_versions
+from pfspark.rules.row_decisions import CHANGED, ROWS, SETTINGS, TARGETS, Mode
+from pfspark.spark.conversion import struct
+from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
+
+pytestmark = pytest.mark.data_loss
+
+
+def version(origin, cn, minute, hash, rank=0, **seen):
+    predecessors = [{"origin": name, "cn": number} for name, number in seen.items()] or None
+    made_at = datetime(2026, 1, 5, 8, minute, tzinfo=UTC)
+    return {"origin": origin, "cn": cn, "made_at": made_at, "rank": rank, "hash": hash, "predecessors": predecessors}
+
+
+CASES = {
+    "a writer's later version": ([version("A", 1, 9, 10), version("A", 2, 1, 20)], ["A2"]),
+    "an edit of another's version": ([version("A", 1, 9, 10), version("A", 2, 9, 20), version("B", 1, 1, 30, A=2)], ["B1"]),
+    "the later commit": ([version("A", 1, 0, 10), version("A", 2, 2, 20), version("B", 1, 1, 30, A=1)], ["A2", "B1"]),
+    "a modification over a deletion": ([version("A", 1, 1, 10), version("B", 1, 2, None)], ["A1", "B1"]),
+    "a deletion over a row that yields": ([version("A", 1, 1, None), version("B", 1, 2, 10, rank=-1)], ["A1", "B1"]),
+    "a deleted rival": ([version("A", 1, 2, 10), version("B", 1, 1, 20), version("C", 1, 3, None, A=1)], ["B1", "C1"]),
+    "a resolved conflict": ([version("A", 1, 2, 10), version("B", 1, 1, 20), version("C", 1, 0, 30, A=1, B=1)], ["C1"]),
+}  # fmt: skip
+PUSH = Mode(False, True, False, True, is_full=False, is_first=False, is_recovering=False, has_mixed_columns=False)
+
+
+def test_winner_and_losers_depend_on_neither_order_nor_repetition(spark):
+    """Each key gets the versions of a case in three passes, shuffled and with some repeated."""
+    rng, evaluator = random.Random(1), Evaluator(spark)
+    deliveries = {
+        f"{name} {number}": [*versions, *rng.choices(versions, k=2)]
+        for name, (versions, _) in CASES.items()
+        for number in range(9)
+    }
+    passes = [[], [], []]
+    for key, versions in deliveries.items():
+        for each in versions:
+            rng.choice(passes).append({"key": key, **each})
+    records, nothing = (
+        {},
+        {name: Relation.empty(struct(columns)).node for name, columns in {"changed": CHANGED, "targets": TARGETS}.items()},
+    )
+    for versions in passes:
+        decided = row_decisions.decide(
+            Relation.empty(struct(ROWS)).node, **nothing, settings=Relation.of([{"writer": "Z"}], SETTINGS).node, mode=PUSH,
+            incoming=row_versions.by_key(Relation.of(versions, row_versions.VERSIONS).node, are_keys_unique=False),
+            records=Relation.of(records.values(), f"{row_decisions.RECORD}, recorded_row boolean").node,
+        )  # fmt: skip
+        records |= {row["key"]: row for row in evaluator.collect(decided).to_pylist()}
+    heads = {
+        key: [f"{each['origin']}{each['cn']}" for each in (row["winner"], *(row["losers"] or ()))] for key, row in records.items()
+    }
+    assert heads == {key: CASES[key[:-2]][1] for key in deliveries}
+    assert all(row["hash"] == row["winner"]["hash"] for row in records.values())
+
+    everything = Relation.of([each for versions in passes for each in versions], row_versions.VERSIONS).node
+    known = Relation.of(records.values(), row_decisions.RECORD).node
+    for rule, first in (row_versions.survivors(everything, records=known), 0), (row_versions.conflicts(everything), 1):
+        found = {(row["key"], f"{row['origin']}{row['cn']}") for row in evaluator.collect(rule).to_pylist()}
+        assert found == {(key, each) for key, names in heads.items() for each in names[first:]}
+
+
+def test_change_set_waits_for_its_batches_and_for_earlier_ones(spark):
+    """Each entry is a writer, the numbers that a change set covers, the batches that the store has of its two, and the result."""
+    expected = {
+        ("in order", -1, 1, "xy"): "complete linked ready", ("in order", 1, 2, "xyy"): "complete linked ready",
+        ("partial", -1, 1, "xx"): "", ("partial", 1, 2, "xy"): "complete",
+        ("gap", -1, 1, "xy"): "complete linked ready", ("gap", 2, 3, "xy"): "complete", ("gap", 3, 4, "xy"): "complete",
+        ("replaced", -1, 3, "xy"): "complete linked ready", ("replaced", 1, 2, "x"): "",
+        ("replaced", 3, 4, "xy"): "complete linked ready",
+        ("applied", -1, 5, "x"): "", ("applied", 5, 6, "xy"): "complete ready",
+    }  # fmt: skip
+    manifests = {json.dumps({"w": each[0], "previous": each[1], "number": each[2], "versions": 2}): each for each in expected}
+    batches = [
+        {"writer": each[0], "hash": hash, "versions": 1, "manifest": text} for text, each in manifests.items() for hash in each[3]
+    ]
+    cursors = Relation.of([{"writer": "applied", "cursor": 5}], change_sets.CURSORS)
+    rows = Evaluator(spark).collect(change_sets.in_order(Relation.of(batches, change_sets.BATCHES).node, cursors=cursors.node))
+    flags = ("complete", "linked", "ready")
+    assert {
+        manifests[row["manifest"]]: " ".join(each for each in flags if row[f"is_{each}"]) for row in rows.to_pylist()
+    } == expected
