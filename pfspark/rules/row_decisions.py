@@ -78,6 +78,7 @@ class Mode:
         is_recovering: Whether the table has a history that the records lack. A row that differs from them may then be an old
             version and no edit, so it yields to any concurrent version.
         has_mixed_columns: Whether the versions of a key can lack different columns.
+        is_one_sided: Whether there are no records, and either no rows or no incoming versions, and no key has two of those.
         are_keys_unique: Whether the table is known to have no key twice, which saves a shuffle.
     """
 
@@ -89,6 +90,7 @@ class Mode:
     is_first: bool
     is_recovering: bool
     has_mixed_columns: bool
+    is_one_sided: bool = False
     are_keys_unique: bool = False
 
 
@@ -169,18 +171,19 @@ def decide(
     unsettled = compared.where(
         "not current <=> hash or is_invalid or version is not null or waits_for is not null or resend_above is not null"
     )
-    before = unsettled.withColumn("had_seen", _had_seen())
-    with_edits = _with_edits(row_versions.with_versions(before, F.col("version"), F.col("more")), mode)
-    own = F.struct(
-        F.col("writer").alias("origin"),
-        "sent.cn",
-        "sent.made_at",
-        "sent.rank",
-        F.col("current").alias("hash"),
-        "sent.predecessors",
-    )
-    resolved = row_versions.with_versions(with_edits.withColumn("own", F.when(_is_sent(), own)), F.col("own"), F.lit(None))
+    known = _with_versions(unsettled.withColumn("had_seen", _had_seen()), F.col("version"), F.col("more"), mode)
+    with_own = _with_edits(known, mode).withColumn("own", F.when(_is_sent(), _own_version()))
+    resolved = _with_versions(with_own, F.col("own"), F.lit(None), mode)
     return _with_records(_with_actions(resolved, mode), mode)
+
+
+def _with_versions(rows: DataFrame, version: Column, more: Column, mode: Mode) -> DataFrame:
+    return row_versions.with_only_version(rows, version) if mode.is_one_sided else row_versions.with_versions(rows, version, more)
+
+
+def _own_version() -> Column:
+    origin, row_hash = F.col("writer").alias("origin"), F.col("current").alias("hash")
+    return F.struct(origin, "sent.cn", "sent.made_at", "sent.rank", row_hash, "sent.predecessors")
 
 
 def _had_seen() -> Column:
@@ -286,7 +289,6 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
 COUNTS = {
     "sent_rows": f"edit = '{Edit.SENT}' and current is not null",
     "sent_deletions": f"edit = '{Edit.SENT}' and current is null",
-    "withheld_deletions": f"edit = '{Edit.WITHHELD}' and current is null and waits_for is not null",
     "written": f"action = '{RowAction.WRITE}'",
     "removed": f"action = '{RowAction.REMOVE}'",
     "spared": f"action = '{RowAction.SPARE}'",
@@ -294,6 +296,7 @@ COUNTS = {
     "unavailable": f"action = '{RowAction.UNAVAILABLE}'",
     "known": "current is not null and edit is null and action is null",
     "shown_edits": f"edit = '{Edit.SENT}' and current is not null and action is null",
+    "keys": "true",
     "need_values": "needs_values",
     "updated_records": "is_updated",
     "new_keys": "is_updated and recorded_row is null",
@@ -320,7 +323,4 @@ def totals(decisions: DataFrame) -> DataFrame:
 def sent_versions(decisions: DataFrame, *, settings: DataFrame) -> DataFrame:
     """Return the new versions of the table's writer."""
     sent = decisions.where(_is_sent()).crossJoin(F.broadcast(settings))
-    return sent.select(
-        "key", F.col("writer").alias("origin"), "sent.cn", "sent.made_at", "sent.rank", F.col("current").alias("hash"),
-        "sent.predecessors",
-    )  # fmt: skip
+    return sent.select("key", _own_version().alias("own")).select("key", "own.*")

@@ -100,6 +100,15 @@ def with_versions(rows: DataFrame, version: Column, more: Column) -> DataFrame:
     return resolved.withColumns(columns).drop("_new", "_candidates", "_heads")
 
 
+def with_only_version(rows: DataFrame, version: Column) -> DataFrame:
+    """Do the same as `with_versions` for keys that get no other version.
+
+    Spark expands a filter's columns before it simplifies them, which for those of `with_versions` would never end.
+    """
+    winner = F.when(version.isNull(), F.col("winner")).otherwise(_stored(version))
+    return rows.withColumns({"winner": winner, "superseded": F.coalesce(version["predecessors"], "superseded")})
+
+
 @rule(f"key string, version {_NEW}, more array<{_NEW}>", inline=True)
 def by_key(versions: DataFrame, *, are_keys_unique: bool) -> DataFrame:
     """Return one `version` of each key, and any `more`. The keys of one change set are unique, which saves a shuffle."""

@@ -170,3 +170,10 @@ def resolve_table(spark: SparkSession, table: str | os.PathLike[str]) -> tuple[s
     if not REMOTE.match(path) and (text.startswith("file:") or files_are_local(spark)):
         path = f"file:{os.path.realpath(os.path.expanduser(path))}"
     return quoting.identifier("delta", path), path
+
+
+def require_persistent_table(spark: SparkSession, table: str) -> None:
+    """Do the same as `require_persistent` for the schema of a user's table, unless that is named by its path."""
+    name, path = resolve_table(spark, table)
+    if path is None:
+        require_persistent(quoting.identifier(*split_schema(name)[:-1]), lambda: spark)

@@ -78,8 +78,8 @@ THREADS = 4
 LOG_CLEANUP = "delta.enableExpiredLogCleanup"
 """The table property without which Spark and delta-rs delete expired log files after a commit."""
 
-RECORD_STATISTICS = {"delta.dataSkippingStatsColumns": "pair,step,waits_for,state"}
-"""No query of `table_records` skips files by another column, and statistics slow the writing of each row."""
+RECORD_STATISTICS = {"delta.dataSkippingStatsColumns": "pair,step"}
+"""Statistics on more columns would slow the writing of `table_records`. Those in Parquet serve its other filters."""
 
 MAINTENANCE_OPERATIONS = ("OPTIMIZE", "REORG", "VACUUM START", "VACUUM END", "SET TBLPROPERTIES", "UNSET TBLPROPERTIES")
 """Delta operations that do not change a table's rows."""

@@ -156,7 +156,7 @@ def test_first_copy_and_updates(tmp_path, pytestconfig):
 
 
 def test_overwrites_leave_no_history_after_the_retention(spark, tmp_path, pytestconfig, monkeypatch):
-    """This table has a tenth of `--bench-items` rows. The retention of files ends at once, and that of bodies in a later round."""
+    """The table has a tenth of `--bench-items` rows. Files have no retention, and that of bodies ends in a later round."""
     rows = pytestconfig.getoption("--bench-items") // 10
     monkeypatch.setattr(compaction, "BODY_GRACE", timedelta(0))
     with hosts(spark, tmp_path) as sites:

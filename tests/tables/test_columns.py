@@ -120,3 +120,10 @@ def test_types_combine_only_without_loss(first, second, common, spark):
                 columns.combined(*schemas)
         else:
             assert columns.sql_type(columns.combined(*schemas)["c"].dataType) == common
+
+
+def test_stored_schema_cannot_load_code():
+    code = {"type": "udt", "pyClass": "this.Module", "sqlType": "string"}
+    field = {"name": "c", "nullable": True, "metadata": {}, "type": {"type": "array", "containsNull": True, "elementType": code}}
+    with pytest.raises(ValueError, match="user-defined type"):
+        columns.parsed({"type": "struct", "fields": [field]})

@@ -161,6 +161,20 @@ def test_command_synchronizes_and_explains_mistakes(copies, run, tmp_path):
     command(a, "--as", "table", "--key", "di", code=2, stderr="no key column 'di'")
     command(b, "--as", "table", code=2, stderr="does not exist")
     command(b, "--as", "table", "--direction", "push", code=1, stderr="no rows have arrived")
+    run(
+        "sync",
+        "products",
+        "--as",
+        "table",
+        "--store",
+        "A",
+        "--folder",
+        FOLDER,
+        "--lake",
+        a.lake.where,
+        code=1,
+        stderr="temporary",
+    )
     assert json.loads(command(a, "--as", "table", "--key", "ID", "--json"))["pulled"] == 10
     command(a, "--as", "table", "--key", "id", "--key", "v", code=1, stderr="has the key (id), not (id, v)")
     a.spark.range(1).write.parquet(str(b.path))

@@ -51,7 +51,7 @@ def sync(
     For IMAP, set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds without --watch. Exits with code 1 if
     anything is left out.
     """
-    from pfspark.storage import backlog
+    from pfspark.storage import backlog, locations
     from pfspark.sync import activity
     from pfspark.sync.imap.endpoint import Endpoint
 
@@ -78,6 +78,7 @@ def sync(
         with options.open_lake(lake, "synchronizing", input_bytes=backlog.table_bytes(target) if is_table else 0) as opened:
             method: Callable[..., dict[str, dict[str, int]]]
             if is_table:
+                locations.require_persistent_table(opened._context.tables.spark, target)
                 method = partial(opened.sync_table, key=key, full=full)
             elif is_url:
                 method = partial(opened.sync_imap, exclude=exclude or (), ca_file=ca_file, delete_folders=delete_folders)

@@ -5,9 +5,10 @@ Names are compared without regard to case and order. Nullability, collations and
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
 
+from pyspark.errors import PySparkException
 from pyspark.sql import types as T
 
 from pfspark.errors import RefusedError
@@ -67,6 +68,22 @@ def _portable(kind: T.DataType, path: Path) -> T.DataType:
             "such as an array."
         )
     return T.StringType() if isinstance(kind, TEXTS) else kind
+
+
+def parsed(schema: Mapping[str, Any]) -> T.StructType:
+    """Return a portable schema from its JSON, or raise ValueError. PySpark would load the code of a user-defined type."""
+
+    def check(value: object) -> None:
+        if isinstance(value, Mapping) and value.get("type") == "udt":
+            raise ValueError("A stored schema has a user-defined type.")
+        for each in value.values() if isinstance(value, Mapping) else value if isinstance(value, list) else ():
+            check(each)
+
+    check(schema)
+    try:
+        return T.StructType.fromJson(dict(schema))
+    except (KeyError, TypeError, PySparkException) as error:
+        raise ValueError(f"A stored schema is invalid, or has a type that this Spark lacks: {error!r}") from error
 
 
 def sql_type(kind: T.DataType) -> str:

@@ -87,6 +87,7 @@ class Comparison:
         evaluator = self.evaluator
         is_one_sided = self._records.is_empty and (self._rows.is_empty or (self._incoming.is_empty and self._changed.is_empty))
         is_projection = is_one_sided and self.reader.are_keys_unique and None in (self._rows.count, self._incoming.count)
+        self._mode = replace(self._mode, is_one_sided=is_projection)
         self.decisions = evaluator.plan(self._decided()) if is_projection else evaluator.run(self._decided())
         [totals] = evaluator.collect(row_decisions.totals(self.decisions.node)).to_pylist() or [{}]
         self.totals: dict[str, int] = dict.fromkeys((*row_decisions.COUNTS, "invalid_rows"), 0) | totals

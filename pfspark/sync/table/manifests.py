@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from functools import cached_property, reduce
 from typing import Any, Literal, NamedTuple
 
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, ValidationError, field_validator
 from pyspark.sql.types import StructType
 
 from pfspark.errors import RefusedError
@@ -51,6 +51,12 @@ class Manifest(BaseModel, frozen=True):
     commit: Commit
     is_mixed: bool = False
 
+    @field_validator("columns")
+    @classmethod
+    def _require_valid(cls, schema: dict[str, Any]) -> dict[str, Any]:
+        columns.parsed(schema)
+        return schema
+
     @property
     def store(self) -> str:
         """The writer's store."""
@@ -59,7 +65,7 @@ class Manifest(BaseModel, frozen=True):
     @cached_property
     def table_schema(self) -> StructType:
         """The parsed `columns`."""
-        return StructType.fromJson(self.columns)
+        return columns.parsed(self.columns)
 
 
 class ChangeSet(NamedTuple):
@@ -90,7 +96,7 @@ class Listing:
             sets = [ChangeSet(Manifest.model_validate_json(row.pop("manifest")), **row) for row in rows]
         except ValidationError as error:
             raise RefusedError(
-                f"Folder {path} has batches of rows that this version of pfspark cannot read. Upgrade pfspark at this site."
+                f"Folder {path} has batches of rows that cannot be read here. Upgrade pfspark and Spark at this site."
             ) from error
         self.sets = sorted(sets, key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))
 

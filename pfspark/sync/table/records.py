@@ -27,6 +27,7 @@ from pfspark.spark.relation import Relation
 from pfspark.storage import table_creation
 from pfspark.storage.quoting import literal
 from pfspark.storage.tables import Tables
+from pfspark.sync.table import columns
 from pfspark.sync.table.manifests import Commit
 
 MIN_SUPERSEDED = 1_000
@@ -96,7 +97,7 @@ class State(BaseModel):
     @property
     def table_schema(self) -> StructType:
         """The parsed `columns`."""
-        return StructType.fromJson(self.columns)
+        return columns.parsed(self.columns)
 
 
 def next_step(after: int) -> int:

@@ -214,7 +214,7 @@ def _with_folder_columns(survey: Survey, table: UserTable) -> UserTable:
 
 def _updated_records(comparison: Comparison) -> Relation:
     decisions = comparison.decisions
-    if comparison.totals["updated_records"] == decisions.count:
+    if comparison.totals["updated_records"] == comparison.totals["keys"]:
         return decisions
     return comparison.evaluator.view(_updated(decisions.node))
 

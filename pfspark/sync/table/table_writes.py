@@ -18,7 +18,6 @@ from pyspark.sql import types as T
 from pfspark.errors import RefusedError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.tuning import without_char_padding
-from pfspark.storage import locations
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
 from pfspark.storage.quoting import identifier, literal
 from pfspark.sync.table import columns
@@ -111,7 +110,6 @@ def create(name: TableName, writes: DataFrame, schema: T.StructType, marker: str
     try:
         with suppress_error_logs():
             if name.path is None:
-                locations.require_persistent(name.sql.rpartition("`.`")[0] + "`", lambda: writes.sparkSession)
                 writer.saveAsTable(name.sql)
             else:
                 writer.save(name.path)
