@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from deltalake import DeltaTable
+
 from pfspark import Lake
 from pfspark.model.constants import ROW_BATCH
 from tests.support.syncs import lake_with_stores
@@ -55,6 +57,9 @@ class Copy:
 
     def rows(self, *columns: str) -> list[tuple]:
         return sorted(map(tuple, self.spark.table(self.name).select(*columns or "*").collect()), key=str)
+
+    def read_by_delta_rs(self):
+        return DeltaTable(self.path).to_pyarrow_table(engine="datafusion")
 
     def values(self, column: str = "v") -> dict:
         """Return one column by the key `id`, which must be unique."""

@@ -46,13 +46,12 @@ def test_added_and_widened_columns_arrive_and_a_dropped_one_is_refused(pair, tmp
 @pytest.mark.exhaustive
 def test_each_refusal_has_a_remedy_that_works(pair, tmp_path):
     a, b = pair
-    a.sql(MAPPING)
     for statements, cause in (
         (["ALTER TABLE $t RENAME COLUMN v TO w"], "column v was dropped or renamed"),
         (["ALTER TABLE $t DROP COLUMN v", "ALTER TABLE $t ADD COLUMN v STRING"], "column v was dropped"),
         (["CREATE OR REPLACE TABLE $t USING delta AS SELECT 1 AS id, 2 AS v"], "column v has the types INT and STRING"),
     ):
-        a.sql(*statements)
+        a.sql(MAPPING, *statements)
         message = refusal(a, tmp_path)
         assert cause in message
         a.sql(re.search(r"`(RESTORE .* \d+)`", message)[1])
@@ -68,9 +67,9 @@ def test_each_refusal_has_a_remedy_that_works(pair, tmp_path):
 
     a.sync()
     a.lake.folder_create("A", "/New", ["A", "B"])
-    b.sql("ALTER TABLE $t DROP CONSTRAINT short", MAPPING)
+    b.sql("ALTER TABLE $t DROP CONSTRAINT short")
     for each in (a, b):
-        each.sql("ALTER TABLE $t RENAME COLUMN v TO w")
+        each.sql(MAPPING, "ALTER TABLE $t RENAME COLUMN v TO w")
         each.folder = "/New"
     assert (a.send(key="id"), b.sync()) == ({"pulled": 10}, {"known": 10})
 

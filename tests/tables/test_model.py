@@ -26,7 +26,7 @@ KEYS = 24
 
 def rows_of(copy):
     """Return the values by key. A column that is null counts as absent, because a site may not have it yet."""
-    rows = DeltaTable(copy.path).to_pyarrow_table().to_pylist() if copy.path.exists() else []
+    rows = copy.read_by_delta_rs().to_pylist() if copy.path.exists() else []
     assert len({row["id"] for row in rows}) == len(rows)
     return {row.pop("id"): frozenset(each for each in row.items() if each[1] is not None) for row in rows}
 
@@ -130,7 +130,7 @@ def test_tables_converge_and_account_for_every_value(case, spark, tmp_path, monk
         quiet = 0
         for copy in copies * 10:
             quiet = quiet + 1 if exchange(copy) else 0
-            if quiet >= len(copies) and copy.lake.status()["equal_everywhere"]:
+            if quiet >= len(copies) and all(each["equal_everywhere"] for each in copy.lake.status_lines()):
                 break
         assert all(exchange(each) for each in copies), "The sites do not come to rest."
         final, listed = rows_of(copies[0]), copies[0].conflicts()

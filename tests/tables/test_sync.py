@@ -67,6 +67,7 @@ def test_net_effect_of_each_statement_arrives(pair, has_feed, caplog):
     caplog.set_level(logging.WARNING)
     if not has_feed:
         a.sql("ALTER TABLE $t UNSET TBLPROPERTIES (delta.enableChangeDataFeed)")
+    properties = "TBLPROPERTIES (delta.enableChangeDataFeed = true)" if has_feed else ""
     merge = "ON t.id = s.id WHEN MATCHED AND s.id = 8 THEN DELETE WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
     for statement, sent in (
         (f"MERGE INTO $t AS t USING (SELECT int(id), 'merged' AS v FROM range(8, 12)) AS s {merge}", {"pulled": 3, "deleted": 1}),
@@ -74,6 +75,7 @@ def test_net_effect_of_each_statement_arrives(pair, has_feed, caplog):
         ("UPDATE $t SET v = v", {}),
         ("INSERT OVERWRITE $t SELECT id, if(id = 5, 'old', 'new') FROM range(5, 8)", {"pulled": 2, "deleted": 8}),
         ("TRUNCATE TABLE $t", {"deleted": 3}),
+        (f"CREATE OR REPLACE TABLE $t USING delta {properties} AS SELECT 0 AS id, 'new' AS v", {"pulled": 1}),
         ("RESTORE TABLE $t TO VERSION AS OF 0", {"pulled": 10}),
     ):
         a.sql(statement)

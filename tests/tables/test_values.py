@@ -5,7 +5,6 @@ from datetime import datetime
 from decimal import Decimal
 
 import pytest
-from deltalake import DeltaTable
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from pyspark.sql import types as T
@@ -84,6 +83,12 @@ def exact(table):
     return sorted(map(repr, table.to_pylist()))
 
 
+def read_by_spark(copy):
+    """PySpark cannot collect a null variant through Arrow, so variants are read as JSON."""
+    rows = copy.spark.table(copy.name)
+    return rows.selectExpr(*(f"to_json(array({name}))" if "variant" in kind else name for name, kind in rows.dtypes)).toArrow()
+
+
 @pytest.mark.integration
 @pytest.mark.data_loss
 @pytest.mark.parametrize("case", only((True, 1), among=[(True, 1), (True, 3), (False, 3)]), ids=str)
@@ -106,10 +111,10 @@ def test_generated_values_arrive_exactly(copies, case, tmp_path, monkeypatch):
             query = f"SELECT * FROM ({selected}) AS rows(id, {', '.join(names)})"
             source.sql(f"INSERT OVERWRITE $t {query}") if step else source.create(query)
             source.send(key="id"), copy.sync()
-            assert exact(copy.spark.table(copy.name).toArrow()) == exact(source.spark.table(source.name).toArrow())
+            assert exact(read_by_spark(copy)) == exact(read_by_spark(source))
         assert copy.sync(full=True, dry_run=True) == {"known": len(rows)}
         if not has_variant:
-            assert exact(DeltaTable(copy.path).to_pyarrow_table()) == exact(DeltaTable(source.path).to_pyarrow_table())
+            assert exact(copy.read_by_delta_rs()) == exact(source.read_by_delta_rs())
 
 
 DIFFERENT = {

@@ -88,10 +88,7 @@ def limiting_tasks(spark: SparkSession, tasks: int | None) -> contextlib.Abstrac
 
 
 def without_char_padding(spark: SparkSession) -> contextlib.AbstractContextManager[None]:
-    """Let a MERGE in the block refer to CHAR columns, which Delta cannot resolve if Spark pads them on reading.
-
-    Delta has padded the stored values already.
-    """
+    """Let a MERGE in the block refer to CHAR columns, which Delta cannot resolve if Spark pads them on reading."""
     return _with_settings(spark, {"spark.sql.readSideCharPadding": "false"})
 
 

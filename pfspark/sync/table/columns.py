@@ -168,7 +168,7 @@ def converted(value: str, source: T.DataType, target: T.DataType, depth: int = 0
         keys = converted(f"map_keys({value})", T.ArrayType(source.keyType), T.ArrayType(target.keyType), depth)
         values = converted(f"map_values({value})", T.ArrayType(source.valueType), T.ArrayType(target.valueType), depth)
         return f"map_from_arrays({keys}, {values})"
-    return f"CAST({value} AS {sql_type(target)})"
+    return f"rpad({value}, {source.length})" if isinstance(source, T.CharType) else f"CAST({value} AS {sql_type(target)})"
 
 
 def converted_field(prefix: str, source: T.StructType, field: T.StructField, depth: int = 0) -> str:

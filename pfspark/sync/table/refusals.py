@@ -22,7 +22,7 @@ def require_same_table(request: Request, table: UserTable | None, state: State) 
     assert state.commit is not None
     if table is None:
         problem = "was dropped"
-    elif table.id != state.table_id:
+    elif table.id != state.table_id and not table.has_commit(state.commit):  # CREATE OR REPLACE keeps the history, but not the ID
         problem = "was dropped and created again"
     elif table.commit.version < state.commit.version:
         problem = f"is at version {table.commit.version}, but was at version {state.commit.version}, so its files were replaced"

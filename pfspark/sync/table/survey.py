@@ -74,10 +74,9 @@ class Survey:
             return self.table.history_from(self.table.commit.version - SEARCHED_COMMITS) if self.table else [], False
         table, last = refusals.require_same_table(self.request, self.table, self.state), self.state.commit
         assert last is not None
-        history = table.history_from(last.version)
-        commits = [each for each in history if each.commit.version > last.version]
+        commits = [each for each in table.history_from(last.version) if each.commit.version > last.version]
         refusals.require_all_columns(table, self.state, commits)
-        return commits, history[-1].commit == last
+        return commits, table.has_commit(last)
 
     # The table's own versions
 
@@ -90,9 +89,11 @@ class Survey:
         """Return the table's label, unless the folder has versions of it that the table's history lacks."""
         if self.table is None or self.request.options.reset:
             return None
-        own = [each.manifest for each in self.listing.sets if each.manifest.source == self.source]
-        writer = self.state.writer if self.state else own[-1].writer if own else None
-        unrecorded = [each for each in own if each.writer == writer and each.number > self.cursors.get(each.writer, START)]
+        listed = [each.manifest for each in self.listing.sets]
+        writer = (
+            self.state.writer if self.state else next((each.writer for each in listed[::-1] if each.source == self.source), None)
+        )
+        unrecorded = [each for each in listed if each.writer == writer and self._is_ahead(each)]
         return writer if not unrecorded or self.table.may_have_had(unrecorded[-1].commit) else None
 
     @cached_property

@@ -113,6 +113,8 @@ class TablePass:
     def _obstacle(self, survey: Survey) -> Notice | None:
         """Return why the pass cannot start yet."""
         request, options = self._request, self._request.options
+        if survey.table is None and survey.abandoned is None:  # otherwise the files are those of an interrupted creation
+            request.name.require_no_files(request.store.tables.spark)
         if survey.table is None and not options.pushes:
             error = RefusedError if options.watch else UsageError  # a watching sync waits for the table
             raise error(f"Table {request.name.shown} does not exist. Check its name, or use --direction push to create it.")

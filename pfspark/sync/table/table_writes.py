@@ -140,15 +140,18 @@ def merge(table: UserTable, writes: DataFrame, schema: T.StructType, key: Sequen
         RefusedError: If the table refuses a row.
     """
     targets = [f"target.{identifier(each.name)}" for each in table.schema]
+    values = [
+        _as_read(target, table.declared_schema[each.name], each) for target, each in zip(targets, table.schema, strict=True)
+    ]
     sources = [f"source.{name}" for name in columns.value_names(table.schema)]
-    identity, source_view = RowIdentity(table.schema, key, targets), f"pfspark_writes_{uuid.uuid4().hex}"
+    identity, source_view = RowIdentity(table.schema, key, values), f"pfspark_writes_{uuid.uuid4().hex}"
     failure, first_key = f"raise_error({literal(marker)})", next(iter(identity.key_fields))
     # Delta evaluates the conditions of all clauses for every joined row, whether it has matched or not.
     is_expected = f"source.key IS NULL OR {targets[first_key]} IS NULL OR source.expected <=> {identity.hash}"
     assignments = [f"{targets[index]} = {source}" for index, source in enumerate(sources) if index not in identity.key_fields]
     inserted = [f"IF(source.expected IS NULL, {sources[0]}, {failure})", *sources[1:]]
     statement = f"""
-        MERGE INTO {table.name.sql} AS target USING {source_view} AS source ON {_same_key(table, identity, targets, sources)}
+        MERGE INTO {table.name.sql} AS target USING {source_view} AS source ON {_same_key(table, identity, values, sources)}
         WHEN MATCHED AND IF({is_expected}, source.is_removal, {failure}) THEN DELETE
         {f"WHEN MATCHED THEN UPDATE SET {', '.join(assignments)}" if assignments else ""}
         WHEN NOT MATCHED AND NOT source.is_removal
@@ -166,6 +169,13 @@ def merge(table: UserTable, writes: DataFrame, schema: T.StructType, key: Sequen
         raise
     finally:
         source.sparkSession.catalog.dropTempView(source_view)
+
+
+def _as_read(column: str, declared: T.StructField, portable: T.StructField) -> str:
+    """Return a column as a query reads it, with its CHAR values padded. See `_run_merge`."""
+    if not re.search(r"\bchar\(", with_lengths := declared.metadata.get(_LENGTH_METADATA, "")):
+        return column
+    return columns.converted(column, T.DataType.fromDDL(with_lengths), portable.dataType)
 
 
 def _run_merge(spark: SparkSession, statement: str) -> None:

@@ -32,6 +32,7 @@ _KEEP_ROWS = {
 }  # fmt: skip
 _BYPASS_FEED = ("REPLACE", "RENAME", "DROP COLUMNS", "CLONE")
 """Parts of the names of operations that can change values which the change feed does not list."""
+_NOT_A_TABLE = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW", "DELTA_ONLY_OPERATION")
 _RECENT_COMMITS = 8
 """How much of the history is read at first. Most passes need no more."""
 BYTES_PER_ROW = 50
@@ -64,6 +65,21 @@ class TableName:
     shown: str
     sql: str
     path: str | None
+
+    def require_no_files(self, spark: SparkSession) -> None:
+        """Raise UsageError if the path of a missing table has files. In a table created there, VACUUM would delete them."""
+        if self.path is None:
+            return
+        try:
+            with suppress_error_logs():
+                files = spark.read.format("binaryFile").option("recursiveFileLookup", "true").load(self.path)
+                has_files = not files.select("path").isEmpty()
+        except PySparkException as error:
+            if not is_missing(error):
+                raise
+            return
+        if has_files:
+            raise _not_delta(self)
 
     def history(self, spark: SparkSession, commits: int) -> list[LoggedCommit]:
         """Return the latest commits, newest first."""
@@ -109,8 +125,7 @@ class UserTable:
             with suppress_error_logs():
                 return cls(spark, name)
         except PySparkException as error:
-            condition = error.getCondition() or ""
-            if "VIEW" in condition.replace("TABLE_OR_VIEW", "") or "ONLY_OPERATION" in condition:
+            if (error.getCondition() or "").startswith(_NOT_A_TABLE):
                 raise _not_delta(name) from error
             if is_missing(error):
                 return None
@@ -131,10 +146,15 @@ class UserTable:
             self._is_history_whole, count = len(read) < count, 2 * count
         return [each for each in self._history if each.commit.version >= version]
 
+    def has_commit(self, commit: Commit) -> bool:
+        """Return whether the history has this very commit."""
+        return any(each.commit == commit for each in self.history_from(commit.version)[-1:])
+
     def may_have_had(self, commit: Commit) -> bool:
-        """Return whether the history has this very commit, or no longer reaches back to it."""
-        history = self.history_from(commit.version)
-        return bool(history) and (history[-1].commit == commit or history[-1].commit.version > commit.version)
+        """Return whether the history has a commit, or no longer reaches back to it."""
+        return self.has_commit(commit) or any(
+            each.commit.version > commit.version for each in self.history_from(commit.version)[-1:]
+        )
 
     def _at(self, version: int) -> DataFrame:
         return self.spark.sql(f"SELECT * FROM {self.name.sql} VERSION AS OF {version}")
