@@ -73,6 +73,11 @@ class Comparison:
         return is_alone and self._mode.is_full and self.totals["sent_rows"] == self.totals["rows_in_table"]
 
     @property
+    def sent(self) -> int:
+        """The number of new versions."""
+        return self.totals["sent_rows"] + self.totals["sent_deletions"]
+
+    @property
     def untouched_rows(self) -> int:
         """The number of recorded rows about which there was nothing to decide."""
         return self.survey.tally.rows - self.totals["recorded_rows"]

@@ -91,13 +91,9 @@ class TablePass:
         self._renew()
         comparison = Comparison(survey, is_full=is_full)
         values, totals = Values(comparison), comparison.totals
-        if (
-            totals["sent_rows"] + totals["sent_deletions"]
-            and options.wait
-            and request.store.runner.is_rolled_back(request.store.org)
-        ):
+        if comparison.sent and options.wait and request.store.runner.is_rolled_back(request.store.org):
             cause = "the lake was rolled back, and no round has recovered it yet"
-            return self._report([(waiting_notice(cause, options, "row"), totals["sent_rows"] + totals["sent_deletions"])])
+            return self._report([(waiting_notice(cause, options, "row"), comparison.sent)])
         state = _state_after(comparison, [*notices.of_rows(comparison)])
         if survey.table and totals["written"]:
             table_writes.check_constraints(survey.table, _in_session(comparison, values.writes()), survey.schema, survey.key)
@@ -133,8 +129,8 @@ class TablePass:
             records.discard(survey.abandoned)
         if survey.confirmed:
             records.append(survey.confirmed)
-        sent = self._send(comparison, values)
-        counts_superseded = request.options.pulls and compaction.may_be_mostly_superseded(survey, state, sent)
+        self._send(comparison, values)
+        counts_superseded = request.options.pulls and compaction.may_be_mostly_superseded(survey, state, comparison.sent)
         if counts_superseded:
             state.tally.unchecked = 0
         self._advise_feed(survey, state)
@@ -143,17 +139,17 @@ class TablePass:
         if survey.state is None and records.states:
             records.discard_before(state)
         self._renew()
-        if counts_superseded or (sent and len(survey.own_sets) >= compaction.MAX_CHANGE_SETS):
+        if counts_superseded or (comparison.sent and len(survey.own_sets) >= compaction.MAX_CHANGE_SETS):
             self.has_edits |= compaction.compact(request, state, counts_superseded=counts_superseded)
         Records(request.store.tables, comparison.evaluator, request.pair).rewrite_if_due(state)
 
-    def _send(self, comparison: Comparison, values: Values) -> int:
-        """Submit the table's edits, and return their number."""
+    def _send(self, comparison: Comparison, values: Values) -> None:
+        """Submit the table's edits."""
         survey, rows, deletions = comparison.survey, comparison.totals["sent_rows"], comparison.totals["sent_deletions"]
-        if survey.table is None or not (rows or deletions or survey.must_announce):
-            return 0
+        if survey.table is None or not (comparison.sent or survey.must_announce):
+            return
         manifest = Manifest(
-            id=uuid.uuid4().hex, writer=survey.writer, previous=survey.previous, number=survey.number, versions=rows + deletions,
+            id=uuid.uuid4().hex, writer=survey.writer, previous=survey.previous, number=survey.number, versions=comparison.sent,
             key=survey.key, columns=survey.table.schema.jsonValue(), source=survey.source, commit=survey.table.commit,
         )  # fmt: skip
         self._reports.progress(0, manifest.versions)
@@ -164,7 +160,6 @@ class TablePass:
         if deletions and survey.state and survey.state.commit and Wait.PULL not in survey.state.held and survey.user_commits:
             restore = f"RESTORE TABLE {survey.table.name.sql} TO VERSION AS OF {survey.state.commit.version}"
             logger.warning("Deleted %s. To undo all changes since the last pass, run `%s`.", counted(deletions, "row"), restore)
-        return manifest.versions
 
     def _advise_feed(self, survey: Survey, state: State) -> None:
         if (table := survey.table) and not (table.is_enabled(CHANGE_FEED) or state.is_feed_advised):
@@ -229,7 +224,7 @@ def _updated(decisions: DataFrame) -> DataFrame:
 def _state_after(comparison: Comparison, lasting: list[Notice]) -> State:
     """Return the state that holds once the decisions are carried out."""
     survey, totals, before = comparison.survey, comparison.totals, comparison.survey.tally
-    last, table, sent = survey.state, survey.table, totals["sent_rows"] + totals["sent_deletions"]
+    last, table, sent = survey.state, survey.table, comparison.sent
     cursors = dict(survey.cursors)
     for each in (each for each in survey.incoming if each not in survey.past_gaps):
         cursors[each.writer] = max(each.number, cursors.get(each.writer, each.number))

@@ -68,21 +68,22 @@ class Values:
     def _compose(self) -> None:
         comparison, survey, evaluator, spark = self._comparison, self._survey, self._evaluator, self._evaluator.spark
         needy = evaluator.run(_needing_values(comparison.decisions.node))
-        self._heads = evaluator.run(row_versions.live_heads(needy.node, with_losers=comparison.has_mixed_columns))
-        spans = {row["origin"]: row for row in evaluator.collect(_spans(self._heads.node)).to_pylist()}
+        heads = evaluator.run(row_versions.live_heads(needy.node, with_losers=comparison.has_mixed_columns))
+        spans = {row["origin"]: row for row in evaluator.collect(_spans(heads.node)).to_pylist()}
         manifests = [
             each
             for each in survey.listing.complete
             if (span := spans.get(each.writer)) and each.previous < span["last"] and span["first"] <= each.number
         ]
         reader = BatchReader(survey.listing, manifests, survey.schema)
+        self._inputs = comparison.decisions, heads, reader  # their scratch data must last as long as the plans that read it
         versions = reader.with_values()
         if survey.table and comparison.totals["sent_rows"]:
             own = self.outgoing().selectExpr(*row_versions.IDENTITY, "hash", *in_columns(survey.table.schema, survey.schema))
             versions = union_all(versions, own)
-        wanted = versions.join(for_join(spark, self._heads), [*row_versions.IDENTITY], "left_semi")
+        wanted = versions.join(for_join(spark, heads), [*row_versions.IDENTITY], "left_semi")
         names = {name: each.name.lower() for name, each in zip(columns.value_names(survey.schema), survey.schema, strict=True)}
-        self._composed = row_versions.composed(self._heads.frame(spark), versions=wanted, columns=names)
+        self._composed = row_versions.composed(heads.frame(spark), versions=wanted, columns=names)
         hashes = self._composed.selectExpr("key", f"{RowIdentity(survey.schema, survey.key).hash} AS composed_hash")
         targets = (
             needy.frame(spark)
