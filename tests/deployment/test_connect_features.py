@@ -98,6 +98,7 @@ def assert_submitted_once(seen):
     assert seen.sizes == [("n0", 0), ("n1", 36), ("n2", 36), ("one", 20)]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_rows_and_mail_are_submitted_once(submission):
     assert_submitted_once(submission)
@@ -157,6 +158,7 @@ def test_supplied_classic_session_reads_the_same(item_reads, spark, monkeypatch)
         spark._jvm.SparkSession.setActiveSession(spark._jsparkSession)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_upserts_bases_undeletions_and_search_work(versions):
     assert versions.undeleted == {"undeleted": 1, "unkept": 0}
@@ -273,7 +275,7 @@ def test_maintenance_purges_only_the_blocks_that_no_file_needs(large_files):
     assert (large_files.before, large_files.after, large_files.body) == ("abcd", "abc", noise("abc"))
 
 
-@pytest.mark.usefixtures("replication", "versions")  # they write enough files for a compaction
+@pytest.mark.usefixtures("replication", "backfill", "table_sync")  # they write enough files for a compaction
 def test_tables_have_the_features_of_managed_tables(maintenance):
     assert {"deletionVectors", "rowTracking"} <= {*maintenance.table_features}
     assert any(commit["operationParameters"].get("auto") == "true" for commit in maintenance.history)

@@ -39,7 +39,7 @@ from tests.sim.oracle_comparison import by_org, first_difference, without_org
 from tests.sim.random_scenarios import ACTIVE_MINUTES, conflict_scenario, expiry_scenario, random_scenario, revision_scenario
 from tests.sim.shrink import shrink
 from tests.sim.situations import count_situations
-from tests.support.selection import only
+from tests.support.selection import COLLECTED, is_selected, only
 from tests.support.shared_run import RECORDED_TABLES, RowRecorder
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ SHOW_TIMES = ("3h", "7h", "11h", "15h", "16h", "19h", "23h")
 BUG_ROUNDS = 14
 """Length of the scenarios that `Mutation.seeds` refers to. A seed generates different events for a different length."""
 DEFAULT_BUGS = ("the last source comes first", "the oldest version wins", "expired content goes out")
-"""The mutations that every run applies."""
+"""The mutations that the release set applies."""
 BUGS_PER_RUN = 12
 """The number of mutations applied in one simulation. Each adds a query plan to every round."""
 
@@ -163,9 +163,11 @@ def diverges(texts: Sequence[str], spark: SparkSession) -> list[bool]:
 
 @cache
 def selected_bugs(config: pytest.Config) -> list[Mutation]:
-    """Return the bugs to plant: all with `-m planted`, otherwise `DEFAULT_BUGS`."""
+    """Return the bugs to plant: all with `-m planted`, `DEFAULT_BUGS` in the release set, and otherwise none."""
     if "planted" in (config.getoption("-m") or ""):
         return list(MUTATIONS)
+    if not any(item.get_closest_marker("planted") and is_selected(item) for item in config.stash[COLLECTED]):
+        return []
     by_name = {bug.name: bug for bug in MUTATIONS}
     return [by_name[name] for name in DEFAULT_BUGS]
 
@@ -363,7 +365,7 @@ def test_every_mutation_can_be_applied(spark: SparkSession) -> None:
         pass
 
 
-@pytest.mark.campaign
+@pytest.mark.exhaustive
 @pytest.mark.planted
 def test_mutations_are_detected(
     pytestconfig: pytest.Config, campaign_records: Mapping[str, list[JsonRecord]], capsys: pytest.CaptureFixture[str]
