@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
     from pfspark.lake import Lake
-    from pfspark.storage.backlog import Check, LazySession
+    from pfspark.spark.lazy_session import Check, LazySession
 
 Ahead = Annotated[bool, typer.Option("--ahead", help="Allow a time more than one day in the future.")]
 ALLOW_AHEAD = ContextVar("ALLOW_AHEAD", default=False)
@@ -157,13 +157,14 @@ def lazy_session(where: str, *, input_bytes: int | None = 0, scans_lake: bool = 
         input_bytes: The size of the command's input from outside the lake, or None if it is large or unknown.
         scans_lake: Whether the work grows with the size of the lake.
     """
+    from pfspark.spark.lazy_session import LazySession
     from pfspark.storage import backlog
 
     def is_large() -> bool:
         is_large_input = input_bytes is None or input_bytes >= backlog.LARGE_BYTES
         return is_large_input or (backlog.is_large_lake if scans_lake else backlog.is_large)(where)
 
-    return backlog.LazySession(start_session, is_large)
+    return LazySession(start_session, is_large)
 
 
 def start_session(is_large: Check) -> SparkSession:

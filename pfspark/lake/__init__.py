@@ -50,6 +50,7 @@ from pfspark.lake.undeletion import Undeletion
 from pfspark.lake.whatif import WhatIf
 from pfspark.replication.loading import scan
 from pfspark.spark.conversion import Session
+from pfspark.spark.lazy_session import LazySession
 from pfspark.spark.session import open_session
 from pfspark.storage import backlog
 from pfspark.storage.failures import SPARK_ERRORS
@@ -142,7 +143,7 @@ class Lake(
             LakeError: If the location does not contain a lake.
         """
         Tables.require_lake(where)
-        start = backlog.LazySession(lambda is_large: open_session(lasting=is_large()), lambda: backlog.is_large(where))
+        start = LazySession(lambda is_large: open_session(lasting=is_large()), lambda: backlog.is_large(where))
         return cls(Tables.open(spark or start, where, hook), ahead=ahead)
 
     def close(self) -> None:

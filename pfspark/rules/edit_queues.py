@@ -45,7 +45,7 @@ def _with_contended_name(by_name: DataFrame, others: DataFrame, versions: DataFr
     the round can affect them.
     """
     heads = versions.where("not dominated").withColumnRenamed("object", "item")
-    conflicts = heads.groupBy(*_ITEM).count().where("count > 1").select(*_ITEM)
+    conflicts = heads.groupBy(*_ITEM).agg(F.count(F.lit(1)).alias("heads")).where("heads > 1").select(*_ITEM)
     edited_by_id = others.where("reason is null and item is not null").select(*_ITEM)
     complex_items = conflicts.union(edited_by_id).distinct().withColumn("is_complex", F.lit(True))
     of_edits = edit_refs.with_own_items(by_name.unionByName(others)).select(

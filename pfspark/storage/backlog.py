@@ -7,18 +7,13 @@ any session, and those are slower for the small steps of the same command (`tuni
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from pfspark.errors import LakeError
 from pfspark.storage import delta_rs, locations
-
-if TYPE_CHECKING:
-    from pyspark.sql import SparkSession
-
-Check = Callable[[], bool]
 
 LARGE_BACKLOG = 400_000
 """Number of pending edits from which a fully optimizing JVM finishes a round sooner than a JVM tuned for startup.
@@ -28,22 +23,6 @@ for a million.
 """
 LARGE_BYTES = 400_000_000
 """The size of files or bodies that counts as much work: that of `LARGE_BACKLOG` mails of 1 KB."""
-
-
-class LazySession:
-    """A function that starts Spark. The checks run only then, so a command that needs no JVM does not pay for them.
-
-    Attributes:
-        checks: Each returns whether one part of the work is large.
-    """
-
-    def __init__(self, start: Callable[[Check], SparkSession], *checks: Check) -> None:
-        """`start` receives a function that returns whether any part is large."""
-        self._start, self.checks = start, [*checks]
-
-    def __call__(self) -> SparkSession:
-        """Start the session."""
-        return self._start(lambda: any(check() for check in self.checks))
 
 
 def is_large_amount(rows: int, size: int) -> bool:

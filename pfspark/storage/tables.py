@@ -24,9 +24,9 @@ from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.round_tokens import TEMPLATE, RoundToken
 from pfspark.model.schemas import OPTIONAL_TABLES, STATE_TABLES, TABLES
 from pfspark.spark.conversion import Session, to_arrow
+from pfspark.spark.lazy_session import Check, LazySession
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import backup_files, certificates, damage, delta_log, locations, locks, table_creation, torn_commits
-from pfspark.storage.backlog import Check, LazySession
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
 from pfspark.storage.known_commits import KnownCommits
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of

@@ -9,7 +9,7 @@ import pytest
 
 from pfspark.errors import OtherWriterError, RefusedError, UsageError
 from pfspark.model.constants import ROW_BATCH
-from pfspark.sync.table import compaction, encoding, records
+from pfspark.sync.table import compaction, encoding, records, sizing
 from tests.support.lakes import failed_checks
 from tests.support.syncs import Killed
 from tests.support.table_sync import FOLDER, Copy, commits
@@ -136,7 +136,10 @@ def test_compaction_changes_nothing_for_sites_that_are_current_away_or_new(copie
         return sorted(each["versions"] for each in map(json.loads, {each[ROW_BATCH] for each in a.batches()}))
 
     assert sizes() == [10] and len(a.batches()) > 1
-    assert a.lake.sql("SELECT * FROM table_records WHERE winner.origin LIKE 'A~%'").count() == 20  # with those of B
+    with monkeypatch.context() as patch:
+        patch.setattr(sizing, "BULK_ROWS", 0)  # so that the plans are those of a large table
+        assert c.sync() == {"pushed": 9}
+    assert a.lake.sql("SELECT * FROM table_records WHERE key IS NOT NULL").count() == 30  # ten for each table
     for key in (20, 21):
         a.sql(f"INSERT INTO $t VALUES ({key}, 'a')")
         a.send()

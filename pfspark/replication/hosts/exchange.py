@@ -25,9 +25,9 @@ from pfspark.rules import state as state_rules
 from pfspark.rules import status, transfer, transitions
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.conversion import schema_of
+from pfspark.spark.lazy_session import Check
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
-from pfspark.storage.backlog import Check
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import TableIO
 from pfspark.storage.tables import Tables

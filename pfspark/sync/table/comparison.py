@@ -87,6 +87,12 @@ class Comparison:
         self._targets = targets
         self._decide()
 
+    def stored_decisions(self) -> DataFrame:
+        """Return the decisions, materialized. Spark would expand a filter on the `action` of a plan into a huge expression."""
+        if self.decisions.count is None:
+            self.decisions = self.evaluator.run(self.decisions.node)
+        return self.decisions.frame(self.evaluator.spark)
+
     def _decide(self) -> None:
         """In a first copy, the decisions are a projection of the one side that has rows. That costs less than storing them."""
         evaluator = self.evaluator

@@ -45,19 +45,19 @@ class Values:
     def writes(self) -> DataFrame:
         """Return the changes to the table, as `table_writes` takes them."""
         comparison, schema, totals = self._comparison, self._survey.schema, self._comparison.totals
-        decisions, reader = comparison.decisions.frame(self._evaluator.spark), comparison.reader
+        reader, names = comparison.reader, ("key", "expected", *columns.value_names(schema), F.lit(False).alias("is_removal"))
+        fills_empty_table = totals["written"] == reader.count and not (totals["rows_in_table"] or totals["need_values"])
+        if fills_empty_table:  # this too saves a shuffle
+            return reader.with_values().withColumn("expected", F.lit(None).cast("bigint")).select(*names)
+        decisions, expected, parts = comparison.stored_decisions(), F.col("current").alias("expected"), []
         written = decisions.where(F.col("action") == RowAction.WRITE)
-        expected, parts = F.col("current").alias("expected"), []
-        if totals["written"] == reader.count and not (totals["rows_in_table"] or totals["need_values"]):
-            parts.append(reader.with_values().withColumn("expected", F.lit(None).cast("bigint")))  # this too saves a shuffle
-        elif totals["written"]:
+        if totals["written"]:
             winners = written.where("not needs_values").select("key", "winner.origin", "winner.cn", expected)
             parts.append(reader.with_values().join(hinted(winners, totals["written"]), [*row_versions.IDENTITY]))
         if self._composed is not None:
             keys = written.where("needs_values").select("key", expected)
             parts.append(self._composed.join(hinted(keys, totals["need_values"]), "key"))
-        names = "key", "expected", *columns.value_names(schema)
-        parts = [each.select(*names, F.lit(False).alias("is_removal")) for each in parts]
+        parts = [each.select(*names) for each in parts]
         if totals["removed"] or not parts:
             removed = decisions.where(F.col("action") == RowAction.REMOVE).select(
                 "key", expected, F.lit(True).alias("is_removal")
