@@ -281,6 +281,9 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
             "needs_values": F.col("target").isNotNull() & (is_contested | is_rewritten),
             "is_updated": F.col("version").isNotNull() | _is_sent() | ~is_same,
             "had_row": F.col("hash").isNotNull(),
+            # Spark infers that `rank` is never null, and Arrow rejects a null struct that has a required field.
+            "winner": F.col("winner").cast(ROW_VERSION),
+            "sent": F.col("sent").cast(_SENT),
             "waited_for": F.col("waits_for"),
         }
     )
