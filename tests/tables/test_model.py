@@ -114,7 +114,8 @@ def test_tables_converge_and_account_for_every_value(case, spark, tmp_path, monk
         for turn in range(turns):
             actions = [*itertools.product(writers, ["statement"]), *itertools.product(copies, ["pass", "round"])]
             for copy, action in sorted(actions, key=lambda each: rng.random() - 0.4 * (each[1] == "statement")):
-                is_fault = rng.random() < 1 / 3
+                # A single writer has too few statements to leave an added column to chance.
+                is_fault = rng.random() < 1 / 3 or (writer_count, action, turn) == (1, "statement", 1)
                 events[action, is_fault] += 1
                 if action == "statement":
                     users.change(copy, adds_column=is_fault, has_rivals=writer_count > 1 and turn > 0)
