@@ -56,6 +56,7 @@ class Comparison:
         self._rows, self._targets = self._table_rows(), Relation.empty(struct(TARGETS))
         self._incoming, self._records = self._versions_and_records()
         self.held: dict[Wait, tuple[int, int]] = {}
+        self.decisions: Relation
         self._decide()
         self._apply_limit()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyspark.sql import DataFrame
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
@@ -45,7 +45,8 @@ class Values:
     def writes(self) -> DataFrame:
         """Return the changes to the table, as `table_writes` takes them."""
         comparison, schema, totals = self._comparison, self._survey.schema, self._comparison.totals
-        reader, names = comparison.reader, ("key", "expected", *columns.value_names(schema), F.lit(False).alias("is_removal"))
+        reader = comparison.reader
+        names: list[Column | str] = ["key", "expected", *columns.value_names(schema), F.lit(False).alias("is_removal")]
         fills_empty_table = totals["written"] == reader.count and not (totals["rows_in_table"] or totals["need_values"])
         if fills_empty_table:  # this too saves a shuffle
             return reader.with_values().withColumn("expected", F.lit(None).cast("bigint")).select(*names)
