@@ -9,14 +9,14 @@ def replicate(lake: Lake, spark, source: str, copy: str) -> str:
     """Copy a table from PFS1 to PFS2, and change it at both. Return the rows of the copy and the conflicts."""
 
     def sync(table, store):
-        lake.sync_table(table, store, "/Sales", key="id", direction="both", delete=True)
+        counts = lake.sync_table(table, store, "/Sales", key="id", direction="both", delete=True)
         lake.run(flush=True)
+        return counts["/Sales"]
 
     nested = "parse_json(concat('[', id, ']')) AS details, map(id, array(NULL, -0.0D)) AS m"
     rows = f"SELECT id, 'old' AS v, {nested} FROM range(0, 4, 1, 2)"
     spark.sql(f"CREATE TABLE {source} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {rows}")
-    sync(source, "PFS1")
-    sync(copy, "PFS2")
+    assert sync(source, "PFS1")["pulled"] == sync(copy, "PFS2")["pushed"] == 4
     spark.sql(f"UPDATE {source} SET v = 'source' WHERE id < 2")
     spark.sql(f"DELETE FROM {source} WHERE id = 2")
     spark.sql(f"UPDATE {copy} SET v = 'copy' WHERE id = 1")

@@ -35,6 +35,7 @@ _NEEDS_COLUMN_MAPPING = re.compile(r"[ ,;{}()\n\t=]")
 _RACE = re.compile(
     r"USER_RAISED_EXCEPTION|ALREADY_EXISTS|DELTA_PATH_EXISTS|DELTA_(?:METADATA|PROTOCOL)_CHANGED|SCHEMA_CHANGE_SINCE"
 )
+_CREATED_BY = "pfspark.createdBy"
 _UNRESOLVED_CHAR = "DELTA_MERGE_RESOLVED_ATTRIBUTE_MISSING_FROM_INPUT"
 _REFUSAL = re.compile(r"DELTA_\w*(?:CONSTRAINT|INVARIANT|EXCEED_CHAR_VARCHAR|APPEND_ONLY|IDENTITY_COLUMNS)|EXCEED_LIMIT_LENGTH")
 
@@ -101,18 +102,22 @@ def _constraints(table: UserTable) -> Iterator[tuple[str, str]]:
 
 def create(name: TableName, writes: DataFrame, schema: T.StructType, marker: str) -> None:
     """Create a table with its rows in one commit. It gets a change feed, unless a column has a name that the feed reserves."""
-    options = {"userMetadata": marker}
+    properties = {}
     if _FEED_COLUMNS.isdisjoint(each.lower() for each in schema.names):
-        options[CHANGE_FEED] = "true"
+        properties[CHANGE_FEED] = "true"
     if any(_NEEDS_COLUMN_MAPPING.search(each) for each in _field_names(schema)):
-        options["delta.columnMapping.mode"] = "name"
-    writer = writes.select(*columns.value_names(schema)).toDF(*schema.names).write.format("delta").options(**options)
+        properties["delta.columnMapping.mode"] = "name"
+    rows = writes.select(*columns.value_names(schema)).toDF(*schema.names)
     try:
         with suppress_error_logs():
             if name.path is None:
-                writer.saveAsTable(name.sql)
+                # In a catalog, Delta logs the properties of a new table, but not its `userMetadata`.
+                writer = rows.writeTo(name.sql).using("delta").tableProperty(_CREATED_BY, marker)
+                for key, value in properties.items():
+                    writer = writer.tableProperty(key, value)
+                writer.create()
             else:
-                writer.save(name.path)
+                rows.write.format("delta").options(userMetadata=marker, **properties).save(name.path)
     except SPARK_ERRORS as error:
         if is_write_conflict(error) or _RACE.search(error_text(error)):
             raise TableChangedError from error

@@ -84,11 +84,14 @@ class TableName:
     def history(self, spark: SparkSession, commits: int) -> list[LoggedCommit]:
         """Return the latest commits, newest first."""
         parameters = F.col("operationParameters")
+        # A user who replaces the table may repeat its properties, and with them the marker of its creation.
+        may_mark = (F.col("version") == 0) | (F.col("operation") == "MERGE")
+        marked = F.concat_ws(" ", "userMetadata", F.when(may_mark, F.map_values(parameters)))
         rows = spark.sql(f"DESCRIBE HISTORY {self.sql} LIMIT {commits}").select(
             "version",
             F.unix_micros("timestamp").alias("micros"),
             "operation",
-            F.regexp_extract(F.concat_ws(" ", "userMetadata", F.map_values(parameters)), _MARKER, 1).alias("marker"),
+            F.regexp_extract(marked, _MARKER, 1).alias("marker"),
             F.when(F.col("operation") == "DROP COLUMNS", F.try_element_at(parameters, F.lit("columns"))).alias("dropped"),
         )
         return [
