@@ -16,6 +16,7 @@ from pyspark.sql import types as T
 
 from pfspark.rules import predecessors
 from pfspark.rules.row_versions import or_empty, or_null
+from pfspark.spark import arrow_offsets
 from pfspark.spark.conversion import arrow_schema, struct
 from pfspark.sync.table.columns import value_names
 
@@ -34,11 +35,11 @@ def batch_schema(schema: T.StructType) -> T.StructType:
 
 def encode(versions: DataFrame, schema: T.StructType) -> DataFrame:
     """Return the `body` of each batch, with the number of its `versions`."""
-    limit, decoded_limit = BATCH_BYTES, DECODED_BYTES
+    limit, decoded_limit, repaired = BATCH_BYTES, DECODED_BYTES, arrow_offsets.repairer()
 
     def pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         for batch in batches:
-            waiting = [batch] if batch.num_rows else []
+            waiting = [repaired(batch)] if batch.num_rows else []
             while waiting:
                 if (piece := waiting.pop()).nbytes > limit and (half := piece.num_rows // 2):
                     waiting += piece.slice(half), piece.slice(0, half)

@@ -101,12 +101,12 @@ def _constraints(table: UserTable) -> Iterator[tuple[str, str]]:
 
 
 def create(name: TableName, writes: DataFrame, schema: T.StructType, marker: str) -> None:
-    """Create a table with its rows in one commit. It gets a change feed, unless a column has a name that the feed reserves."""
+    """Create a table with its rows in one commit. It gets a change feed, unless the name of a column prevents that."""
     properties = {}
-    if _FEED_COLUMNS.isdisjoint(each.lower() for each in schema.names):
-        properties[CHANGE_FEED] = "true"
     if any(_NEEDS_COLUMN_MAPPING.search(each) for each in _field_names(schema)):
-        properties["delta.columnMapping.mode"] = "name"
+        properties["delta.columnMapping.mode"] = "name"  # Delta 4.0 refuses rows, a mapping and a feed in one commit
+    elif _FEED_COLUMNS.isdisjoint(each.lower() for each in schema.names):
+        properties[CHANGE_FEED] = "true"
     rows = writes.select(*columns.value_names(schema)).toDF(*schema.names)
     try:
         with suppress_error_logs():
