@@ -21,8 +21,14 @@ def repairer() -> Callable[[Any], Any]:
             return offsets is None or offsets.size == 0 or lacks_offsets(array.values)
         return isinstance(array, pa.StructArray) and any(lacks_offsets(array.field(index)) for index in range(len(array.type)))
 
-    def repaired(rows: Any) -> Any:
+    def repair(rows: Any) -> Any:
         chunks = (chunk for column in rows.columns for chunk in getattr(column, "chunks", [column]))
         return rows.take(pa.array(range(rows.num_rows), pa.int64())) if any(map(lacks_offsets, chunks)) else rows
 
-    return repaired
+    return repair
+
+
+def repaired(rows: pa.Table) -> pa.Table:
+    """Repair a table that Spark has returned. Few have a list inside a list, and the others are not searched."""
+    nested = (str(kind) for kind in rows.schema.types if kind.num_fields)
+    return repairer()(rows) if any(each.count("list<") + each.count("map<") > 1 for each in nested) else rows

@@ -17,7 +17,7 @@ from pfspark.errors import UsageError
 from pfspark.model.ddl import parse
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.model.schemas import STATE_TABLES, TABLES_AND_VIEWS
-from pfspark.spark import connect
+from pfspark.spark import arrow_offsets, connect
 
 Session = SparkSession | Callable[[], SparkSession]
 """A session, or a function that starts one on first use."""
@@ -124,9 +124,9 @@ def local_frame(spark: SparkSession, table: pa.Table, schema: StructType) -> Dat
 def to_arrow(frame: DataFrame) -> pa.Table:
     """Collect a DataFrame like `toArrow`, with one request through Spark Connect."""
     if not connect.saves_requests(frame.sparkSession):
-        return frame.toArrow()
+        return arrow_offsets.repaired(frame.toArrow())
     rows, schema = connect.fetch(frame)
-    return rows.cast(arrow_schema(schema))
+    return arrow_offsets.repaired(rows).cast(arrow_schema(schema))
 
 
 def to_records(frame: DataFrame) -> list[dict[str, Any]]:

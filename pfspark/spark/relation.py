@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
-from functools import cache, cached_property, partial
+from functools import cached_property, partial
 from threading import Lock
 from typing import Any, TypeAlias, cast
 
@@ -16,7 +16,7 @@ from pyspark.sql.types import BooleanType, LongType, StructField, StructType
 
 from pfspark.aliases import WithAliases
 from pfspark.spark import arrow_offsets, limits
-from pfspark.spark.conversion import SchemaKey, arrow, empty_table, local_frame, struct
+from pfspark.spark.conversion import arrow, empty_table, local_frame, struct
 from pfspark.spark.dag import Node
 
 
@@ -226,13 +226,5 @@ class ArrowTables(Mapping[str, pa.Table]):
 
 def conformed(rows: pa.Table, schema: StructType) -> pa.Table:
     """Cast to the declared columns. Spark may infer that a nested field is never null, and Arrow cannot mix the two types."""
-    declared = empty_table(schema).schema
-    if _may_nest_lists(SchemaKey(schema)):
-        rows = arrow_offsets.repairer()(rows)
+    rows, declared = arrow_offsets.repaired(rows), empty_table(schema).schema
     return rows if rows.schema.equals(declared) else rows.select(schema.names).cast(declared)
-
-
-@cache
-def _may_nest_lists(key: SchemaKey) -> bool:
-    kinds = (each.dataType.simpleString() for each in key.schema)
-    return any(kind.count("array<") + kind.count("map<") > 1 for kind in kinds)

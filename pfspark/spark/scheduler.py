@@ -23,7 +23,7 @@ from pyspark.sql.types import StructType
 from pfspark.errors import LakeError
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.state_schemas import VIEWS
-from pfspark.spark import batches, dag, labels, limits, small
+from pfspark.spark import arrow_offsets, batches, dag, labels, limits, small
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
 from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, Session, struct, to_arrow
 from pfspark.spark.dag import Node, node
@@ -298,7 +298,7 @@ class Execution:
         with labels.labelled(self._session(), self._label_of(step)):
             rows = None
             if plan.fused and (small_step := self._small_step(plan.fused)):
-                return self._small_result(step, plan, small.collect(self._session(), small_step))
+                return self._small_result(step, plan, arrow_offsets.repaired(small.collect(self._session(), small_step)))
             if plan.fused and all(leaf.is_cached for leaf in self._leaves(plan.fused)):
                 rows = to_arrow(self._frame(plan).limit(_row_limit()))
             return self._cached_or_kept(step, plan, rows)
