@@ -1,6 +1,6 @@
-"""Repair the Arrow data of Spark versions before 4.2.
+"""Repair the Arrow data of older Spark versions.
 
-They send no offsets for a list that lies inside lists without elements. PyArrow then reads beyond the buffer, for example in
+Spark 4.0 sends no offsets for a list that lies inside lists without elements. PyArrow then reads beyond the buffer, as in
 `nbytes`, and the process crashes.
 """
 

@@ -1,4 +1,4 @@
-"""Arrow data in which an empty inner list has no offsets, as Spark sends it before version 4.2."""
+"""Arrow data in which an empty inner list has no offsets, as Spark 4.0 sends it."""
 
 import pyarrow as pa
 import pytest
