@@ -14,6 +14,9 @@ from pfspark.replication.hosts.topology import Hosts
 from pfspark.spark.watchdog import in_background
 from pfspark.storage import backlog
 
+BATCH_ROWS = 1_000
+"""The messages that become Python objects at a time."""
+
 
 def is_large(peers: Sequence[Peer], hosts: Mapping[str, Hosts]) -> bool:
     """Return whether the unread messages to this host carry many changes or large bodies.
@@ -26,14 +29,16 @@ def is_large(peers: Sequence[Peer], hosts: Mapping[str, Hosts]) -> bool:
 
 
 def _unread(peer: Peer, hosts: Hosts) -> tuple[int, int]:
-    """Return the number of changes and the size of the bodies, or zeros if only Spark can read the peer."""
+    """Return the number of changes and the size of the bodies, up to a large amount, or zeros if the read needs Spark."""
     is_unread = (pc.field("org") == peer.org) & (pc.field("round") > peer.unread_after)
     messages = peer.snapshot.arrow("messages", is_unread, ["recipients", "carries", "bytes"]) if peer.snapshot else None
     if messages is None:
         return 0, 0
     local, changes, size = {*hosts.stores_of(hosts.local)}, 0, 0
-    for message in (row for batch in messages.to_batches() for row in batch.to_pylist()):
+    for message in (row for batch in messages.to_batches(BATCH_ROWS) for row in batch.to_pylist()):
         if any(each["store"] in local for each in message["recipients"]):
             changes += sum(each["cn_max"] - each["cn_min"] + 1 for each in message["carries"] or ())
             size += message["bytes"] or 0
+            if backlog.is_large_amount(changes, size):
+                break
     return changes, size
