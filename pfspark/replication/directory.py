@@ -38,7 +38,7 @@ def directory(snapshot: Snapshot, names: Iterable[str] = DIRECTORY) -> dict[str,
 
 def latest(snapshot: Snapshot, names: Iterable[str]) -> dict[str, pa.Table]:
     """Return the current entries of the named tables. The directory is configuration, and the driver holds all of it."""
-    return {name: latest_per_key(snapshot.collect(name), DIRECTORY[name]) for name in names}
+    return {name: latest_per_key(rows, DIRECTORY[name]) for name, rows in snapshot.collect(names).items()}
 
 
 def latest_per_key(rows: pa.Table, key: Sequence[str]) -> pa.Table:

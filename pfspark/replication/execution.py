@@ -46,6 +46,7 @@ def execute_round(
 
 def prepare(head: Head, state: ReplicationState, round_times: Mapping[str, datetime], disconnected: Iterable[str]) -> Relation:
     """Mark duplicate edits and disconnected stores, and admit new stores. Return the new hierarchy replicas."""
+    head.prefetch()
     state.replace("ingested_edit_ids", head.duplicate_edit_ids(state, round_times))
     state.replace(
         "conditions", [{"org": org, "store": name, "cut": True, "down": False} for org in round_times for name in disconnected]

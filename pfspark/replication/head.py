@@ -18,19 +18,15 @@ from pfspark.model.constants import MIN_TIME
 from pfspark.model.units import time_before
 from pfspark.replication.directory import DIRECTORY, changed_organizations, clock_columns, directory, policies_of
 from pfspark.replication.hosts import topology
-from pfspark.replication.loading import COMMITTED, Loader, load_state, scan, submitted_edits
+from pfspark.replication.loading import COMMITTED, INGESTED, SCANNED, Loader, of_edits, scan, submitted_edits
 from pfspark.replication.round_times import last_round_times, reconfigured_since_last_round
 from pfspark.replication.state import SCHEMAS, ReplicationState, Work, times
 from pfspark.rules import scheduling
 from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.conversion import struct
 from pfspark.spark.evaluator import PUSHED_KEYS
 from pfspark.spark.relation import Relation
 from pfspark.storage.ledger import LedgerRow
 from pfspark.storage.snapshot import Snapshot
-
-INGESTED = struct("org string, edit_id string, at timestamp")
-"""The columns of a receipt or a change that show when an edit was ingested."""
 
 
 class Head:
@@ -51,14 +47,16 @@ class Head:
     def __init__(self, snapshot: Snapshot, versions: Mapping[str, int], materializer: Materializer) -> None:
         """Read the directory at `versions`. The state is read when it is used."""
         self.snapshot = replace(snapshot, user_table_versions=versions)
-        self.state = load_state(self.snapshot, materializer)
-        self.last_round_at = last_round_times(self.snapshot)
+        self.state = ReplicationState(snapshot.tables.session, materializer=materializer)
+        self._loader = Loader(self.snapshot, self.state.evaluator)
+        self._loader.attach_to(self.state)
         self._work: dict[str, Work] | None = None
         self._next_edits: dict[str, datetime] | None = None
         self._ingested: Relation | None = None
         """The receipts of all edits, if they are cached."""
         self._may_cache_ingested = True
         self._read_directory()
+        self.last_round_at = last_round_times(self.snapshot, self.directory["organizations"]["org"].to_pylist())
         self.reconfigured = reconfigured_since_last_round(self.snapshot, self.policies, self.directory)
         unchanged = self.policies.keys() - self.reconfigured.keys()
         self.state.merge_policies = {org: self.policies[org].policy.hierarchy_merge for org in unchanged}
@@ -95,6 +93,13 @@ class Head:
             else:
                 self.state.load_from("edits", partial(Loader(self.snapshot, self.state.evaluator).load, "edits"))
 
+    def prefetch(self) -> None:
+        """Read the tables that a round needs and that are not cached. Together, they take as many queries as one."""
+        names = [name for name in (*SCANNED, "edits") if not self.state.table(name).is_cached]
+        has_new_edits = self.snapshot.user_table_versions["edits"] > self.snapshot.row.cursors["edits"]
+        needs_receipts = has_new_edits and self._ingested is None and self._may_cache_ingested
+        self._loader.prefetch([*names, "receipts"] if needs_receipts else names)
+
     def mark_advanced(self, round_times: Mapping[str, datetime]) -> None:
         """Note that a round or a restore has changed the state."""
         self.last_round_at |= round_times
@@ -105,10 +110,10 @@ class Head:
 
         `receipts` are those that the round has appended. Without them, the cached receipts are dropped.
         """
-        ingested = self._ingested and receipts and self._ingested.union(_of_edits(receipts))
+        ingested = self._ingested and receipts and self._ingested.union(of_edits(receipts))
         self._ingested = ingested if ingested and ingested.is_cached else None
         self.snapshot = self.snapshot.after(row)
-        loader = Loader(self.snapshot, self.state.evaluator)
+        loader = self._loader = Loader(self.snapshot, self.state.evaluator)
         for name in (*COMMITTED, "edits"):
             self.state.reload_from(name, partial(loader.load, name))
         self.state.replace("floors", loader.load("floors"))
@@ -191,8 +196,8 @@ class Head:
         if self._ingested is not None:
             return self._ingested
         receipts = scan(self.snapshot, "receipts")
-        if self._may_cache_ingested and receipts.fetch is None and self.state.relation("changes").is_cached:
-            receipts = self.state.evaluator.cache_if_small(_of_edits(receipts), expect_few=True)
+        if self._may_cache_ingested and receipts.fetch is None:
+            receipts = self._loader.edit_receipts() if self.state.relation("changes").is_cached else receipts
             self._ingested, self._may_cache_ingested = receipts if receipts.is_cached else None, receipts.is_cached
         return receipts
 
@@ -206,6 +211,7 @@ class Head:
 
     def _pending_work(self) -> dict[str, Work]:
         if self._work is None:
+            self.prefetch()
             self._work = self.state.next_work(self._suspended())
         return self._work
 
@@ -225,8 +231,3 @@ class Head:
             self.state.replace(name, Relation.of(self.directory[name], SCHEMAS[name]))
         self.hosts = topology.by_organization(self.directory)
         self.state.replace("remote", topology.remote_stores(self.hosts))
-
-
-def _of_edits(receipts: Relation) -> Relation:
-    # Spark and Arrow have no common test for null. Every other string passes this comparison.
-    return receipts.select(INGESTED).where(lambda column: column("edit_id") >= "")

@@ -27,10 +27,11 @@ from pfspark.rules import intake, transitions
 from pfspark.rules import state as state_rules
 from pfspark.spark import limits
 from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.conversion import schema_of
+from pfspark.spark.conversion import schema_of, struct
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.traversal import steps
 from pfspark.storage import cursors
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
@@ -38,8 +39,12 @@ from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)
 
-COMMITTED = (*STATE_TABLES, "changes", "state", "replicas", "agenda", "in_flight_statuses", "floors")
+SCANNED = (*STATE_TABLES, "changes", "state", "replicas", "agenda")
+"""The tables of the state that are read from the Delta tables of the same names."""
+COMMITTED = (*SCANNED, "in_flight_statuses", "floors")
 """The tables of the state that only rounds change."""
+INGESTED = struct("org string, edit_id string, at timestamp")
+"""The columns of a receipt or a change that show when an edit was ingested."""
 
 
 def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: bool = False) -> ReplicationState:
@@ -52,9 +57,7 @@ def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: 
             state tables and are always read this way.
     """
     state = ReplicationState(snapshot.tables.session, materializer=materializer)
-    loader = Loader(snapshot, state.evaluator, from_history=from_history)
-    for name in (*COMMITTED, "edits", "stores", "links", "remote"):
-        state.load_from(name, partial(loader.load, name))
+    Loader(snapshot, state.evaluator, from_history=from_history).attach_to(state)
     return state
 
 
@@ -95,11 +98,21 @@ def submitted_edits(snapshot: Snapshot, evaluator: Evaluator, after: int, last: 
         return Relation.empty(SCHEMAS["edits"])
     feed = snapshot.tables.edits_between(after, last)
     if isinstance(feed, DataFrame):
-        lazy = Relation(lambda _spark: intake.well_formed(feed), schema=schema_of("edits")).select(SCHEMAS["edits"])
+        lazy = _lazy_edits(feed)
         # Files are scanned only if they are too large for the cache. The change feed must fail now if it was vacuumed.
         return lazy if snapshot.tables.uses_delta_rs and feed.inputFiles() else evaluator.cache_if_small(lazy, expect_few=True)
     rows = Relation.of(feed, SCHEMAS["edits"])
     return rows if _is_well_formed(feed) else evaluator.run(intake.well_formed(rows.node))
+
+
+def _lazy_edits(feed: DataFrame) -> Relation:
+    return Relation(lambda _spark: intake.well_formed(feed), schema=schema_of("edits")).select(SCHEMAS["edits"])
+
+
+def of_edits(receipts: Relation) -> Relation:
+    """Return the `INGESTED` columns of the receipts that are for edits."""
+    # Spark and Arrow have no common test for null. Every other string passes this comparison.
+    return receipts.select(INGESTED).where(lambda column: column("edit_id") >= "")
 
 
 def _is_well_formed(edits: pa.Table) -> bool:
@@ -107,6 +120,22 @@ def _is_well_formed(edits: pa.Table) -> bool:
     bounds = pc.min_max(edits["at"].cast(pa.int64())).as_py().values()
     in_range = all(each is not None and MIN_TIME.timestamp() < each / 10**6 < MAX_TIME.timestamp() for each in bounds)
     return not edits.num_rows or (in_range and not edits["org"].null_count and not edits["edit_id"].null_count)
+
+
+def _new_versions(snapshot: Snapshot) -> tuple[int, int]:
+    """Return the version of `edits` that the last round has read, and the latest."""
+    return snapshot.row.cursors["edits"], snapshot.user_table_versions["edits"]
+
+
+def _unread(snapshot: Snapshot, name: str) -> Relation | None:
+    """Return an entry of `Loader._scans` as a plan, or None if it needs no query."""
+    if name == "edits":
+        after, last = _new_versions(snapshot)
+        feed = snapshot.tables.edits_between(after, last) if last > after else None
+        return _lazy_edits(feed) if isinstance(feed, DataFrame) else None
+    if snapshot.is_unwritten(name):
+        return None
+    return of_edits(snapshot.relation(name)) if name == "receipts" else snapshot.relation(name)
 
 
 @rule("at timestamp")
@@ -130,6 +159,40 @@ class Loader:
         self._locks = {name: Lock() for name in SCHEMAS}
         self._trees: dict[str, Relation] = {}
         self._trees_lock = Lock()
+        self._scans: dict[str, Relation] = {}
+        """The stored rows that have been requested. `edits` has only the new edits, and `receipts` only `of_edits`."""
+        self._has_prefetched = False
+
+    def attach_to(self, state: ReplicationState) -> None:
+        """Make a state load each of its tables from here on first use."""
+        for name in (*COMMITTED, "edits", "stores", "links", "remote"):
+            state.load_from(name, partial(self.load, name))
+
+    def prefetch(self, names: Collection[str]) -> None:
+        """Read some of `SCANNED`, `edits` and `receipts` in shared queries. Only the first call does anything.
+
+        A table that the ledger shows to be empty is skipped. After a failure, each table is read on first use, which reports
+        the cause.
+        """
+        if self._has_prefetched or self._from_history or self._snapshot.tables.uses_delta_rs:
+            return
+        self._has_prefetched = True
+        deferred = replace(self._snapshot, defers_reads=True)
+        try:
+            with suppress_error_logs():
+                sources = {name: _unread(deferred, name) for name in names if name not in self._scans}
+                needed = {name: rows for name, rows in sources.items() if rows is not None}
+                if needed:
+                    self._snapshot.tables.check_read_settings()
+                self._scans |= self._evaluator.cache_all_if_small(needed, expect_few=True)
+        except (LakeError, *SPARK_ERRORS) as error:
+            logger.info("Reading the state tables one by one, because their shared query has failed: %r", error)
+
+    def edit_receipts(self) -> Relation:
+        """Return `of_edits` for all receipts, cached if they are within the limits."""
+        return self._scans.get("receipts") or self._evaluator.cache_if_small(
+            of_edits(scan(self._snapshot, "receipts")), expect_few=True
+        )
 
     def load(self, name: str) -> Relation:
         """Return the current rows of a table.
@@ -175,8 +238,11 @@ class Loader:
         return self._scan(name)
 
     def _scan(self, name: str) -> Relation:
-        rows = scan(self._snapshot, name)
-        return rows if self._snapshot.tables.uses_delta_rs else self._evaluator.cache_if_small(rows, expect_few=True)
+        if self._snapshot.tables.uses_delta_rs:
+            return scan(self._snapshot, name)
+        if name not in self._scans:
+            self._scans[name] = self._evaluator.cache_if_small(scan(self._snapshot, name), expect_few=True)
+        return self._scans[name]
 
     def _since_restored(self, name: str) -> DataFrame:
         return state_rebuild.since_restored(self._scan(name).node, restored=last_restores(self._snapshot).node)
@@ -201,9 +267,7 @@ class Loader:
     def _pending_edits(self) -> Relation:
         snapshot = self._snapshot
         try:
-            submitted = submitted_edits(
-                snapshot, self._evaluator, snapshot.row.cursors["edits"], snapshot.user_table_versions["edits"]
-            )
+            submitted = self._scans.get("edits") or submitted_edits(snapshot, self._evaluator, *_new_versions(snapshot))
         except SPARK_ERRORS as error:
             # Without the feed, duplicates cannot be distinguished from their originals. They get no receipt and are not ingested.
             logger.info("Comparing all edits with their receipts, because the change feed is unavailable: %r", error)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
@@ -19,8 +19,13 @@ from pfspark.storage.ledger import LEDGER, LedgerRow, last_per_org
 from pfspark.storage.snapshot import Snapshot
 
 
-def last_round_times(snapshot: Snapshot) -> dict[str, datetime]:
-    """Return the time of each organization's last round or restore. Organizations that have had none are omitted."""
+def last_round_times(snapshot: Snapshot, orgs: Collection[str] = ()) -> dict[str, datetime]:
+    """Return the time of each organization's last round or restore. Organizations that have had none are omitted.
+
+    If the last round included all of `orgs`, the ledger is not read, and the result may omit the others.
+    """
+    if orgs and snapshot.row.kind == RoundKind.PLAYED and {*orgs} <= snapshot.row.turns.keys():
+        return dict(snapshot.row.turns)
     return _last(snapshot, "now", RoundKind.PLAYED, RoundKind.RESTORED)
 
 

@@ -119,10 +119,12 @@ class Runner:
         deadlines: dict[str, datetime] = {}
         now = datetime.now(UTC) if by_now else None
         if until or until_quiet or now:
-            if self._writer is None and self._is_idle_until(now or until or MAX_TIME):
+            is_checked = self._writer is None
+            if is_checked and self._is_idle_until(now or until or MAX_TIME):
                 return
             on_grid = partial(round_times_on_grid, until=until, until_quiet=until_quiet, now=now, deadlines=deadlines)
-            while (result := self._run_selected(on_grid, now=now)).turns:
+            while (result := self._run_selected(on_grid, now=now, is_refreshed=is_checked)).turns:
+                is_checked = False
                 yield result
             return
         last_reported: object = None
@@ -142,10 +144,12 @@ class Runner:
     def flush(self) -> Iterator[RoundResult]:
         """Run rounds at the system time that send without waiting for a cycle, until nothing more is due. Yield their results."""
         self.exchange.reset()
-        if self._writer is None and self._is_idle_until(MAX_TIME):
+        is_checked = self._writer is None
+        if is_checked and self._is_idle_until(MAX_TIME):
             return
         for count in range(MAX_FLUSH_ROUNDS):
-            result = self._run_selected(partial(round_times_of_flush, is_first=not count), flush=True)
+            select = partial(round_times_of_flush, is_first=not count)
+            result = self._run_selected(select, flush=True, is_refreshed=is_checked and not count)
             if not result.turns:
                 return
             yield result
@@ -318,14 +322,25 @@ class Runner:
             raise
 
     def _run_selected(
-        self, select: RoundSelector, prefetched: LakeVersions | None = None, *, flush: bool = False, now: datetime | None = None
+        self,
+        select: RoundSelector,
+        prefetched: LakeVersions | None = None,
+        *,
+        flush: bool = False,
+        now: datetime | None = None,
+        is_refreshed: bool = False,
     ) -> RoundResult:
-        """Run and commit a round for the organizations that `select` returns, if any. `now` is the time that it uses."""
+        """Run and commit a round for the organizations that `select` returns, if any.
+
+        `now` is the time that `select` uses. Set `is_refreshed` if the caller has just brought the cached head up to date.
+        """
         began = datetime.now(UTC)
         now = min(now or began, began)
         select = reporting_failures()(select)  # scheduling runs on Spark too
         with self._scratch:
-            unlocked_head = self._refresh(prefetched) if self._writer is None else None
+            unlocked_head = None
+            if self._writer is None:
+                unlocked_head = self._head if is_refreshed else self._refresh(prefetched)
             peers = self.exchange.peers(unlocked_head) if unlocked_head else []
             if (
                 unlocked_head

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import reduce
 
 import pyarrow as pa
-from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql import SparkSession
 
 from pfspark.spark import connect_child, labels
-from pfspark.spark.conversion import packed_row, to_arrow, unpacked_rows
+from pfspark.spark.conversion import to_arrow_together
 from pfspark.spark.step import Step
 
 MAX_STEPS = 16
@@ -33,19 +32,6 @@ def collect(spark: SparkSession, steps: Sequence[Step], label: str) -> list[pa.T
 
     def query(session: SparkSession) -> list[pa.Table]:
         with labels.labelled(session, label):
-            return _collect(session, steps)
+            return to_arrow_together([step.build([each.frame(session) for each in step.inputs]) for step in steps])
 
     return connect_child.run(spark, query)
-
-
-def _collect(spark: SparkSession, steps: Sequence[Step]) -> list[pa.Table]:
-    results = [step.build([each.frame(spark) for each in step.inputs]) for step in steps]
-    if len(results) == 1:
-        return [to_arrow(results[0])]
-    # Each step fills its own column, which is null in the rows of the others.
-    columns = [result.select(packed_row().alias(f"step{position}")) for position, result in enumerate(results)]
-    return [unpacked_rows(column) for column in to_arrow(reduce(_union, columns)).columns]
-
-
-def _union(left: DataFrame, right: DataFrame) -> DataFrame:
-    return left.unionByName(right, allowMissingColumns=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
@@ -13,7 +13,7 @@ from pyspark import StorageLevel
 from pyspark.sql import functions as F
 
 from pfspark.spark import limits
-from pfspark.spark.conversion import packed_row, to_arrow, to_records, unpacked_rows
+from pfspark.spark.conversion import packed_row, to_arrow_together, unpacked_rows
 from pfspark.spark.runtime.external_session import is_classic
 
 if TYPE_CHECKING:
@@ -89,21 +89,39 @@ def _unpersist_released(spark: SparkSession) -> None:
             _RELEASED.append(frame)
 
 
-def fetch_if_small(frame: DataFrame, max_bytes: int = limits.MAX_BYTES, *, expect_few: bool = False) -> pa.Table | None:
-    """Return the rows if they fit into the cache. They are measured on the executors, so a large table stays there.
+def fetch_if_small(frame: DataFrame, max_bytes: int = limits.MAX_BYTES) -> pa.Table | None:
+    """Return the rows if they fit into the cache. See `fetch_all_if_small`."""
+    return fetch_all_if_small({"rows": frame}, max_bytes).get("rows")
 
-    With `expect_few`, a first query asks for a few rows, which saves the measurement if there are no more.
+
+def fetch_all_if_small(
+    frames: Mapping[str, DataFrame], max_bytes: int = limits.MAX_BYTES, *, expect_few: bool = False
+) -> dict[str, pa.Table]:
+    """Return the rows of each DataFrame that fits into the cache, in at most three queries for all of them.
+
+    They are measured on the executors, so a large table stays there. With `expect_few`, a first query asks for a few rows of
+    each, which saves the measurement if there are no more.
     """
     max_rows, row_bytes = limits.cache_rows(), F.octet_length(F.to_json(F.struct("*")))
-    if expect_few or not is_classic(frame.sparkSession):  # a request costs more than a few rows
-        few = min(FEW_ROWS, max_rows)
-        sample = frame.select(F.when(row_bytes <= min(FEW_BYTES, max_bytes) // FEW_ROWS, packed_row())).limit(few + 1)
-        [rows] = to_arrow(sample).columns
-        if len(rows) <= few and not rows.null_count:
-            return unpacked_rows(rows)
-    sizes = frame.select(row_bytes.alias("bytes")).limit(max_rows + 1)
-    [size] = to_records(sizes.agg(F.count("*").alias("rows"), F.sum("bytes").alias("bytes")))
-    return to_arrow(frame.limit(size["rows"])) if size["rows"] <= max_rows and (size["bytes"] or 0) <= max_bytes else None
+    fetched: dict[str, pa.Table] = {}
+    if expect_few or not all(is_classic(frame.sparkSession) for frame in frames.values()):  # a request costs more than a few rows
+        few, unless_long = min(FEW_ROWS, max_rows), F.when(row_bytes <= min(FEW_BYTES, max_bytes) // FEW_ROWS, packed_row())
+        samples = _collect_all({name: frame.select(unless_long.alias("row")).limit(few + 1) for name, frame in frames.items()})
+        complete = {name: sample["row"] for name, sample in samples.items() if len(sample) <= few}
+        fetched = {name: unpacked_rows(rows) for name, rows in complete.items() if not rows.null_count}
+
+    def size_of(frame: DataFrame) -> DataFrame:
+        sizes = frame.select(row_bytes.alias("bytes")).limit(max_rows + 1)
+        return sizes.agg(F.count("*").alias("rows"), F.coalesce(F.sum("bytes"), F.lit(0)).alias("bytes"))
+
+    measured = _collect_all({name: size_of(frame) for name, frame in frames.items() if name not in fetched})
+    sizes = {name: size.to_pylist()[0] for name, size in measured.items()}
+    counts = {name: size["rows"] for name, size in sizes.items() if size["rows"] <= max_rows and size["bytes"] <= max_bytes}
+    return fetched | _collect_all({name: frames[name].limit(count) for name, count in counts.items()})
+
+
+def _collect_all(frames: Mapping[str, DataFrame]) -> dict[str, pa.Table]:
+    return dict(zip(frames, to_arrow_together([*frames.values()]), strict=True))
 
 
 CHECKPOINTS = Materializer(lambda spark, _rows: spark, checkpoint)

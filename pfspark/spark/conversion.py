@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cache, partial
+from functools import cache, partial, reduce
 from inspect import signature
 from typing import Any, NamedTuple
 
@@ -127,6 +127,16 @@ def to_arrow(frame: DataFrame) -> pa.Table:
         return arrow_offsets.repaired(frame.toArrow())
     rows, schema = connect.fetch(frame)
     return arrow_offsets.repaired(rows).cast(arrow_schema(schema))
+
+
+def to_arrow_together(frames: Sequence[DataFrame]) -> list[pa.Table]:
+    """Collect DataFrames of one session in a single query, and return the rows of each."""
+    if len(frames) <= 1:
+        return [*map(to_arrow, frames)]
+    # Each DataFrame fills its own column, which is null in the rows of the others.
+    columns = [frame.select(packed_row().alias(f"rows{position}")) for position, frame in enumerate(frames)]
+    combined = reduce(lambda left, right: left.unionByName(right, allowMissingColumns=True), columns)
+    return [unpacked_rows(column) for column in to_arrow(combined).columns]
 
 
 def to_records(frame: DataFrame) -> list[dict[str, Any]]:

@@ -17,7 +17,7 @@ from pyspark.sql.types import StructType
 
 from pfspark.spark import limits
 from pfspark.spark.arrow_keys import semi_join
-from pfspark.spark.checkpoint import CHECKPOINTS, Materializer, fetch_if_small, rebound
+from pfspark.spark.checkpoint import CHECKPOINTS, Materializer, fetch_all_if_small, rebound
 from pfspark.spark.conversion import Session
 from pfspark.spark.dag import Node, node
 from pfspark.spark.relation import Fetched, Relation, Unfetched, conformed
@@ -125,13 +125,17 @@ class Evaluator:
         return collected
 
     def cache_if_small(self, relation: Relation, *, expect_few: bool = False) -> Relation:
-        """Return a lazy relation as cached rows if it is within the limits, and unchanged otherwise. See `fetch_if_small`."""
-        if relation.count is not None or (fetched := relation.try_fetch()) is Unfetched.TOO_LARGE:
-            return relation
-        if isinstance(fetched, Relation):
-            return fetched
-        rows = fetch_if_small(self.lookup_frame(relation), expect_few=expect_few)
-        return relation if rows is None else Relation.of(rows, relation.columns)
+        """Return a lazy relation as cached rows if it is within the limits, and unchanged otherwise."""
+        return self.cache_all_if_small({"rows": relation}, expect_few=expect_few)["rows"]
+
+    def cache_all_if_small(self, relations: Mapping[str, Relation], *, expect_few: bool = False) -> dict[str, Relation]:
+        """Do the same for several relations, which share their queries. See `fetch_all_if_small`."""
+        attempts = {name: relation.try_fetch() for name, relation in relations.items() if relation.count is None}
+        cached = {name: result for name, result in attempts.items() if isinstance(result, Relation)}
+        frames = {name: self.lookup_frame(relations[name]) for name in attempts if attempts[name] is Unfetched.NEEDS_SPARK}
+        for name, rows in fetch_all_if_small(frames, expect_few=expect_few).items() if frames else ():
+            cached[name] = Relation.of(rows, relations[name].columns)
+        return {**relations, **cached}
 
     def matching(self, relation: Relation, keys: Relation) -> Relation:
         """Return the rows that equal a row of `keys` in all its columns: a cache lookup, or else a lazy semi join."""

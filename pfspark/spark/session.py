@@ -93,6 +93,7 @@ def open_session(
     """
     require_arrow()
     enable_pandas()
+    require_pyspark()
     if has_existing_session():
         return _existing_session()
     capabilities.withhold_from_children()

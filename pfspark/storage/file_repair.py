@@ -23,10 +23,10 @@ from pfspark.storage import damage, delta_rs, log_files
 from pfspark.storage.damage import Damage
 from pfspark.storage.delta_log import LOG, SYNCED, Log, commit_name, size_of
 from pfspark.storage.fallback import attempt
+from pfspark.storage.history import MAINTENANCE_OPERATIONS
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow
 from pfspark.storage.locks import UNKNOWN_VERSION
 from pfspark.storage.sidecar_files import SCRATCH
-from pfspark.storage.table_io import MAINTENANCE_OPERATIONS
 
 
 @dataclass(frozen=True)

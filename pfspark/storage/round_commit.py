@@ -112,7 +112,9 @@ class LedgerWriter:
     def _require_intact(self, row: LedgerRow) -> None:
         tables = self._tables
         if tables.local_dir is None:  # a round reads the other tables at their pinned versions, and fails if one is missing
-            found = [damage.Damage("edits", commit_name(row.cursors["edits"]))] * (tables.version("edits") < row.cursors["edits"])
+            cursor = row.cursors["edits"]  # a round has just looked up `edits`, but another writer may have committed since
+            is_behind = tables.last_seen_version("edits") < cursor and tables.version("edits") < cursor
+            found = [damage.Damage("edits", commit_name(cursor))] * is_behind
         else:
             found = [*damage.find(tables.local_dir, row), *filter(None, [damage.lost_ledger_commit(tables.local_dir, row)])]
         for table, file in found:

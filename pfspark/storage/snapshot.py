@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import operator
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -20,9 +20,10 @@ from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
-from pfspark.spark import limits
-from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow
+from pfspark.spark import connect, limits
+from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow_together
 from pfspark.spark.relation import Relation, conformed
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, fetching, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, ROUND_TABLES, USER_TABLES, AsOf, LedgerRow, RestoredStore
@@ -74,6 +75,8 @@ class Snapshot(WithAliases):
     """The first round whose table versions are those of this lake. It is later than 1 in a backup that Spark wrote."""
     is_past: bool = False
     """Whether the round was selected by `as_of`. No round pins an optional table, so its rows are then selected by time."""
+    defers_reads: bool = False
+    """Whether `read` uses `TableIO.read_deferred`. After a failure, the caller must read again without it to learn the cause."""
 
     def arrow(self, name: str, keep: pc.Expression | None = None, columns: Sequence[str] = ()) -> pa.Table | None:
         """Read the committed rows that match the filter `keep` with delta-rs, or return None if Spark is required."""
@@ -91,20 +94,45 @@ class Snapshot(WithAliases):
                 return ledger.rows.filter(reduce(operator.and_, filters)).select(list(columns))
         return self.tables.arrow(name, self.version(name), reduce(operator.and_, filters) if filters else None, columns)
 
-    def collect(self, name: str) -> pa.Table:
-        """Return all rows of a small table that users write. Spark reads them only if they do not follow from the last call."""
-        if (rows := self.arrow(name)) is not None:
+    def collect(self, names: Iterable[str]) -> dict[str, pa.Table]:
+        """Return all rows of some small tables that users write. Spark reads only those that do not follow from the last call."""
+        known = {name: self._without_query(name) for name in names}
+        unread = [name for name, rows in known.items() if rows is None]
+        queried = dict(zip(unread, self._query_whole(unread), strict=True)) if unread else {}
+        for name, rows in queried.items():
+            if (version := self._reusable_version(name)) is not None:
+                self.tables.whole_tables[name] = version, rows
+        return {name: queried[name] if rows is None else rows for name, rows in known.items()}
+
+    def _reusable_version(self, name: str) -> int | None:
+        """Return the version at which a table is read, if it identifies the rows. A repair reuses local versions."""
+        return self.version(name) if self.tables.local_dir is None else None
+
+    def _without_query(self, name: str) -> pa.Table | None:
+        if (rows := self.arrow(name)) is not None or (version := self._reusable_version(name)) is None:
             return rows
-        if (version := self.version(name)) is None or self.tables.local_dir is not None:  # a repair reuses local versions
-            return to_arrow(self.read(name))
         was_empty = self.row.versions.get(name) == INITIAL_VERSION
         known_version, rows = self.tables.whole_tables.get(name, (INITIAL_VERSION if was_empty else -1, rows_of(name, ())))
         if (appended := self.tables.known_commits.appended(name, known_version, version)) is not None:
             rows = pa.concat_tables([rows, appended])
         elif version != known_version:
-            rows = conformed(to_arrow(self.read(name)), schema_of(name))
+            return None
         self.tables.whole_tables[name] = version, rows
         return rows
+
+    def _query_whole(self, names: Sequence[str]) -> list[pa.Table]:
+        def query(snapshot: Snapshot) -> list[pa.Table]:
+            results = to_arrow_together([*map(snapshot.read, names)])
+            return [conformed(rows, schema_of(name)) for name, rows in zip(names, results, strict=True)]
+
+        if connect.saves_requests(self.tables.spark):
+            self.tables.check_read_settings()
+            try:
+                with suppress_error_logs():
+                    return query(replace(self, defers_reads=True))
+            except PySparkException as error:
+                logger.info("Opening %s one by one, because their query has failed: %r", ", ".join(names), error)
+        return query(self)
 
     def _commit_filters(self, name: str) -> Iterator[pc.Expression]:
         """Yield the filters that select the committed rows, unless there are too many uncommitted rounds to list."""
@@ -291,7 +319,7 @@ class Snapshot(WithAliases):
             DamageError: If the table ends before that version.
         """
         try:
-            return self.tables.read_raw(name, version)
+            return self.tables.read_deferred(name, version) if self.defers_reads else self.tables.read_raw(name, version)
         except PySparkException as error:
             if version is None or not _is_unavailable_version(error):
                 raise

@@ -11,14 +11,14 @@ import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property, reduce
+from functools import cached_property
 from pathlib import Path
 from threading import Lock
 from typing import Any, TypeVar, cast
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from pyspark.errors import AnalysisException, PySparkException
+from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 
@@ -26,9 +26,10 @@ from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.schemas import ADDED_COLUMNS, STORED_TABLES, TABLE_RECORDS, TABLES
 from pfspark.spark import connect, limits, row_groups
-from pfspark.spark.conversion import Session, arrow_schema_of, schema_of, to_records
+from pfspark.spark.conversion import Session, arrow_schema_of, empty_frame, schema_of
 from pfspark.spark.relation import Fetched, Relation
 from pfspark.spark.runtime.file_systems import PATTERN_CHARACTERS, executors_are_local, files_are_local
+from pfspark.spark.runtime.installation import require_pyspark
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.requirements import (
     READ_SETTINGS,
@@ -55,6 +56,7 @@ from pfspark.storage.failures import (
     write_error,
 )
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
+from pfspark.storage.history import Commit, HistoryReader, is_append_only, is_maintenance, overwrites
 from pfspark.storage.known_commits import KnownCommits
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, CachedLedger
 from pfspark.storage.locks import UNKNOWN_VERSION, append_lock
@@ -81,24 +83,11 @@ LOG_CLEANUP = "delta.enableExpiredLogCleanup"
 RECORD_STATISTICS = {"delta.dataSkippingStatsColumns": "pair,step"}
 """Statistics on more columns would slow the writing of `table_records`. Those in Parquet serve its other filters."""
 
-MAINTENANCE_OPERATIONS = ("OPTIMIZE", "REORG", "VACUUM START", "VACUUM END", "SET TBLPROPERTIES", "UNSET TBLPROPERTIES")
-"""Delta operations that do not change a table's rows."""
-APPEND_OPERATIONS = {*MAINTENANCE_OPERATIONS, "WRITE", "STREAMING UPDATE", "ADD COLUMNS", "CREATE TABLE"}
-"""Delta operations that neither remove nor repeat rows, except for a WRITE in overwrite mode."""
-
 POLLED_TABLES = {LEDGER, *USER_TABLES} - {"content"}
 """The tables in which a continuous run looks for new work."""
 
 T = TypeVar("T")
 Hook = Callable[[str], object]
-
-
-def _overwrites(commit: Mapping[str, Any]) -> bool:
-    return dict(commit["operationParameters"] or ()).get("mode") == "Overwrite"
-
-
-def _is_append_only(commit: Mapping[str, Any]) -> bool:
-    return commit["operation"] in APPEND_OPERATIONS and not _overwrites(commit)
 
 
 def _has_bodies(name: str) -> bool:
@@ -127,15 +116,16 @@ class TableIO(WithAliases):
             hook: Called before and after each commit, for example with `before changes` and `after changes`.
 
         Raises:
-            SparkStartError: If the Arrow version or the session is unsupported.
+            SparkStartError: If the version of PyArrow or PySpark, or the session, is unsupported.
         """
         require_arrow()
+        require_pyspark()
         self._spark = spark if callable(spark) else prepare_session(spark)
         self._cached_ledger: tuple[tuple[int, delta_rs_cache.Fingerprint | None], CachedLedger] | None = None
         """The cached ledger, with its version and the fingerprint of that commit."""
         self._updated_tables: set[str] = set()
-        self._can_combine_histories = True
-        self._last_commits: dict[str, Mapping[str, Any]] = {}
+        self._history = HistoryReader(self.name)
+        self._last_commits: dict[str, Commit] = {}
         """The commit that `version` last found for each table that is not local."""
         self.known_commits = KnownCommits()
         self.whole_tables: dict[str, tuple[int, pa.Table]] = {}
@@ -273,35 +263,25 @@ class TableIO(WithAliases):
             raise damage_error(table, self.where, "_delta_log")
         return newest
 
+    def last_seen_version(self, table: str) -> int:
+        """Return the result of the last lookup of a table that is not local, or look it up if there was none."""
+        return int(commit["version"]) if (commit := self._last_commits.get(table)) else self.version(table)
+
     def versions(self, names: Iterable[str]) -> dict[str, int]:
         """Return the latest version of each table."""
         table_names = list(names)
-        if self.local_dir is None and table_names and self._can_combine_histories and connect.saves_requests(self.spark):
-            try:
-                return self._query_versions(table_names)
-            except AnalysisException as error:
-                versions = self._separate_versions(table_names)  # raises if a table is the cause
-                logger.info("Reading table versions separately, because the server cannot combine the statements: %r", error)
-                self._can_combine_histories = False
-                return versions
-        return self._separate_versions(table_names)
+        if self.local_dir is None and table_names and connect.saves_requests(self.spark):
+            return self._query_versions(table_names)
+        with self.threads() as threads:
+            return dict(zip(table_names, threads.map(self.version, table_names), strict=True))
 
     def _query_versions(self, names: Sequence[str]) -> dict[str, int]:
         def query() -> dict[str, int]:
-            latest = reduce(lambda left, right: left.union(right), (self._history(name, 1) for name in names))
-            commits = {row["name"]: row for row in to_records(latest)}
+            commits = {commit["name"]: commit for commit in self._history.last_commits(self.spark, names, 1)}
             self._last_commits.update(commits)
             return {name: commit["version"] for name, commit in commits.items()}
 
         return self.known_commits.observing(query)
-
-    def _separate_versions(self, names: Sequence[str]) -> dict[str, int]:
-        with self.threads() as threads:
-            return dict(zip(names, threads.map(self.version, names), strict=True))
-
-    def _history(self, name: str, commits: int) -> DataFrame:
-        history = connect.statement(self.spark, f"DESCRIBE HISTORY {self.name(name)} LIMIT {commits}")
-        return history.select(F.lit(name).alias("name"), "version", "operation", "operationParameters")
 
     def properties(self, name: str) -> dict[str, str]:
         """Return the properties of a table.
@@ -367,13 +347,13 @@ class TableIO(WithAliases):
 
     def last_equivalent_version(self, name: str, version: int) -> int:
         """Return the latest version that differs from this one only by maintenance commits."""
-        return self._last_consecutive_version(name, version, lambda commit: commit["operation"] in MAINTENANCE_OPERATIONS)
+        return self._last_consecutive_version(name, version, is_maintenance)
 
     def last_append(self, name: str, version: int) -> int:
         """Return the newest version that differs from this one only by appends and compaction."""
-        return self._last_consecutive_version(name, version, _is_append_only)
+        return self._last_consecutive_version(name, version, is_append_only)
 
-    def _last_consecutive_version(self, name: str, version: int, accepts: Callable[[Mapping[str, Any]], bool]) -> int:
+    def _last_consecutive_version(self, name: str, version: int, accepts: Callable[[Commit], bool]) -> int:
         accepted = {commit["version"] for commit in self._commits(name, version) if accepts(commit)}
         while version + 1 in accepted:
             version += 1
@@ -392,17 +372,16 @@ class TableIO(WithAliases):
 
     def was_rewritten(self, name: str, since: int) -> bool:
         """Return whether a table was overwritten, as compaction does, after version `since`."""
-        return any(map(_overwrites, self._commits(name, since)))
+        return any(map(overwrites, self._commits(name, since)))
 
-    def _commits(self, name: str, since: int, latest: int | None = None) -> Sequence[Mapping[str, Any]]:
+    def _commits(self, name: str, since: int, latest: int | None = None) -> Sequence[Commit]:
         """Return the commits of a table after version `since`. `latest` is a version that the caller has just read."""
         count = (self.version(name) if latest is None else latest) - since
         if count == 1 and (last := self._last_commits.get(name)) and last["version"] == since + 1:
             return [last]
         while count > 0:
-            commits = delta_rs.commits(table_dir, count) if (table_dir := self.local_path(name)) else None
-            if commits is None:
-                commits = to_records(self._history(name, count))
+            logged = delta_rs.commits(table_dir, count) if (table_dir := self.local_path(name)) else None
+            commits: Sequence[Commit] = self._history.last_commits(self.spark, [name], count) if logged is None else logged
             needed = max(commit["version"] for commit in commits) - since
             if needed <= count:  # otherwise concurrent commits have displaced the oldest ones
                 return [commit for commit in commits if commit["version"] > since]
@@ -463,7 +442,7 @@ class TableIO(WithAliases):
         if (own_rows := self.known_commits.appended("edits", first, last)) is not None:
             return own_rows
         for commit in self._commits("edits", first, last):
-            if commit["version"] <= last and not _is_append_only(commit):
+            if commit["version"] <= last and not is_append_only(commit):
                 raise RewrittenError(
                     f"Version {commit['version']} of table `edits` in {self.where} was written by {commit['operation']}, not "
                     "by an append."
@@ -729,6 +708,15 @@ class TableIO(WithAliases):
         if self.local_dir is None and connect.saves_requests(self.spark):
             return connect.statement(self.spark, f"SELECT * FROM {self.name(LEDGER)}")
         return self.read_raw(LEDGER)
+
+    def read_deferred(self, name: str, version: int | None = None) -> DataFrame:
+        """Return a table like `read_raw`, but without a request through Spark Connect. A failure then surfaces in an action."""
+        if self.local_dir is not None or _has_bodies(name) or not connect.saves_requests(self.spark):
+            return self.read_raw(name, version)
+        rows = connect.statement(self.spark, f"SELECT * FROM {self._name_at(name, version)}")
+        if name not in ADDED_COLUMNS:
+            return rows
+        return empty_frame(self.spark, name).unionByName(rows, allowMissingColumns=True)
 
     def read_raw(self, name: str, version: int | None = None) -> DataFrame:
         """Return all rows of a table, including uncommitted ones."""

@@ -55,17 +55,22 @@ def main(where, settings, cycles, calls):
             timed_round("send", post_everywhere(), "changes")
             timed_round("receive", next(times), "receipts")
         if calls:
-            seconds["idle job calls"].append(count_idle_job(where, calls, cycles))
+            lake.close()
+            last_round = START + timedelta(minutes=5 * (FIRST_ROUNDS + 2 * cycles))
+            seconds["idle job calls"].append(scheduled_job(where, calls, last_round)[0])
+            lake.post("PFS1", "/Sales", b"scheduled", at=(at := next(times)))
+            for name, value in zip(("job calls", "job"), scheduled_job(where, calls, at), strict=True):
+                seconds[name].append(value)
         return {**seconds, "due": post_everywhere().isoformat()}
 
 
-def count_idle_job(where, calls, cycles):
-    """Return the calls of a scheduled command that opens the lake and finds nothing due."""
+def scheduled_job(where, calls, until):
+    """Return the calls and the seconds of a command that opens the lake and runs what is due."""
     from pfspark import cli
 
-    before, until = len(calls), START + timedelta(minutes=5 * (FIRST_ROUNDS + 2 * cycles))
+    before, started = len(calls), perf_counter()
     assert cli.run(["run", "--until", until.isoformat(), "--lake", where]) == 0
-    return len(calls) - before
+    return len(calls) - before, perf_counter() - started
 
 
 if __name__ == "__main__":

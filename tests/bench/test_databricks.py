@@ -22,6 +22,8 @@ MAX_CALLS = {"dedicated": 25_000, "serverless": 48}
 """Py4J calls or Spark Connect queries of one sending and one receiving round."""
 MAX_IDLE_QUERIES = 5
 """The check for Delta, the list of catalogs, two reads of the ledger, and the table versions."""
+MAX_JOB_QUERIES = 45
+"""A command that opens the lake, finds one post and sends it."""
 
 
 def measure(checkout, kind, directory):
@@ -43,3 +45,4 @@ def test_small_rounds(kind, tmp_path_factory, pytestconfig):
             print(f"{name}: baseline {before:,.1f}; ratio {measures[name] / before:.2f}")
     assert 0 < measures["both calls"] <= MAX_CALLS[kind]
     assert kind != "serverless" or measures["idle job calls"] <= MAX_IDLE_QUERIES
+    assert kind != "serverless" or 0 < measures["job calls"] <= MAX_JOB_QUERIES

@@ -90,6 +90,16 @@ def test_small_sending_round_runs_at_most_35_queries_and_20_other_requests(repli
     assert requests["AnalyzePlan"] + requests["Config"] <= 20, requests
 
 
+def test_scheduled_job_that_finds_one_post_runs_at_most_45_queries(replication):
+    assert replication.job_rounds == 1
+    assert 0 < replication.job_requests["ExecutePlan"] <= 45, replication.job_requests
+
+
+def test_version_lookup_falls_back_to_plain_sql(refused_subplans):
+    seen = refused_subplans
+    assert (seen.versions, seen.single, seen.was_rewritten) == (seen.expected, seen.expected["edits"], False)
+
+
 def assert_submitted_once(seen):
     assert seen.submitted == [SubmitResult(3, 0), SubmitResult(0, 3)]
     assert seen.unknown_item.startswith("Nothing was submitted. 1 row has an `item`")
@@ -229,7 +239,7 @@ def test_backup_has_the_items_messages_pending_edits_and_mapping(backup, spark, 
         items = restored.items("PFS2").collect()
     assert sorted(row["name"] for row in items if row["path"] == "/Backup") == ["pending", "replicated"]
     assert sorted(row["name"] for row in items if row["path"] == "/Sales") == [
-        "by another process", "by the writer", "cold", "first",
+        "by another process", "by the writer", "cold", "first", "scheduled",
     ]  # fmt: skip
 
 
@@ -277,7 +287,8 @@ def test_maintenance_purges_only_the_blocks_that_no_file_needs(large_files):
 
 @pytest.mark.usefixtures("replication", "backfill", "table_sync")  # they write enough files for a compaction
 def test_tables_have_the_features_of_managed_tables(maintenance):
-    assert {"deletionVectors", "rowTracking"} <= {*maintenance.table_features}
+    assert {"deletionVectors", "rowTracking", "v2Checkpoint", "clustering"} <= {*maintenance.table_features}
+    assert maintenance.clustering == ["hash"] and maintenance.sidecars
     assert any(commit["operationParameters"].get("auto") == "true" for commit in maintenance.history)
     assert any(int(commit["operationMetrics"].get("numTargetDeletionVectorsAdded", 0)) for commit in maintenance.history)
 

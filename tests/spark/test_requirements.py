@@ -5,10 +5,10 @@ from __future__ import annotations
 import tomllib
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
+import pyspark
 import pytest
 
 from pfspark.errors import SparkStartError
@@ -21,20 +21,25 @@ from pfspark.storage.tables import Tables
 from tests.support.processes import ROOT
 
 if TYPE_CHECKING:
-    from pyspark.sql import SparkSession
+    pass
 
 
-@pytest.mark.parametrize("version", ["9.0.0", "18.1.0"])
-def test_unsupported_arrow_is_rejected(
-    spark: SparkSession, version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize(
+    ("library", "version", "message"),
+    [
+        (pa, "9.0.0", r"PyArrow 9.0.0 is installed, but 19 or newer.*pyarrow>=19"),
+        (pa, "18.1.0", r"PyArrow 18.1.0 is installed, but 19 or newer.*pyarrow>=19"),
+        (pyspark, "3.5.0.dev0", r"PySpark 3.5.0.dev0 is installed, but 4.0 or newer.*serverless environment version 4"),
+    ],
+)
+def test_unsupported_library_is_rejected(spark, library, version, message, tmp_path, monkeypatch):
     """Every entry point checks the version, even one that starts no session."""
     require_arrow()
-    monkeypatch.setattr(pa, "__version__", version)
+    monkeypatch.setattr(library, "__version__", version)
     path = tmp_path / "lake"
     opened = [partial(Tables, session, path) for session in (spark, lambda: spark)]
     for entry_point in (open_session, partial(Lake.create, path), *opened):
-        with pytest.raises(SparkStartError, match=rf"PyArrow {version} is installed, but 19 or newer.*pyarrow>=19"):
+        with pytest.raises(SparkStartError, match=message):
             entry_point()
     assert not path.exists()
 

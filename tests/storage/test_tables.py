@@ -28,7 +28,7 @@ from pfspark.storage.delta_log import Log
 from pfspark.storage.failures import RewrittenError, is_blocked_by_catalog
 from pfspark.storage.ledger import FORMAT, HISTORY_TABLES, AsOf, LedgerRow, resolve_as_of
 from pfspark.storage.round_commit import LedgerWriter
-from pfspark.storage.snapshot import resolve_as_of_with_spark
+from pfspark.storage.snapshot import Snapshot, resolve_as_of_with_spark
 from pfspark.storage.tables import Tables
 
 pytestmark = pytest.mark.integration
@@ -125,9 +125,12 @@ def test_expired_pinned_version_is_read_after_an_interrupted_round(
         writer.open()
         pinned = commit_round(writer, tables, "PFS1", MONDAY).versions["replicas"]
     long_ago = (datetime.now(UTC) - timedelta(days=40)).timestamp()
-    for commit in tmp_path.glob("lake/replicas/_delta_log/*.json"):
+    for commit in tmp_path.glob("lake/[rs]*/_delta_log/*.json"):
         os.utime(commit, (long_ago, long_ago))
     tables.append("replicas", replica_row("PFS2"), 4)
+    for name in ("replicas", "stores"):  # Databricks makes such commits by itself
+        spark.sql(f"ALTER TABLE {tables.name(name)} ALTER COLUMN store COMMENT 'a new comment'")
+    spark.sql(f"ALTER TABLE {tables.name('stores')} CLUSTER BY (store)")
     monkeypatch.setattr(delta_rs, "SMALL_ROWS", 0)
     [(setting, value)] = TIME_TRAVEL_SETTINGS.items()
     spark.conf.unset(setting)
@@ -135,6 +138,10 @@ def test_expired_pinned_version_is_read_after_an_interrupted_round(
         with pytest.raises(PySparkException, match="Cannot time travel beyond"):
             tables.read_raw("replicas", pinned)
         assert stores(tables) == {"PFS1"}
+        with pytest.raises(PySparkException, match="Cannot time travel beyond"):
+            tables.read_raw("stores", 0)
+        monkeypatch.setattr(Snapshot, "read_if_small", lambda *_: None)
+        assert tables.read("stores", 3).count() == 0
     finally:
         spark.conf.set(setting, value)
 

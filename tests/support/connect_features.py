@@ -21,11 +21,13 @@ from pfspark.errors import OtherWriterError, RefusedError
 from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.model.schemas import IMAP_MAPPING
+from pfspark.spark import connect
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.threads import inheriting_thread_pool
 from pfspark.spark.watchdog import Watched
 from pfspark.storage import table_creation
 from pfspark.storage.failures import as_damage_error
+from pfspark.storage.tables import Tables
 from tests.support import imap_server, reads
 from tests.support.blocks import noise, small_blocks, stored_blocks
 from tests.support.clocks import clock_ahead
@@ -42,7 +44,7 @@ def nonzero(counts):
 
 @feature({"/Sales": BOTH})
 def replication(story, seen):
-    """An item reaches PFS2. Then count the requests of warm posts and of a small round."""
+    """An item reaches PFS2. Then count the requests of a scheduled job, of warm posts and of a small round."""
     lake, requests = story.lake, story.requests
     lake.post("PFS1", "/Sales", b"first", name="first", at=story.now)
     yield After.IDLE
@@ -52,6 +54,16 @@ def replication(story, seen):
 
     def post(lake, store, name):
         return requests.during(lambda: lake.post(store, "/Sales", name, name=name, at=story.now))[1]
+
+    def scheduled_job():
+        with Lake.open(story.schema, story.spark) as opened:
+            return opened.run(story.now)
+
+    post(lake, "PFS1", "scheduled")
+    lake.close()
+    seen.job_rounds, seen.job_requests = requests.during(scheduled_job)
+    lake.round(story.now + INTERVAL)
+    story.now += 2 * INTERVAL
 
     with Lake.open(story.schema, story.spark) as other:
         post(other, "PFS1", "cold")
@@ -354,7 +366,9 @@ def maintenance(story, seen):
         seen.removed = lake.maintain(story.now)
     seen.mapping, seen.body = lake.table(IMAP_MAPPING).toArrow(), lake.read("PFS1", "/Maintained", "kept")
     seen.bodies = _stored_bodies(lake)
-    seen.table_features = spark.sql(f"DESCRIBE DETAIL {story.schema}.content").first()["tableFeatures"]
+    detail = spark.sql(f"DESCRIBE DETAIL {story.schema}.content").first()
+    seen.table_features, seen.clustering = detail["tableFeatures"], detail["clusteringColumns"]
+    seen.sidecars = [*Path(detail["location"].removeprefix("file:")).glob("_delta_log/_sidecars/*.parquet")]
     seen.history = [row.asDict() for row in spark.sql(f"DESCRIBE HISTORY {story.schema}.content").collect()]
 
 
@@ -489,6 +503,22 @@ def public_api(story, seen):
         lake.post("PFS1", "/Public", b"posted", name="posted")
         lake.run(flush=True)
         seen.body = lake.read("PFS1", "/Public", "posted")
+
+
+@feature()
+def refused_subplans(story, seen):
+    """The server runs `DESCRIBE HISTORY` only as a statement of its own."""
+    names, defer = ("edits", "stores"), connect._deferred
+    seen.expected = story.lake._context.tables.versions(names)
+
+    def without_history(spark, sql):
+        return defer(spark, "SELECT * FROM not_as_a_subplan" if sql.startswith("DESCRIBE") else sql)
+
+    with mock.patch.object(connect, "_deferred", without_history):
+        seen.single = Tables(story.spark, story.schema).version("edits")
+        seen.versions = (tables := Tables(story.spark, story.schema)).versions(names)
+        seen.was_rewritten = tables.was_rewritten("edits", 0)
+    yield from ()
 
 
 @feature()

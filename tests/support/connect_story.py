@@ -33,10 +33,13 @@ INTERVAL = timedelta(minutes=5)
 MANAGED_TABLES = {
     "spark.databricks.delta.properties.defaults.enableDeletionVectors": "true",
     "spark.databricks.delta.properties.defaults.enableRowTracking": "true",
+    "spark.databricks.delta.properties.defaults.checkpointPolicy": "v2",
     "spark.databricks.delta.autoCompact.enabled": "true",
     "spark.databricks.delta.autoCompact.minNumFiles": "8",
 }
 """The features that managed tables on Databricks may have. The low threshold makes compactions happen within the story."""
+CLUSTERING = {"rounds": "round", "edits": "at", "content": "hash", "state": "folder"}
+"""Databricks may also choose clustering columns. These tables get frequent checkpoints too, so that the story reads some."""
 
 
 class After(Enum):
@@ -98,6 +101,9 @@ class Story:
         for name, value in MANAGED_TABLES.items():
             self.spark.conf.set(name, value)
         self.lake = Lake.create(self.schema, self.spark)
+        for table, column in CLUSTERING.items():
+            self.spark.sql(f"ALTER TABLE {self.schema}.{table} CLUSTER BY ({column})")
+            self.spark.sql(f"ALTER TABLE {self.schema}.{table} SET TBLPROPERTIES (delta.checkpointInterval = 8)")
         stores = {store: {"site": "Redmond"} for store in ("PFS1", "PFS2", "PFS3")}
         replicas = {path: {"replicas": list(each)} for path, each in folders.items()}
         policy = {"deleted_item_retention": "1m"}  # so that maintenance purges bodies

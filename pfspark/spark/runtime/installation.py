@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from pfspark.errors import SparkStartError
 
+MIN_SPARK_VERSION = 4
 # Spark 4.2 starts the JVM with `--add-modules=jdk.incubator.vector` and requires Java 17 or newer.
 MIN_JAVA_VERSION = 17
 VECTOR_MODULE = "jdk.incubator.vector"
@@ -98,9 +99,18 @@ def installed_version(package: str) -> str:
 
 
 def require_pyspark() -> None:
-    """Raise SparkStartError unless `pyspark` can be imported. databricks-connect provides it under another distribution name."""
+    """Raise SparkStartError if `pyspark` is absent or too old. databricks-connect provides it under another distribution name."""
     if find_spec("pyspark") is None:
         raise SparkStartError(f"The Python package pyspark is not installed. {INSTALL_SPARK}")
+    import pyspark
+
+    major = pyspark.__version__.partition(".")[0]
+    if major.isdigit() and int(major) < MIN_SPARK_VERSION:
+        raise SparkStartError(
+            f"PySpark {pyspark.__version__} is installed, but {MIN_SPARK_VERSION}.0 or newer is required. On Databricks, choose "
+            "serverless environment version 4 or newer in the notebook's Environment pane, or Databricks Runtime 17.3 LTS or "
+            "newer. Elsewhere, upgrade Spark."
+        )
 
 
 def spark_home() -> Path:

@@ -20,6 +20,7 @@ from pfspark.spark.runtime.file_systems import executors_are_local
 from pfspark.spark.watchdog import awaiting_response
 from pfspark.storage import delta_rs, locations
 from pfspark.storage.delta_log import LOG
+from pfspark.storage.history import MAINTENANCE_OPERATIONS
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, AsOf, CachedLedger
 from pfspark.storage.locks import UNKNOWN_VERSION
 from pfspark.storage.remote.files import LakeFiles, MountedFiles, concurrently
@@ -27,7 +28,7 @@ from pfspark.storage.remote.log import DataFile, FollowedLog, IncompleteViewErro
 from pfspark.storage.remote.parquet import ParquetReader
 from pfspark.storage.remote.scan import RemoteScan, Selection
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import MAINTENANCE_OPERATIONS, POLLED_TABLES, TableIO
+from pfspark.storage.table_io import POLLED_TABLES, TableIO
 from pfspark.storage.tables import Tables
 
 REREAD_INTERVAL_S = 60.0

@@ -18,18 +18,15 @@ from pfspark.spark.conversion import to_records
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.tuning import session_for_rows
 from pfspark.storage.failures import is_missing
+from pfspark.storage.history import MAINTENANCE_OPERATIONS
 from pfspark.storage.quoting import identifier
-from pfspark.storage.table_io import MAINTENANCE_OPERATIONS
 from pfspark.sync.table import columns
 from pfspark.sync.table.manifests import Commit
 
 CHANGE_FEED = "delta.enableChangeDataFeed"
 MARKER_PREFIX = "pfspark-sync-"
 _MARKER = rf"({MARKER_PREFIX}[0-9a-f]+-\d+)"
-_KEEP_ROWS = {
-    *MAINTENANCE_OPERATIONS, "ADD COLUMNS", "ADD CONSTRAINT", "CHANGE COLUMN", "CHANGE COLUMNS", "CLUSTER BY", "COMPUTE STATS",
-    "DROP CONSTRAINT", "DROP FEATURE", "ROW TRACKING BACKFILL", "UPGRADE PROTOCOL",
-}  # fmt: skip
+_KEEP_ROWS = {*MAINTENANCE_OPERATIONS, "ADD COLUMNS"}
 _BYPASS_FEED = ("REPLACE", "RENAME", "DROP COLUMNS", "CLONE")
 """Parts of the names of operations that can change values which the change feed does not list."""
 _NOT_A_TABLE = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW", "DELTA_ONLY_OPERATION")
