@@ -16,10 +16,10 @@ from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import store_state
 from pfspark.query.json_records import format_time
+from pfspark.replication.hosts.peer_state import committed_state, latest_state
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.replication.loading import load_state
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.rules import removal
@@ -105,7 +105,7 @@ def _lag(snapshot: Snapshot, sent_key: str, after: int) -> JsonRecord:
 def readable_states(state: ReplicationState, org: str, peers: Sequence[Peer]) -> dict[str, ReplicationState]:
     """Return the organization's state at each peer whose replicas count as copies, as of its last committed round."""
     return {
-        peer.host: load_state(peer.snapshot, state.materializer).restricted(organizations([org]))
+        peer.host: latest_state(peer.snapshot, state.materializer).restricted(organizations([org]))
         for peer in peers
         if peer.org == org and peer.snapshot is not None and peer.has_copies and not peer.is_ahead
     }
@@ -197,7 +197,7 @@ def undrained(state: ReplicationState, org: str, hosts: Hosts, peers: Sequence[P
 def _has_undelivered(state: ReplicationState, retired: Snapshot, org: str, peers: Sequence[Peer]) -> bool:
     """Compare CNSets instead of looking for send tasks, because a retired store has no recipients for its folder changes."""
     scope = organizations([org])
-    source = load_state(retired, state.materializer).restricted(scope)
+    source = latest_state(retired, state.materializer).restricted(scope)
     targets = [state.restricted(scope), *readable_states(state, org, peers).values()]
     replicas, held = (union_all(*map(query, targets)) for query in (store_state.replicas, store_state.held))
     entries = state_rules.own_rows(source.node("state"), replicas=source.node("replicas"))
@@ -207,7 +207,7 @@ def _has_undelivered(state: ReplicationState, retired: Snapshot, org: str, peers
 
 def has_unknown_folders(state: ReplicationState, peer: Snapshot, org: str) -> bool:
     """Return whether a peer has a folder that no local store knows."""
-    peer_state = load_state(peer, state.materializer).restricted(organizations([org]))
+    peer_state = committed_state(peer, state.materializer).restricted(organizations([org]))
     return not state.evaluator.run(_unknown_folders(peer_state.node("hierarchy"), known=state.node("hierarchy"))).is_empty
 
 

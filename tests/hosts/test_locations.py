@@ -22,6 +22,7 @@ from tests.support.lakes import failed_checks, read_only, registered
 from tests.support.peers import unchanged
 from tests.support.processes import kill, start_python
 from tests.support.s3 import s3_jars, s3_server
+from tests.support.share import shared
 
 __all__ = ["s3_jars", "s3_server"]
 
@@ -86,7 +87,7 @@ def test_pull_needs_only_read_access(spark, tmp_path, caplog, monkeypatch, reade
 @pytest.mark.integration
 @pytest.mark.data_loss
 def test_host_in_a_catalog_pulls_and_is_pulled(two_hosts_template, spark, tmp_path, caplog, monkeypatch):
-    """It compacts its ledger before the round, which the peer must not take for a rollback."""
+    """It compacts its ledger before the round, which the peer must not take for a rollback. The peer reads it as a share."""
     monkeypatch.setattr(table_io, "REMOTE_COMPACTION_ROUNDS", 1)
     with two_hosts_template.copy(tmp_path) as sites:
         sites.post("PFS1", "/Sales", "from redmond")
@@ -97,7 +98,12 @@ def test_host_in_a_catalog_pulls_and_is_pulled(two_hosts_template, spark, tmp_pa
             sites[host].apply({"hosts": hosts})
         sites.stop("paris")
         with registered(spark, sites.path("paris"), hosts["paris"]["lake"]) as schema, Lake.open(schema, spark) as paris:
-            assert paris.round(sites.now).round and sites.step("redmond")
+            assert paris.round(sites.now).round
+            with shared(spark, schema):
+                assert sites.step("redmond") and sites["redmond"].status()["converged"]
+            paris.post("PFS2", "/Sales", b"pending", at=sites.now)
+            with shared(spark, schema) as refused:
+                assert not sites["redmond"].status()["converged"] and refused
             assert "OPTIMIZE" in {row["operation"] for row in spark.sql(f"DESCRIBE HISTORY {schema}.rounds LIMIT 3").collect()}
         assert sites.bodies("PFS1", "/Sales") == sites.bodies("PFS2", "/Sales") == named("from paris", "from redmond", "old")
     assert host_warnings(caplog) == []

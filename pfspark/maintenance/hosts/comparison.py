@@ -18,8 +18,9 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import store_state
 from pfspark.query.folder_names import FolderNames
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.access import PeerError, committed_state, read_peer
+from pfspark.replication.hosts.access import PeerError, read_peer
 from pfspark.replication.hosts.bodies import offered_content
+from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.state import organizations
 from pfspark.replication.stored_blocks import LISTS

@@ -22,6 +22,7 @@ from pfspark.model.keys import EDIT_KEY, ORIGIN_KEY, STORE_KEY
 from pfspark.model.units import counted
 from pfspark.query import store_state
 from pfspark.replication.head import Head
+from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
 from pfspark.replication.loading import load_state, scan
@@ -138,7 +139,7 @@ def _at_peers(repaired: Runner, head: Head) -> tuple[list[DataFrame], list[DataF
             if peer.snapshot is not None and not peer.is_retired:
                 require_intact(head.state.evaluator, peer.snapshot, (*CNSET_TABLES, "changes"))
                 held.append(
-                    head.state.evaluator.run(store_state.content(load_state(peer.snapshot, head.state.materializer))).node
+                    head.state.evaluator.run(store_state.content(committed_state(peer.snapshot, head.state.materializer))).node
                 )
                 changes.append(scan(peer.snapshot, "changes").node)
         except READ_ERRORS as error:

@@ -7,23 +7,17 @@ import math
 import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import wait
-from dataclasses import replace
 from typing import Any, TypeVar
 
 from pfspark.errors import LakeError
 from pfspark.model.schemas import TABLES
 from pfspark.model.units import show_duration
-from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import PATIENCE_S, READ_ERRORS, RETRY_TIMEOUT_S, TIMEOUT_VARIABLE, peer_timeout
-from pfspark.replication.loading import load_state
-from pfspark.replication.state import ReplicationState
-from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.runtime import temp_dirs
 from pfspark.spark.watchdog import Watched
 from pfspark.storage import failures
 from pfspark.storage.sidecar_files import SCRATCH
-from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.table_io import TableIO
 
 logger = logging.getLogger(__name__)
@@ -86,12 +80,6 @@ def _unfinished_error(watched: Watched[Any]) -> PeerError:
         return PostponedError("a read of its tables is still under way")
     watched.cancel()
     return PeerError(f"reading its tables made no progress for {show_duration(timeout)} ({TIMEOUT_VARIABLE})")
-
-
-def committed_state(snapshot: Snapshot, materializer: Materializer) -> ReplicationState:
-    """Return a peer's state without the edits and directory changes since its last round, so that no version is looked up."""
-    pinned = {name: snapshot.row.versions[name] for name in ("edits", *DIRECTORY)}
-    return load_state(replace(snapshot, user_table_versions=pinned), materializer)
 
 
 def is_local_failure(error: BaseException, local: TableIO, peer: TableIO) -> bool:

@@ -15,7 +15,8 @@ from pfspark.model.constants import MIN_TIME, Entry
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
 from pfspark.replication.hosts import pull_size, rejoining
-from pfspark.replication.hosts.access import PeerError, PostponedError, committed_state, read_peer, unfinished_read
+from pfspark.replication.hosts.access import PeerError, PostponedError, read_peer, unfinished_read
+from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.peers import Peer, PeerReader, postponed, unreachable
 from pfspark.replication.hosts.pull import MESSAGES, Pulled, Puller
 from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact

@@ -100,7 +100,7 @@ class Poller:
             snapshot = tables.snapshot()
             digests = self._verified_digests(snapshot, cursor)
             committed = self._committed_directory(snapshot) if is_continuous or not tables.is_directory else None
-            entries = committed or self._directory(snapshot, None)
+            entries = committed or self._latest_directory(snapshot)
         except INVALID_VALUE_ERRORS as error:
             logger.info("Cannot interpret the ledger or directory of host %s", self._host, exc_info=True)
             forget(tables, LEDGER, *DIRECTORY)
@@ -130,10 +130,7 @@ class Poller:
         return any((row["org"], row["host"]) == (self._org, self._host) for row in entries["organizations"].to_pylist())
 
     def _committed_directory(self, snapshot: Snapshot) -> TablesByName | None:
-        """Return the directory as of the peer's last round, or None if the latest versions must be looked up.
-
-        That lookup takes requests in every poll, and needs a history that a shared table may not offer.
-        """
+        """Return the directory as of the peer's last round, or None if the latest must be read, in every poll."""
         try:
             entries = self._directory(snapshot, snapshot.row.versions)
         except READ_ERRORS as error:
@@ -141,17 +138,26 @@ class Poller:
             return None
         return entries if self._is_host(entries) else None
 
+    def _latest_directory(self, snapshot: Snapshot) -> TablesByName:
+        """Return the peer's present directory. A catalog needs queries for its versions, and a share refuses them."""
+        if snapshot.tables.in_schema:
+            return _validated(directory(replace(snapshot, user_table_versions={})))
+        return self._directory(snapshot, None)
+
     def _directory(self, snapshot: Snapshot, pinned: Mapping[str, int] | None) -> TablesByName:
         """Return the directory at the `pinned` versions, or at the latest."""
         numbers = concurrently(snapshot.tables.version, DIRECTORY) if pinned is None else map(pinned.__getitem__, DIRECTORY)
         versions = dict(zip(DIRECTORY, numbers, strict=True))
         key, fingerprint = pinned is None, (snapshot.row.digest, versions)  # versions can repeat after a rollback
         if key not in self._directories or self._directories[key][0] != fingerprint:
-            entries = directory(replace(snapshot, user_table_versions=versions))
-            for rows in entries.values():
-                rows.validate(full=True)
-            self._directories[key] = fingerprint, entries
+            self._directories[key] = fingerprint, _validated(directory(replace(snapshot, user_table_versions=versions)))
         return self._directories[key][1]
+
+
+def _validated(entries: TablesByName) -> TablesByName:
+    for rows in entries.values():
+        rows.validate(full=True)
+    return entries
 
 
 class KnownDigests:

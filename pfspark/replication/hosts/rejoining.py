@@ -20,7 +20,8 @@ from pfspark.model.keys import CHANGE_KEY, EDIT_KEY
 from pfspark.model.units import counted
 from pfspark.replication import losses, recovery, tree_rebuild
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.access import PeerError, committed_state, is_local_failure, read_peer
+from pfspark.replication.hosts.access import PeerError, is_local_failure, read_peer
+from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import READ_ERRORS, REMEDY
 from pfspark.replication.hosts.verification import Rounds, intact_rows, require_intact, require_intact_restores, table_damage
