@@ -33,6 +33,7 @@ COMMAND_MODULES = {
     "inspection": ("status", "state", "items", "cat", "gaps", "referrals", "trace", "why", "metrics", "report", "diff"),
     "search": ("search",),
     "sql": ("sql",),
+    "publish": ("publish",),
     "logs": ("log",),
     "whatif": ("whatif", "drain"),
     "maintenance": ("restore", "audit", "backup", "maintain"),

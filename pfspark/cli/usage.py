@@ -49,6 +49,7 @@ EXAMPLES = {
     "diff": "3 5 --folder /Sales",
     "search": "offer --store PFS2 --since 2026-01-05",
     "sql": "'SELECT * FROM replica_lists' --as-of 5",
+    "publish": "main.replication_status",
     "log messages": "--since 2h",
     "log edits": "--refused",
     "log events": "--store PFS1 --follow",

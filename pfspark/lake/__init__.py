@@ -35,6 +35,7 @@ from pfspark.lake.importing.documents import Documents
 from pfspark.lake.importing.mail import Imports
 from pfspark.lake.items import Items
 from pfspark.lake.maintenance import Maintenance
+from pfspark.lake.publishing import Publishing
 from pfspark.lake.queries import DataFrameQueries
 from pfspark.lake.recent_checks import with_reused_checks
 from pfspark.lake.record_queries import RecordQueries, status_records
@@ -71,7 +72,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
     HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, Sync, Search, Undeletion,
-    WithFormerMembers,
+    Publishing, WithFormerMembers,
 ):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 

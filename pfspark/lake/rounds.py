@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -14,6 +15,7 @@ from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When, time_of
 from pfspark.lake.deletion_warnings import warn_about_lost_posts
 from pfspark.lake.display import progress_display
+from pfspark.lake.publishing import RoundPublisher
 from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.keys import STORE_KEY
@@ -91,6 +93,7 @@ class Rounds:
         on_idle: Callable[[Mapping[str, datetime]], object] = lambda due: None,
         *,
         flush: bool = False,
+        publish: str | os.PathLike[str] | None = None,
     ) -> int:
         """Run replication rounds.
 
@@ -108,6 +111,8 @@ class Rounds:
             flush: Run at the system time: ingest the pending edits, send all unsent changes without waiting for their cycle,
                 hierarchy first, and deliver what links without a delay allow. A warning is logged if suspension or a closed
                 schedule holds changes back.
+            publish: A target to which `Lake.publish` writes after each round, or once if none is due. A failure is logged, and
+                the next publication repairs it.
 
         Returns:
             The number of rounds run.
@@ -116,14 +121,20 @@ class Rounds:
             UsageError: If a time is invalid, or `flush` is combined with an option that advances the clock.
             OtherWriterError: If another writer holds the lake.
             ViolationError: If a round would violate an invariant.
+            RefusedError: After the last round, if the target of `publish` is refused.
         """
         context, until_now = self._context, until == NOW
         if flush and (until_quiet or not (until is None or until_now)):
             raise UsageError("A flush runs at the system time. Omit --until and --until-quiet, or --flush.")
         context.runner.disconnected = frozenset(disconnected)
         end = _after_last_round(context, until) if isinstance(until, timedelta) else None if until_now else time_of(until)
-        count = 0
-        results = context.runner.flush() if flush else context.runner.run(end, until_quiet, by_now=until_now, on_idle=on_idle)
+        count, publisher = 0, RoundPublisher(context, publish)
+
+        def when_idle(due: Mapping[str, datetime]) -> None:
+            publisher.when_idle()
+            on_idle(due)
+
+        results = context.runner.flush() if flush else context.runner.run(end, until_quiet, by_now=until_now, on_idle=when_idle)
         display = progress_display()
         while True:
             with round_progress.reporting(display, may_wait=not (end or until_quiet or until_now or flush)):
@@ -131,11 +142,13 @@ class Rounds:
             if result is None:
                 if flush:
                     _warn_about_unsent(context)
+                publisher.finish()
                 return count
             count += 1
             warn_about_lost_posts(context, result)
             if progress:
                 progress(result)
+            publisher.after_round()
 
     def status(self, org: str | None = None) -> dict[str, Any]:
         """Summarize the state of the lake.

@@ -37,10 +37,16 @@ class RecordSchema:
         >>> RECORD_SCHEMAS["loss"].ddl
         'org string, store string, folder string, id string, numbers string, changes bigint'
         """
-        types = (
-            (key.name, re.sub(r"\bset\b|^object$", "string", re.sub(r"\btime\b", "timestamp", key.type))) for key in self.keys
-        )
-        return ", ".join(f"{name} {type}".replace("?", "") for name, type in types)
+        return ", ".join(f"{column.name} {column.type}" for column in self.columns)
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        """The keys as the columns of `ddl`."""
+
+        def spark_type(declared: str) -> str:
+            return re.sub(r"\bset\b|^object$", "string", re.sub(r"\btime\b", "timestamp", declared)).replace("?", "")
+
+        return tuple(Column(key.name.removesuffix("?"), spark_type(key.type), key.description) for key in self.keys)
 
 
 _ORG_COLUMNS = """
@@ -590,6 +596,17 @@ round | bigint | last round of the lake that the backup has
 files | bigint? | number of files copied; null if Spark copied rows instead
 bytes | bigint? | size of these files
 verified | boolean | whether the backup was read and checked
+"""),
+        _record(
+            "publication", "the result of a publication", "publish", """
+target | string | location of the published tables
+publication | bigint | number of the publication
+round | bigint | round that the tables show
+token | string | token of that round
+at | time? | latest time on an organization's clock; null if the lake has no organization
+versions | map<string,bigint> | Delta version of each table
+rows | map<string,bigint> | number of rows that were inserted, updated or deleted in each table
+new | boolean | false if the round was already published, so that nothing was written
 """),
         _record(
             "maintain", "the number of rows removed from each table; tables with none removed are omitted", "maintain",

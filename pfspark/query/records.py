@@ -70,7 +70,15 @@ class Query:
         """Return the query as a DataFrame for API users."""
         rows = self.evaluator.query(self.node)
         ordered = rows.orderBy(*self.order) if self.order else rows
-        return ordered.select(*(F.col(source).alias(name) for name, source in self.columns.items()))
+        return self._output(ordered)
+
+    def materialized(self) -> Relation:
+        """Compute the rows, in any order. Unlike that of `dataframe`, their scratch data is released with the result."""
+        rows = self.evaluator.run(self.node)
+        return Relation(lambda spark: self._output(rows.frame(spark)), count=rows.count, scratch=rows.scratch)
+
+    def _output(self, rows: DataFrame) -> DataFrame:
+        return rows.select(*(F.col(source).alias(name) for name, source in self.columns.items()))
 
     def rows(self) -> Iterator[dict[str, Any]]:
         """Stream the rows in order."""

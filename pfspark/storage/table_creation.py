@@ -14,6 +14,7 @@ from pyspark.errors import PySparkException
 
 from pfspark.errors import LakeError
 from pfspark.model.schemas import ADDED_COLUMNS, OPTIONAL_TABLES, STORED_TABLES, TABLES
+from pfspark.model.table import Table
 from pfspark.spark.conversion import arrow_schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, delta_rs_cache, durability, log_files, quoting, sidecar_files, torn_commits
@@ -43,7 +44,7 @@ def create(tables: TableIO, name: str, history: timedelta) -> bool:
 
 def create_like(tables: TableIO, name: str, model: TableIO, extra_properties: Mapping[str, str]) -> None:
     """Create an empty table with the history retention of the ledger of `model`."""
-    _create(tables, name, {**_retention(model), **extra_properties})
+    _create(tables, name, {**retention(model), **extra_properties})
 
 
 def retain_versions(tables: TableIO, name: str) -> None:
@@ -55,25 +56,31 @@ def retain_versions(tables: TableIO, name: str) -> None:
 def reset_retention(tables: TableIO, name: str) -> None:
     """Undo `retain_versions`, so that maintenance frees the files that it replaces."""
     if UNLIMITED.items() <= tables.properties(name).items():
-        tables.set_properties(name, _retention(tables))
+        tables.set_properties(name, retention(tables))
 
 
 def retained_history(tables: TableIO) -> timedelta:
     """Return how long a lake keeps its past rounds. A setting that cannot be parsed counts as unlimited."""
-    intervals = [log_files.parse_interval(each) for each in _retention(tables).values()]
+    intervals = [log_files.parse_interval(each) for each in retention(tables).values()]
     return max((timedelta.max if each is None else each for each in intervals), default=DELTA_LOG_RETENTION)
 
 
-def _retention(tables: TableIO) -> dict[str, str]:
+def retention(tables: TableIO) -> dict[str, str]:
+    """Return the `RETENTION` properties of a lake's ledger."""
     return {key: value for key, value in tables.properties(LEDGER).items() if key in RETENTION}
 
 
-def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> bool:
-    table = STORED_TABLES[name]
+def definition(table: Table, properties: Mapping[str, str]) -> str:
+    """Return the part of `CREATE TABLE` that follows the name, with comments for the table and its columns."""
     columns = ", ".join(f"`{each.name}` {each.type} COMMENT {quoting.literal(each.description)}" for each in table.columns)
+    return f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} {quoting.table_properties(properties)}"
+
+
+def _create(tables: TableIO, name: str, properties: Mapping[str, str]) -> bool:
+    table = STORED_TABLES[name]
     settings = {
         "delta.checkpointInterval": "100",
-        **retention,
+        **properties,
         "delta.enableChangeDataFeed": str(name == "edits").lower(),
         **tables.required_properties(name),
     }
@@ -86,11 +93,7 @@ def _create(tables: TableIO, name: str, retention: Mapping[str, str]) -> bool:
                 return True
             except DeltaRsUnsupportedError as error:
                 logger.info("Creating %s with Spark, because delta-rs cannot: %s", name, error)
-        is_new = _create_with_spark(
-            tables,
-            name,
-            f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} {quoting.table_properties(settings)}",
-        )
+        is_new = _create_with_spark(tables, name, definition(table, settings))
         tables.sync(name)
         return is_new
     except Exception as error:
@@ -112,10 +115,10 @@ def add_tables(tables: TableIO, names: Iterable[str]) -> None:
     is_shared = not OPTIONAL_TABLES.keys().isdisjoint(wanted)
     with append_lock(tables.local_dir) if tables.local_dir and is_shared else contextlib.nullcontext():
         missing = [name for name in wanted if not _already_exists(tables, name)]
-        retention = _retention(tables)
+        properties = retention(tables)
         for name in missing:
             tables.hook(f"before creating {name}")
-            _create(tables, name, retention)
+            _create(tables, name, properties)
 
 
 def name_taken(tables: TableIO, name: str) -> LakeError:
@@ -195,10 +198,10 @@ def _already_exists(tables: TableIO, name: str) -> bool:
     return bool(columns)
 
 
-def _create_with_spark(tables: TableIO, name: str, definition: str) -> bool:
+def _create_with_spark(tables: TableIO, name: str, clauses: str) -> bool:
     try:
         with suppress_error_logs():
-            tables.spark.sql(f"CREATE TABLE {tables.name(name)} {definition}")
+            tables.spark.sql(f"CREATE TABLE {tables.name(name)} {clauses}")
     except PySparkException as error:
         _require_empty(tables, name, error)
         return False

@@ -130,8 +130,8 @@ class Tables(TableIO):
     def _real_path(self) -> bytes | None:
         return None if self.local_dir is None else os.fsencode(os.path.realpath(self.local_dir))
 
-    def contains(self, other: Tables) -> bool:
-        """Return whether another lake has the same location or one inside it."""
+    def contains(self, other: TableIO) -> bool:
+        """Return whether other tables have the same location as this lake, or one inside it."""
         outer, inner = (Path(each.where) if each.local_dir is None else each.local_dir.resolve() for each in (self, other))
         return inner.is_relative_to(outer)
 

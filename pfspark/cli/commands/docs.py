@@ -22,8 +22,8 @@ from pfspark.model.units import did_you_mean
 USER_TOPICS = (
     "concepts", "tutorial", "python-api", "table-sync", "dataframes", "import-export", "outlook", "outlook-items", "mail-export",
     "search", "documents", "synchronization", "directories", "large-files", "permissions", "imap", "troubleshooting",
-    "event-logs", "scenarios", "configuration", "tables", "sql", "hosts", "two-sites", "deployment", "operations", "backups",
-    "recovery", "performance",
+    "event-logs", "scenarios", "configuration", "tables", "time-travel", "sql", "hosts", "two-sites", "deployment", "databricks",
+    "operations", "backups", "recovery", "performance",
 )  # fmt: skip
 CONTRIBUTOR_TOPICS = ("architecture", "testing", "benchmarks")
 TOPICS = (*USER_TOPICS, *CONTRIBUTOR_TOPICS)

@@ -136,9 +136,7 @@ def backup(
     Rounds and edits may continue meanwhile. A repeated backup copies only what is new.
     """
     with options.open_lake(lake, "backing up", scans_lake=True) as opened:
-        from pfspark.storage import locations
-
-        locations.require_persistent(target, lambda: opened._context.tables.spark)
+        options.require_persistent(opened, target)
         record = opened.backup(target, verify=verify)
     if json:
         screen.print_json(record)

@@ -80,6 +80,10 @@ def run(
         int | None,
         typer.Option("--metrics-port", help="Serve Prometheus metrics on this localhost port.", min=1, max=65535),
     ] = None,
+    publish: Annotated[
+        str | None,
+        typer.Option(help="After each round, write tables for plain SQL to this directory or CATALOG.SCHEMA.", metavar="TARGET"),
+    ] = None,
     results_file: ResultsFile = None,
     lake: options.LakeName = None,
     json: options.Json = False,
@@ -96,6 +100,8 @@ def run(
         end = until if until is None or until == NOW else options.time_or_duration(until)
         update_metrics = _serve_metrics(metrics_port)
         opened = stack.enter_context(options.open_lake(lake, "running rounds"))
+        if publish is not None:
+            options.require_persistent(opened, publish)
         update_metrics(opened)
         printer = RoundPrinter(opened, json=json)
 
@@ -114,7 +120,7 @@ def run(
 
         if end is None and not (until_quiet or flush):
             _warn_if_clock_ahead(opened)  # a real-time run ends only on Ctrl-C, so warn now
-        count = opened.run(end, until_quiet, on_round, on_idle=on_idle, flush=flush)
+        count = opened.run(end, until_quiet, on_round, on_idle=on_idle, flush=flush, publish=publish)
         screen.note(f"{counted(count, 'round')} completed")
         if until_quiet or flush:
             _report_awaited(opened)
