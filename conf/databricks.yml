@@ -1,5 +1,5 @@
 # Databricks asset bundle with the wheel and four jobs: rounds, nightly maintenance, the sync of a table and the tutorial
-# notebooks. Copy this file to the repository root before deploying. See `pfspark docs deployment`.
+# notebooks. Copy this file to the repository root before deploying. See `pfspark docs databricks`.
 #
 #   export BUNDLE_VAR_catalog=CATALOG                 # required; `SELECT current_catalog()` shows the workspace's default
 #   databricks bundle deploy                          # target dev: serverless compute, a per-user lake, schedules paused
@@ -10,7 +10,7 @@
 #   databricks bundle deploy --target classic         # a cluster for each run
 #
 # A nonzero exit code fails the task and notifies the `alert` address:
-#   1  The operation was rejected, or `sync` left rows out. See the error message.
+#   1  The operation was rejected, `publish` failed, or `sync` left rows out. See the error message.
 #   2  `run` could not find the lake or the results volume.
 #   3  `check` found overdue work, or `audit` found a violated invariant. Investigate these.
 #   4  Another writer was active during `run` or `maintain`. The next run catches up.
@@ -84,6 +84,7 @@ resources:
               - run
               - --until={{job.parameters.until}}
               - --lake={{job.parameters.lake}}
+              - --publish={{job.parameters.lake}}_published
               - --results=/Volumes/${var.catalog}/default/${resources.volumes.results.name}/run_results.json
         - task_key: check
           depends_on:
@@ -92,6 +93,14 @@ resources:
             package_name: pfspark
             entry_point: pfspark
             parameters: [status, --check, "--max-age=${var.max_age}", "--lake={{job.parameters.lake}}"]
+        # `run` only warns if a publication fails. This task then repairs it or fails, and otherwise writes nothing.
+        - task_key: publish
+          depends_on:
+            - task_key: run
+          python_wheel_task:
+            package_name: pfspark
+            entry_point: pfspark
+            parameters: [publish, "{{job.parameters.lake}}_published", "--lake={{job.parameters.lake}}"]
     nightly:
       name: pfspark nightly
       max_concurrent_runs: 1
@@ -224,6 +233,9 @@ targets:
             - task_key: check
               environment_key: pfspark
               disable_auto_optimization: true
+            - task_key: publish
+              environment_key: pfspark
+              disable_auto_optimization: true
         nightly:
           environments: *environments
           tasks:
@@ -239,6 +251,34 @@ targets:
             - task_key: sync
               environment_key: pfspark
               disable_auto_optimization: true
+        notebooks:  # without an environment, a notebook task may get one that is too old
+          environments:
+            - environment_key: notebooks
+              spec:
+                environment_version: "4"
+          tasks:
+            - task_key: first_round
+              environment_key: notebooks
+            - task_key: change_numbers
+              environment_key: notebooks
+            - task_key: three_generations
+              environment_key: notebooks
+            - task_key: adding_and_removing_replicas
+              environment_key: notebooks
+            - task_key: restore
+              environment_key: notebooks
+            - task_key: why_is_it_not_here
+              environment_key: notebooks
+            - task_key: what_if
+              environment_key: notebooks
+            - task_key: databricks
+              environment_key: notebooks
+            - task_key: losing_a_site
+              environment_key: notebooks
+            - task_key: dataframes_and_mail
+              environment_key: notebooks
+            - task_key: replicating_a_table
+              environment_key: notebooks
   prod:
     mode: production
     workspace: &one_copy
@@ -265,6 +305,9 @@ targets:
               libraries: &wheel
                 - whl: ./dist/*.whl
             - task_key: check
+              job_cluster_key: pfspark
+              libraries: *wheel
+            - task_key: publish
               job_cluster_key: pfspark
               libraries: *wheel
         nightly:

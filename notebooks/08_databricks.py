@@ -6,14 +6,18 @@
 # MAGIC schema, then replicates, backfills, travels in time, streams, copies a table, maintains and audits. It ends with a table
 # MAGIC of each step's result and time.
 # MAGIC
-# MAGIC Choose **Run all**. You need permission to create a schema in the current catalog. To use another catalog, change the
-# MAGIC `course` widget. The notebook drops only the schema that it has created. It also runs on any other Spark with Delta.
+# MAGIC Choose **Run all**. You need permission to create schemas in the current catalog. To use another catalog, change the
+# MAGIC `course` widget. The notebook drops only the schemas that it has created. It also runs on any other Spark with Delta.
 
 # COMMAND ----------
 
-from os.path import abspath
+from os.path import abspath, isfile
 
-requirement = abspath("..") + "[pictures]"  # %pip may run in another directory than the notebook
+checkout = abspath("..")  # %pip may run in another directory than the notebook
+if "dbutils" in globals() and not isfile(f"{checkout}/pyproject.toml"):  # serverless compute may start in any directory
+    notebook = dbutils.notebook.entry_point.getDbutils().notebook().getContext().notebookPath().get()
+    checkout = abspath(f"/Workspace{notebook.removeprefix('/Workspace')}/../..")
+requirement = f"{checkout}[pictures]"
 
 # COMMAND ----------
 
@@ -48,7 +52,7 @@ if on_databricks:
     course = dbutils.widgets.get("course")
 new_schema = f"{course}_check_{uuid4().hex[:8]}"
 spark.sql(f"CREATE SCHEMA {new_schema}")  # fails if the name is taken
-schema, results = new_schema, []
+schema, published, created, results = new_schema, f"{new_schema}_published", [new_schema], []
 
 
 @contextmanager
@@ -120,6 +124,9 @@ with step("backfill"):
     lake.round(at(20))
     held = dict(lake.state().where("folder = '/Sales'").select("store", "applied").collect())
     expect(held, {"PFS1": "PFS1:1-3", "PFS2": "PFS1:1:3"})
+    spark.sql(f"CREATE SCHEMA {published}")
+    created.append(published)
+    lake.publish(published)
     lake.run(until=at(35))
     expect(received(), posted)
 if held:
@@ -129,26 +136,18 @@ if held:
 # MAGIC %md
 # MAGIC ## Travel in time
 # MAGIC
-# MAGIC The `as_of` argument reads a past round. Plain SQL can do the same, because the ledger (the `rounds` table) records the
-# MAGIC table versions of each round. In a state table such as `replica_lists`, keep the latest committed round of each key and
-# MAGIC then drop the deleted rows. `Lake.sql` does that for you. See `pfspark docs sql`.
+# MAGIC The `as_of` argument reads a past round. For plain SQL, `lake.publish` keeps ordinary tables in a second schema. The step
+# MAGIC above has published the round with the gap, and its version of `gaps` still shows that. See `pfspark docs time-travel`.
 
 # COMMAND ----------
 
 with step("time travel"):
     expect(received(as_of=first), {"offer": "ten units"})
-    [(version,)] = spark.sql(f"SELECT versions['replica_lists'] FROM {schema}.rounds WHERE round = {first}").collect()
-    lists = spark.sql(f"""
-        WITH versions AS (
-            SELECT *, max(round) OVER (PARTITION BY org, store, folder) AS latest
-            FROM {schema}.replica_lists VERSION AS OF {version}
-            WHERE round IN (SELECT round FROM {schema}.rounds WHERE round <= {first} AND kind <> 'opened')
-        )
-        SELECT * EXCEPT (deleted, round, latest) FROM versions
-        WHERE round = latest AND NOT deleted
-        ORDER BY store, folder, peer""").collect()
-    expect({row["peer"] for row in lists}, {"PFS1", "PFS2"})
-    expect(lake.sql("SELECT * FROM replica_lists ORDER BY store, folder, peer", as_of=first).collect(), lists)
+    expect(lake.publish(published)["publication"], 2)
+    [(version,)] = spark.sql(f"SELECT versions['gaps'] FROM {published}.publications WHERE publication = 1").collect()
+    then = spark.sql(f"SELECT store, folder, cn_min, cn_max FROM {published}.gaps VERSION AS OF {version}").collect()
+    expect([tuple(row) for row in then], [("PFS2", "/Sales", 2, 2)])
+    expect(spark.table(f"{published}.gaps").count(), 0)
 
 # COMMAND ----------
 # MAGIC %md
@@ -198,7 +197,7 @@ with step("table"):
 # MAGIC
 # MAGIC Maintenance compacts the tables and must not change any item. The audit checks the tables against the replication
 # MAGIC invariants. The asset bundle `conf/databricks.yml` schedules both nightly, and rounds every 15 minutes. See
-# MAGIC `pfspark docs deployment`.
+# MAGIC `pfspark docs databricks`.
 
 # COMMAND ----------
 
@@ -223,7 +222,8 @@ with step("audit"):
 with step("clean up"):
     if "lake" in globals():
         lake.close()
-    spark.sql(f"DROP SCHEMA {schema} CASCADE")
+    for name in created:
+        spark.sql(f"DROP SCHEMA {name} CASCADE")
 report = pd.DataFrame(results)
 if (report["result"] != "passed").any():
     raise RuntimeError(f"The check has failed:\n{report.to_string(index=False)}")

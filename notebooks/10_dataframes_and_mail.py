@@ -8,9 +8,13 @@
 
 # COMMAND ----------
 
-from os.path import abspath
+from os.path import abspath, isfile
 
-requirement = abspath("..") + "[pictures]"  # %pip may run in another directory than the notebook
+checkout = abspath("..")  # %pip may run in another directory than the notebook
+if "dbutils" in globals() and not isfile(f"{checkout}/pyproject.toml"):  # serverless compute may start in any directory
+    notebook = dbutils.notebook.entry_point.getDbutils().notebook().getContext().notebookPath().get()
+    checkout = abspath(f"/Workspace{notebook.removeprefix('/Workspace')}/../..")
+requirement = f"{checkout}[pictures]"
 
 # COMMAND ----------
 

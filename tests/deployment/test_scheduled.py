@@ -6,6 +6,7 @@ import ast
 import configparser
 import importlib
 import re
+import runpy
 import shlex
 import shutil
 import subprocess
@@ -13,6 +14,7 @@ import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import typer
@@ -173,10 +175,11 @@ def test_bundle_matches_published_models_and_has_valid_commands(target: str) -> 
     for volume in bundle["resources"]["volumes"].values():
         Volume.from_dict(volume)
     tasks = dict(wheel_task_args(bundle))
-    assert list(tasks) == ["run", "check", "maintain", "audit", "sync"]
+    assert list(tasks) == ["run", "check", "publish", "maintain", "audit", "sync"]
     schema = "pfspark_somebody" if target == "dev" else "pfspark"
     assert {parse_args(args)["lake"] for args in tasks.values()} == {f"workspace.{schema}"}
     assert parse_args(tasks["run"])["until"] == "now"
+    assert parse_args(tasks["run"])["publish"] == parse_args(tasks["publish"])["target"] == f"workspace.{schema}_published"
     assert parse_args(tasks["check"])["check"]
     assert parse_args(tasks["sync"])["kind"] == "table"
     for name, job in jobs(bundle).items():
@@ -197,6 +200,7 @@ def test_every_task_has_compute_and_the_wheel(target: str) -> None:
                 assert [each.whl for each in task.libraries] == (["./dist/*.whl"] if task.python_wheel_task else [])
             else:
                 assert task.job_cluster_key is None and not task.libraries
+                assert environments[task.environment_key].environment_version == "4", "the default has an older Spark client"
                 if task.python_wheel_task:
                     assert environments[task.environment_key].dependencies == ["./dist/*.whl"]
                     assert task.disable_auto_optimization
@@ -213,10 +217,18 @@ def test_bundle_includes_every_notebook() -> None:
     assert creating_lakes == with_course_widget, "a notebook recreates its lake, so it needs its own schema"
 
 
-def test_notebooks_install_from_an_absolute_path() -> None:
-    for file in (ROOT / "notebooks").glob("*.py"):
-        before, found, _ = file.read_text().partition('%pip install -q "{requirement}"')
-        assert found and 'requirement = abspath("..")' in before, file.name
+@pytest.mark.parametrize("prefix", ["", "/Workspace"])
+def test_notebooks_install_the_checkout_from_any_working_directory(prefix, tmp_path, monkeypatch):
+    dbutils = Mock()
+    context = dbutils.notebook.entry_point.getDbutils().notebook().getContext()
+    context.notebookPath().get.return_value = f"{prefix}/Users/ann/pfspark/notebooks/example"
+    for directory, checkout in ((ROOT / "notebooks", ROOT), (tmp_path, "/Workspace/Users/ann/pfspark")):
+        monkeypatch.chdir(directory)
+        for file in (ROOT / "notebooks").glob("*.py"):
+            first_cells, found, _ = file.read_text().partition('# MAGIC %pip install -q "{requirement}"')
+            (script := tmp_path / "cells.py").write_text(first_cells)
+            variables = runpy.run_path(str(script), {"dbutils": dbutils})
+            assert found and variables["requirement"] == f"{checkout}[pictures]", file.name
 
 
 def test_top_level_bundle_keys_match_published_schema() -> None:
