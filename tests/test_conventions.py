@@ -372,7 +372,7 @@ def test_readme_marks_the_demo_and_test_commands() -> None:
 
 
 def test_manual_lists_the_serverless_restrictions() -> None:
-    _, _, table = (ROOT / "pfspark" / "docs" / "deployment.md").read_text().partition("| Unavailable on serverless |")
+    _, _, table = (ROOT / "pfspark" / "docs" / "databricks.md").read_text().partition("| Unavailable on serverless |")
     rows = table.partition("\n\n")[0].splitlines()[2:]
     assert [row.split("|")[1].strip() for row in rows] == list(SERVERLESS)
 

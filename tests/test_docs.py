@@ -71,6 +71,9 @@ def run_examples(page: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
         if block.kind == "python":
             exec(block.text, namespace)  # noqa: S102
             output = capsys.readouterr().out
+        elif block.kind == "sql":
+            namespace["spark"].sql(block.text).show(truncate=False)
+            output = capsys.readouterr().out
         elif block.kind == "text":
             assert output.strip() == block.text, page
         elif block.kind == "toml" and (file_name := re.match(r"# (\w+\.toml)\n", block.text)):
