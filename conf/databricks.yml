@@ -3,7 +3,7 @@
 #
 #   export BUNDLE_VAR_catalog=CATALOG                 # required; `SELECT current_catalog()` shows the workspace's default
 #   databricks bundle deploy                          # target dev: serverless compute, a per-user lake, schedules paused
-#   databricks bundle run rounds --params until=2d    # run once; add lake=CATALOG.SCHEMA to use another lake
+#   databricks bundle run rounds --params until=2d    # run once; for another lake, also set `lake` and `published`
 #   databricks bundle run table --params table=sales.products,key=sku,store=PFS1,folder=/Products
 #   databricks bundle run notebooks                   # run the notebooks in separate schemas
 #   databricks bundle deploy --target prod            # serverless compute
@@ -65,6 +65,8 @@ resources:
       parameters:
         - name: lake
           default: ${var.catalog}.${var.schema}
+        - name: published  # the schema for time travel in plain SQL; each lake needs its own
+          default: ${var.catalog}.${var.schema}_published
         - name: until
           default: ${var.until}
       schedule:
@@ -84,7 +86,7 @@ resources:
               - run
               - --until={{job.parameters.until}}
               - --lake={{job.parameters.lake}}
-              - --publish={{job.parameters.lake}}_published
+              - --publish={{job.parameters.published}}
               - --results=/Volumes/${var.catalog}/default/${resources.volumes.results.name}/run_results.json
         - task_key: check
           depends_on:
@@ -100,7 +102,7 @@ resources:
           python_wheel_task:
             package_name: pfspark
             entry_point: pfspark
-            parameters: [publish, "{{job.parameters.lake}}_published", "--lake={{job.parameters.lake}}"]
+            parameters: [publish, "{{job.parameters.published}}", "--lake={{job.parameters.lake}}"]
     nightly:
       name: pfspark nightly
       max_concurrent_runs: 1

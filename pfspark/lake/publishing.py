@@ -30,7 +30,6 @@ from pfspark.storage.publication import PublicationTarget
 
 if TYPE_CHECKING:
     from pfspark.query.reader import SnapshotReader
-    from pfspark.replication.head import Head
     from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)
@@ -65,12 +64,11 @@ def publish(context: LakeContext, where: str | os.PathLike[str]) -> JsonRecord:
     target = PublicationTarget(context.tables, where)
     # The lake is read after the target, so that a slow publisher cannot replace a later round with an earlier one.
     with target.opened(ledger_digests(context.runner.last_snapshot(), {1})[1]) as versions:
-        last, head = target.last_publication(), context.runner.head()
-        snapshot = _last_committed(context, head.snapshot)
+        last, snapshot = target.last_publication(), _last_committed(context)
         token = round_tokens.TEMPLATE % (snapshot.row.round, snapshot.row.digest[: round_tokens.DIGEST_CHARS])
         if last and last["token"] == token and target.has_same_rows(last["versions"], versions):
             return _as_record(target, last, dict.fromkeys(PUBLISHED_TABLES, 0), is_new=False)
-        reader = _reader(context, head, snapshot)
+        reader = _reader(context, snapshot)
         versions, counts = target.update(_results(reader), versions)
         publication = {
             "publication": last["publication"] + 1 if last else 1, "round": snapshot.row.round, "token": token,
@@ -82,17 +80,21 @@ def publish(context: LakeContext, where: str | os.PathLike[str]) -> JsonRecord:
     return _as_record(target, publication, counts, is_new=True)
 
 
-def _last_committed(context: LakeContext, snapshot: Snapshot) -> Snapshot:
+def _last_committed(context: LakeContext) -> Snapshot:
     """Return the last round as `as_of` reads it. The ledger may end with numbers that writers have only claimed."""
+    snapshot = context.tables.snapshot()
     if snapshot.row.kind != RoundKind.OPENED:
         return replace(snapshot, user_table_versions={name: snapshot.row.versions[name] for name in ("edits", *DIRECTORY)})
     [last] = to_records(snapshot.read(LEDGER).where(F.col("kind") != RoundKind.OPENED).agg(F.max("round").alias("round")))
     return replace(context.tables.snapshot(last["round"]), follows_compaction=snapshot.follows_compaction)
 
 
-def _reader(context: LakeContext, head: Head, snapshot: Snapshot) -> SnapshotReader:
-    """Use the cached state, unless it includes directory changes that were made after the round."""
-    is_cached = all(head.snapshot.user_table_versions[name] == snapshot.user_table_versions[name] for name in DIRECTORY)
+def _reader(context: LakeContext, snapshot: Snapshot) -> SnapshotReader:
+    """Use the cached state, unless it has later directory changes, or is that of a writer from which another has taken over."""
+    head = context.runner.head()
+    is_cached = head.snapshot.row.digest == snapshot.row.digest and all(
+        head.snapshot.user_table_versions[name] == snapshot.user_table_versions[name] for name in DIRECTORY
+    )
     if is_cached:
         head.prefetch()
     state = head.state.copy() if is_cached else load_state(snapshot, context.runner.materializer)

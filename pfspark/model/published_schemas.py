@@ -41,7 +41,7 @@ round | bigint | round that the tables show; a lake that was restored from a bac
 token | string | token of that round, which identifies it even across restores
 at | timestamp | time on the organization's clock; of several organizations, the latest
 org_times | map<string,timestamp> | time on the clock of each organization
-versions | map<string,bigint> | Delta version of each other table, for VERSION AS OF
+versions | map<string,bigint> | Delta version of each other table, for VERSION AS OF; absent if the table was dropped since
 published_at | timestamp | system time at which all tables had been written
 """), "publish",
 )  # fmt: skip

@@ -103,7 +103,7 @@ def _lag(snapshot: Snapshot, sent_key: str, after: int) -> JsonRecord:
 
 
 def readable_states(state: ReplicationState, org: str, peers: Sequence[Peer]) -> dict[str, ReplicationState]:
-    """Return the organization's state at each peer whose replicas count as copies, as of its last committed round."""
+    """Return the organization's state at each peer whose replicas count as copies: its last round and its pending edits."""
     return {
         peer.host: latest_state(peer.snapshot, state.materializer).restricted(organizations([org]))
         for peer in peers

@@ -197,8 +197,10 @@ class Head:
             return self._ingested
         receipts = scan(self.snapshot, "receipts")
         if self._may_cache_ingested and receipts.fetch is None:
-            receipts = self._loader.edit_receipts() if self.state.relation("changes").is_cached else receipts
-            self._ingested, self._may_cache_ingested = receipts if receipts.is_cached else None, receipts.is_cached
+            if self.state.relation("changes").is_cached and (ingested := self._loader.edit_receipts()).is_cached:
+                self._ingested = ingested
+                return ingested
+            self._may_cache_ingested = False
         return receipts
 
     def edit_memory(self) -> Iterable[dict[str, Any]]:

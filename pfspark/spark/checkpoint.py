@@ -97,7 +97,7 @@ def fetch_if_small(frame: DataFrame, max_bytes: int = limits.MAX_BYTES) -> pa.Ta
 def fetch_all_if_small(
     frames: Mapping[str, DataFrame], max_bytes: int = limits.MAX_BYTES, *, expect_few: bool = False
 ) -> dict[str, pa.Table]:
-    """Return the rows of each DataFrame that fits into the cache, in at most three queries for all of them.
+    """Return the rows of each DataFrame that fits into the cache. They share queries, within the limits of one collect.
 
     They are measured on the executors, so a large table stays there. With `expect_few`, a first query asks for a few rows of
     each, which saves the measurement if there are no more.
@@ -116,8 +116,17 @@ def fetch_all_if_small(
 
     measured = _collect_all({name: size_of(frame) for name, frame in frames.items() if name not in fetched})
     sizes = {name: size.to_pylist()[0] for name, size in measured.items()}
-    counts = {name: size["rows"] for name, size in sizes.items() if size["rows"] <= max_rows and size["bytes"] <= max_bytes}
-    return fetched | _collect_all({name: frames[name].limit(count) for name, count in counts.items()})
+    group: dict[str, DataFrame] = {}
+    group_rows = group_bytes = 0
+    for name, size in sizes.items():
+        if size["rows"] > max_rows or size["bytes"] > max_bytes:
+            continue
+        if group_rows + size["rows"] > limits.MAX_ROWS or group_bytes + size["bytes"] > limits.MAX_BYTES:
+            fetched |= _collect_all(group)
+            group, group_rows, group_bytes = {}, 0, 0
+        group[name] = frames[name].limit(size["rows"])
+        group_rows, group_bytes = group_rows + size["rows"], group_bytes + size["bytes"]
+    return fetched | _collect_all(group)
 
 
 def _collect_all(frames: Mapping[str, DataFrame]) -> dict[str, pa.Table]:

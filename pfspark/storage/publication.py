@@ -23,6 +23,7 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.threads import inheriting_thread_pool
 from pfspark.storage import delta_log, durability, quoting, table_creation, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_cause
+from pfspark.storage.ledger import LEDGER
 from pfspark.storage.locks import append_lock
 from pfspark.storage.table_io import THREADS, TableIO
 from pfspark.storage.tables import Tables
@@ -64,8 +65,7 @@ class PublicationTarget(TableIO):
             LakeError: If a table cannot be read or written.
         """
         try:
-            if self.local_dir:
-                torn_commits.discard(self.local_dir, ALL_TABLES)
+            self._recover()
             if missing := self._missing_tables(lake_id):
                 self._create_location()
             with append_lock(self.local_dir) if self.local_dir else nullcontext():
@@ -87,6 +87,14 @@ class PublicationTarget(TableIO):
                 f"The published table `{damage.table}` in {self.where} has a missing or corrupt file, {damage.file}. Drop that "
                 "table, or delete its directory. The next publication creates it again, without its history."
             ) from error
+
+    def _recover(self) -> None:
+        """Set aside the commits that a power failure left incomplete. That precedes the check of the tables' owner.
+
+        Other data must not be touched: a shallow clone would count as incomplete. Only lakes and publications sync their commits.
+        """
+        if (directory := self.local_dir) and not (directory / LEDGER).exists():
+            torn_commits.discard(directory, [name for name in ALL_TABLES if delta_log.synced_version(directory / name) >= 0])
 
     def _missing_tables(self, lake_id: str) -> list[str]:
         with self.threads() as threads:
@@ -124,6 +132,9 @@ class PublicationTarget(TableIO):
             self.spark.sql(f"CREATE TABLE {self.name(name)} {table_creation.definition(ALL_TABLES[name], properties)}")
             self.sync(name)
 
+        if names and PUBLICATIONS.name not in names:  # a new table uses the versions of the dropped one again
+            kept = f"map_filter(versions, (name, version) -> name NOT IN ({', '.join(map(quoting.literal, names))}))"
+            self._modify(PUBLICATIONS.name, self.spark, f"UPDATE {self.name(PUBLICATIONS.name)} SET versions = {kept}")
         with inheriting_thread_pool(self.spark, THREADS) as threads:
             list(threads.map(create, names))
 
@@ -135,7 +146,7 @@ class PublicationTarget(TableIO):
 
     def has_same_rows(self, earlier: Mapping[str, int], later: Mapping[str, int]) -> bool:
         """Return whether only maintenance has changed the tables between two sets of versions."""
-        return all(
+        return later.keys() <= earlier.keys() and all(
             version == earlier[name] or earlier[name] < version <= self.last_equivalent_version(name, earlier[name])
             for name, version in later.items()
         )

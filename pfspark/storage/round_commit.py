@@ -112,7 +112,8 @@ class LedgerWriter:
     def _require_intact(self, row: LedgerRow) -> None:
         tables = self._tables
         if tables.local_dir is None:  # a round reads the other tables at their pinned versions, and fails if one is missing
-            cursor = row.cursors["edits"]  # a round has just looked up `edits`, but another writer may have committed since
+            # A round has just looked up `edits`. That version is too old only if another writer has committed a round since.
+            cursor = row.cursors["edits"]
             is_behind = tables.last_seen_version("edits") < cursor and tables.version("edits") < cursor
             found = [damage.Damage("edits", commit_name(cursor))] * is_behind
         else:

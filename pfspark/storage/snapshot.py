@@ -25,7 +25,7 @@ from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, 
 from pfspark.spark.relation import Relation, conformed
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, fetching, table_creation
-from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error
+from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error, short_cause
 from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, ROUND_TABLES, USER_TABLES, AsOf, LedgerRow, RestoredStore
 from pfspark.storage.table_io import TableIO
 
@@ -206,7 +206,7 @@ class Snapshot(WithAliases):
         )
         version = pinned.get(name)
         if version is not None and name in ROUND_TABLES and self.follows_compaction:
-            with suppress(LakeError, *SPARK_ERRORS):  # the read that follows reports the error
+            with suppress(LakeError, *SPARK_ERRORS), suppress_error_logs():  # the read that follows reports the error
                 return self.tables.last_equivalent_version(name, version)
         return version
 
@@ -323,7 +323,14 @@ class Snapshot(WithAliases):
         except PySparkException as error:
             if version is None or not _is_unavailable_version(error):
                 raise
-            if self.tables.version(name) < version:
+            try:
+                latest = self.tables.version(name)
+            except SPARK_ERRORS as refusal:  # a Delta Share has no history
+                raise LakeError(
+                    f"Version {version} of table `{name}` in {self.tables.where} has expired, and no later one can be looked up "
+                    f"({short_cause(refusal)}). Run `pfspark maintain` on that lake."
+                ) from refusal
+            if latest < version:
                 raise damage_error(name, self.tables.where, delta_log.commit_name(version)) from error
             later_version = (
                 self.tables.last_append(name, version)

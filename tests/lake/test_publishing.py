@@ -3,6 +3,7 @@
 import json
 import shutil
 from datetime import datetime
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -12,8 +13,9 @@ from pfspark import Lake
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.model.published_schemas import PUBLISHED_TABLES
 from pfspark.storage import publication
+from pfspark.storage.delta_log import commit_name
 from pfspark.storage.publication import ALL_TABLES
-from tests.support.lakes import DAY, run_at
+from tests.support.lakes import DAY, registered, run_at
 from tests.support.peers import unchanged
 
 QUERIES = {"replicas": Lake.state, "gaps": Lake.gaps, "folders": Lake.folders}
@@ -133,7 +135,9 @@ def test_target_with_other_data_is_refused_and_left_alone(outage, copied, spark,
     lake, _ = copied
     (tmp_path / "files" / "gaps").mkdir(parents=True)
     (tmp_path / "files" / "gaps" / "notes.txt").write_text("mine")
+    spark.sql(f"CREATE TABLE delta.`{tmp_path}/clones/folders` SHALLOW CLONE delta.`{outage.lake}/stores`")
     for target, message in (
+        (tmp_path / "clones", "table `folders` was not created by a publication"),
         (tmp_path / "files", "table `gaps` was not created by a publication"),
         (outage.lake, "table `replicas` was not created by a publication"),
         (tmp_path / "lake", "part of the lake"),
@@ -175,6 +179,7 @@ def test_edited_dropped_and_damaged_tables_are_repaired_without_a_new_round(copi
     spark.sql(f"INSERT INTO delta.`{target}/replicas` SELECT * FROM delta.`{target}/replicas`")
     shutil.rmtree(target / "folders")
     assert lake.publish(target)["new"]
+    assert ["folders" in dict(row["versions"]) for row in publications(target)] == [False] * 6 + [True]
     assert_shows(lake, target, publications(target)[-1])
     for file in (target / "replicas").glob("*.parquet"):
         file.unlink()
@@ -208,6 +213,26 @@ def test_lake_that_went_back_publishes_its_earlier_round_without_later_directory
         restored.store("PFS2", retired=True)
         assert restored.publish(target)["round"] < publications(target)[-2]["round"]
         assert_shows(restored, target, publications(target)[-1])
+
+
+@pytest.mark.exhaustive
+def test_writer_that_was_replaced_publishes_the_last_round_of_the_lake(copied, spark):
+    """A lake in a catalog has no lock that would keep the second writer out."""
+    lake, target = copied
+    with registered(spark, Path(lake._context.where), "spark_catalog.two_writers") as schema:
+        writers = [Lake.open(schema, spark) for _ in range(2)]
+        for writer, time in zip(writers, ("08:30", "08:35"), strict=True):
+            writer.post("PFS1", "/Sales", time, at=at(time))
+            last = writer.round(at(time)).round
+        assert writers[0].publish(target)["round"] == last
+    assert_shows(lake, target, publications(target)[-1])
+
+
+@pytest.mark.exhaustive
+def test_commit_that_a_power_failure_left_empty_is_set_aside(copied):
+    lake, target = copied
+    (target / "gaps" / commit_name(DeltaTable(target / "gaps").version() + 1)).touch()
+    assert not lake.publish(target)["new"]
 
 
 @pytest.mark.exhaustive

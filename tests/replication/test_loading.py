@@ -88,3 +88,13 @@ def test_audit_accepts_a_new_store_but_reports_an_altered_state_table(copy_busy_
         assert "facts" in failed_checks(lake)
         lake.mend(lake.remedies())
         assert failed_checks(lake) == set()
+
+
+@pytest.mark.exhaustive
+def test_round_commits_if_the_receipts_fit_the_cache_and_the_changes_do_not(copy_one_round_lake, spark):
+    """A host is in this state after it has pulled many changes in a few messages."""
+    with Lake.open(copy_one_round_lake("lake"), spark) as lake:
+        lake.post("PFS1", "/Sales", b"second", name="second", at="2026-01-05T00:05:00Z")
+        state = lake._context.head().state
+        state.replace("changes", state.evaluator.spilled(state.relation("changes")))
+        assert lake.round("2026-01-05T00:05:00Z").counts["changes"] == 1
