@@ -402,7 +402,7 @@ winner | {ROW_VERSION} | winning version; its `hash` is null for a deletion
 losers | array<{ROW_VERSION}> | other undominated versions; null if there are none
 superseded | array<{PREDECESSOR}> | merged predecessor lists of all known versions; null if empty
 seen | array<{PREDECESSOR}> | versions that an edit of the row supersedes; null for all known ones
-waits_for | string | pull if the table's row cannot be sent yet, or push if the winner cannot be written yet
+waits_for | string | pull (or `pull, yielding`) if the table's row cannot be sent yet; push if the winner cannot be written yet
 state | string | progress of the sync as JSON; null for a key
 at | timestamp | when the row was written
 """),

@@ -47,6 +47,10 @@ class Wait(StrEnum):
     PUSH = "push"
 
 
+YIELDING = f"{Wait.PULL}, yielding"
+"""The `waits_for` of a row that must lose to the folder's version even if only a later pass sends it. See `Mode`."""
+
+
 class Edit(StrEnum):
     """What becomes of a user's change of a key."""
 
@@ -206,14 +210,15 @@ def _with_edits(rows: DataFrame, mode: Mode) -> DataFrame:
         )
         is_lost = F.when(F.col("resend_above").isNull(), False).otherwise(is_own_loss)
     is_paired = _is_paired(mode)
-    may_send = F.lit(mode.pulls) & (current.isNotNull() | F.lit(mode.sends_deletions))
+    repeats_deletion = is_lost & F.col("hash").isNull()  # the options and the limit have allowed it before
+    may_send = F.lit(mode.pulls) & (current.isNotNull() | F.lit(mode.sends_deletions) | repeats_deletion)
     edit = (
         F.when(F.col("is_invalid"), Edit.INVALID)
         .when(~is_lost & (current.eqNullSafe(F.col("hash")) | is_paired), F.lit(None))
         .when(may_send, Edit.SENT)
         .otherwise(Edit.WITHHELD)
     )
-    yields = F.lit(mode.is_recovering) | (F.lit(mode.is_first) & winner.isNotNull())
+    yields = F.lit(mode.is_recovering) | (F.lit(mode.is_first) & winner.isNotNull()) | F.col("waits_for").eqNullSafe(YIELDING)
     others = or_null(F.filter("had_seen", lambda each: each["origin"] != F.col("writer")))
     sent = F.struct(
         F.greatest(F.coalesce("commit_cn", "number"), F.col("floor") + 1).alias("cn"),
@@ -221,7 +226,7 @@ def _with_edits(rows: DataFrame, mode: Mode) -> DataFrame:
         F.when(yields, F.least(winner["rank"], F.lit(0)) - 1).otherwise(0).alias("rank"),
         F.when(F.col("had_seen").isNotNull(), others).alias("predecessors"),
     )
-    return rows.withColumn("edit", edit).withColumn("sent", F.when(_is_sent(), sent))
+    return rows.withColumns({"edit": edit, "yields": yields}).withColumn("sent", F.when(_is_sent(), sent))
 
 
 def _is_paired(mode: Mode) -> Column:
@@ -230,8 +235,12 @@ def _is_paired(mode: Mode) -> Column:
         return F.lit(False)
     current, hashes = F.col("current"), or_empty(F.col("losers.hash"))
     if mode.is_recovering:
-        incoming = F.when(F.col("version").isNotNull(), F.concat(F.array("version.hash"), or_empty(F.col("more.hash"))))
-        hashes = F.concat(hashes, or_empty(incoming))
+        incoming = F.when(F.col("version").isNotNull(), F.concat(F.array("version"), or_empty(F.col("more"))))
+        # A row can return to a version that the table has left behind only through an edit.
+        unseen = F.filter(
+            incoming, lambda each: (each["origin"] != F.col("writer")) & ~predecessors.covers(or_empty(F.col("had_seen")), each)
+        )
+        hashes = F.concat(hashes, or_empty(unseen["hash"]))
     is_another = F.exists(hashes, lambda each: each.eqNullSafe(current))
     return F.when(F.col("winner").isNull(), False).when(F.col("winner.hash").eqNullSafe(current), True).otherwise(is_another)
 
@@ -267,10 +276,11 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
     shows_winner = is_applied | (~F.col("is_invalid") & F.col("winner").isNotNull() & F.col("target").eqNullSafe(current))
     is_unsent = edit.isNotNull() & ~_is_sent()
     own_number = F.array_compact(F.array(F.when(_is_sent(), row_versions.number_of(F.col("own")))))
+    pull = F.when(F.col("yields"), YIELDING).otherwise(Wait.PULL)
     new = {
         "hash": F.when(shows_winner, F.col("target")).when(is_unsent, F.col("hash")).otherwise(current),
         "seen": F.when(~shows_winner, predecessors.merged(F.concat(or_empty(F.col("had_seen")), own_number))),
-        "waits_for": F.when(shows_winner, F.lit(None)).when(is_unsent, Wait.PULL).when(F.col("winner").isNotNull(), Wait.PUSH),
+        "waits_for": F.when(shows_winner, F.lit(None)).when(is_unsent, pull).when(F.col("winner").isNotNull(), Wait.PUSH),
     }
     is_same = new["hash"].eqNullSafe(F.col("hash")) & new["waits_for"].eqNullSafe(F.col("waits_for"))
     is_contested = F.lit(mode.pushes and mode.has_mixed_columns) & F.col("losers").isNotNull()
@@ -292,6 +302,7 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
 COUNTS = {
     "sent_rows": f"edit = '{Edit.SENT}' and current is not null",
     "sent_deletions": f"edit = '{Edit.SENT}' and current is null",
+    "deleted_rows": f"edit = '{Edit.SENT}' and current is null and had_row",
     "written": f"action = '{RowAction.WRITE}'",
     "removed": f"action = '{RowAction.REMOVE}'",
     "spared": f"action = '{RowAction.SPARE}'",
@@ -307,9 +318,9 @@ COUNTS = {
     "rows_before": "had_row",
     "rows_in_table": "current is not null",
     "rows_after": "hash is not null",
-    "waited_for_pull": f"waited_for = '{Wait.PULL}'",
+    "waited_for_pull": f"waited_for in ('{Wait.PULL}', '{YIELDING}')",
     "waited_for_push": f"waited_for = '{Wait.PUSH}'",
-    "wait_for_pull": f"waits_for = '{Wait.PULL}'",
+    "wait_for_pull": f"waits_for in ('{Wait.PULL}', '{YIELDING}')",
     "wait_for_push": f"waits_for = '{Wait.PUSH}'",
 }
 """The conditions by which `totals` counts decisions."""

@@ -2,6 +2,7 @@
 
 import json
 import random
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -67,6 +68,43 @@ def test_winner_and_losers_depend_on_neither_order_nor_repetition(spark):
     for rule, first in (row_versions.survivors(everything, records=known), 0), (row_versions.conflicts(everything), 1):
         found = {(row["key"], f"{row['origin']}{row['cn']}") for row in evaluator.collect(rule).to_pylist()}
         assert found == {(key, each) for key, names in heads.items() for each in names[first:]}
+
+
+def decisions(spark, mode, rows, versions, records, **settings):
+    """Return the decisions of the writer Z by key. `rows` has the hash of each row of its table."""
+    settings = {"writer": "Z", "floor": 5, "number": 9, "latest_at": datetime(2026, 1, 6, tzinfo=UTC), **settings}
+    decided = row_decisions.decide(
+        Relation.of([{"key": key, "hash": hash} for key, hash in rows.items()], ROWS).node,
+        changed=Relation.empty(struct(CHANGED)).node, targets=Relation.empty(struct(TARGETS)).node,
+        incoming=row_versions.by_key(Relation.of(versions, row_versions.VERSIONS).node, are_keys_unique=False),
+        records=Relation.of(records, f"{row_decisions.RECORD}, recorded_row boolean").node,
+        settings=Relation.of([settings], SETTINGS).node, mode=mode,
+    )  # fmt: skip
+    return {row["key"]: row for row in Evaluator(spark).collect(decided).to_pylist()}
+
+
+@pytest.mark.integration
+def test_rows_that_a_first_push_has_left_unsent_still_yield_to_the_folder(spark):
+    rows = {"deleted": 1, "changed": 1}
+    versions = [{"key": "deleted", **version("A", 2, 1, None)}, {"key": "changed", **version("A", 2, 1, 20)}]
+    first = decisions(spark, replace(PUSH, is_full=True, is_first=True), rows, versions, [])
+    later = decisions(spark, replace(PUSH, is_full=True, pulls=True), rows, [], first.values())
+    assert {key: (row["edit"], row["action"]) for key, row in later.items()} == {
+        "deleted": ("sent", "remove"), "changed": ("sent", "write"),
+    }  # fmt: skip
+
+
+@pytest.mark.integration
+def test_recovering_pass_sends_a_return_to_an_old_value_and_repeats_a_lost_deletion(spark):
+    """The pass may send no new deletion."""
+    old, new, deletion = version("Z", 1, 1, 10), version("Z", 2, 2, 20), version("Z", 3, 3, None)
+    records = [{"key": "returned", "hash": 20, "winner": new}, {"key": "deleted", "winner": deletion}]
+    versions = [{"key": "returned", **old}, {"key": "returned", **new}, {"key": "deleted", **old}]
+    mode = replace(PUSH, is_full=True, pulls=True, is_recovering=True)
+    decided = decisions(spark, mode, {"returned": 10}, versions, records, resend_above=2)
+    assert {key: (row["edit"], row["action"], row["hash"]) for key, row in decided.items()} == {
+        "returned": ("sent", None, 10), "deleted": ("sent", None, None),
+    }  # fmt: skip
 
 
 def test_change_set_waits_for_its_batches_and_for_earlier_ones(spark):

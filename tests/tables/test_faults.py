@@ -100,6 +100,30 @@ def test_change_sets_wait_for_a_missing_batch_which_its_writer_sends_again(copie
 
 
 @pytest.mark.exhaustive
+def test_resending_pass_repeats_lost_deletions_and_keeps_a_return_to_an_old_value(pair):
+    a, b = pair
+    a.sql("UPDATE $t SET v = 'new' WHERE id = 0")
+    a.send(), b.sync()
+    a.sql("DELETE FROM $t WHERE id > 2")
+    a.send(max_delete=7)
+    [last] = a.lake.items("A", FOLDER).selectExpr("max_by(item, cast(split(item, ':')[1] AS INT))").first()
+    a.lake.delete("A", FOLDER, last)
+    a.lake.run(flush=True)
+    a.sql("UPDATE $t SET v = 'old' WHERE id = 0")
+    a.send(max_delete=1), b.sync()
+    assert a.values() == b.values() == dict.fromkeys(range(3), "old") and a.notices == []
+
+
+@pytest.mark.exhaustive
+def test_value_in_a_column_that_is_added_during_a_pass_is_not_deleted(pair):
+    a, b = pair
+    a.sql("DELETE FROM $t WHERE id = 1")
+    a.send()
+    b.sync(progress=at_write(lambda: b.sql("ALTER TABLE $t ADD COLUMN note STRING", "UPDATE $t SET note = 'mine' WHERE id = 1")))
+    assert b.values("note")[1] == "mine" and b.conflicts() == [(1, None, "A", True)]
+
+
+@pytest.mark.exhaustive
 def test_damaged_batch_is_never_applied(copies):
     a, b, _ = copies
     a.send(key="id")

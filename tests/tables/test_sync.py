@@ -112,6 +112,55 @@ def test_options_limit_what_a_pass_changes(pair, tmp_path):
 
 
 @pytest.mark.exhaustive
+def test_old_copy_that_first_only_pushes_brings_nothing_back(copies, pair):
+    a, _, c = copies
+    a.sql("DELETE FROM $t WHERE id = 0", "UPDATE $t SET v = 'new' WHERE id = 1")
+    a.send()
+    c.create("SELECT int(id), 'old' AS v FROM range(0, 5, 1, 1)").sync(direction="push")
+    c.send(), a.sync()
+    assert a.values() == c.values() == {key: "old" for key in range(2, 10)} | {1: "new"}
+    assert a.conflicts() == [(0, "old", "C", False), (1, "old", "C", False)]
+
+
+@pytest.mark.exhaustive
+def test_deleted_rows_are_brought_back_without_undoing_other_sites(pair):
+    a, b = pair
+    version = a.version
+    a.sql("DELETE FROM $t WHERE id < 2")
+    b.sql("UPDATE $t SET v = 'b' WHERE id = 5")
+    b.send(), a.send()
+    old = f"(SELECT * FROM $t VERSION AS OF {version}) AS old"
+    a.sql(f"MERGE INTO $t AS now USING {old} ON now.id = old.id WHEN NOT MATCHED THEN INSERT *")
+    a.send(), b.sync()
+    assert a.values() == b.values() == OLD | {5: "b"}
+
+
+@pytest.mark.exhaustive
+def test_older_files_are_refused_even_if_their_version_has_caught_up(pair, tmp_path):
+    a, _ = pair
+    older = shutil.copytree(a.path, tmp_path / "older")
+    a.sql("UPDATE $t SET v = 'new' WHERE id = 1")
+    a.sync()
+    shutil.rmtree(a.path)
+    shutil.copytree(older, a.path)
+    a.spark._jvm.org.apache.spark.sql.delta.DeltaLog.clearCache()
+    a.sql("UPDATE $t SET v = 'later' WHERE id = 2")
+    with pytest.raises(RefusedError, match=r"its files were replaced.*--reset"):
+        a.sync()
+
+
+@pytest.mark.exhaustive
+def test_column_that_was_renamed_and_added_again_is_refused(pair):
+    a, _ = pair
+    a.sql(
+        "ALTER TABLE $t SET TBLPROPERTIES (delta.columnMapping.mode = 'name')", "ALTER TABLE $t RENAME COLUMN v TO former",
+        "ALTER TABLE $t ADD COLUMN v STRING",
+    )  # fmt: skip
+    with pytest.raises(RefusedError, match="column v was dropped or renamed"):
+        a.sync()
+
+
+@pytest.mark.exhaustive
 def test_lost_feed_falls_back_to_a_full_comparison(pair):
     a, b = pair
     a.sql("UPDATE $t SET v = 'new' WHERE id = 1")

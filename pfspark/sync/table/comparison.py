@@ -13,7 +13,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import MAX_SYNC_DELETIONS
 from pfspark.model.schemas import TABLE_RECORDS
 from pfspark.rules import row_decisions, row_versions
-from pfspark.rules.row_decisions import CHANGED, ROWS, SETTINGS, TARGETS, Mode, Wait
+from pfspark.rules.row_decisions import CHANGED, ROWS, SETTINGS, TARGETS, YIELDING, Mode, Wait
 from pfspark.spark.conversion import schema_of, struct
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
@@ -116,7 +116,7 @@ class Comparison:
     def _apply_limit(self) -> None:
         """Hold back deletions that suggest a mistake. They stay held when the table grows, until the limit is raised."""
         state, limit = self.survey.state, self.limit
-        for direction, deletions, rows in (Wait.PULL, "sent_deletions", "rows_before"), (Wait.PUSH, "removed", "rows_in_table"):
+        for direction, deletions, rows in (Wait.PULL, "deleted_rows", "rows_before"), (Wait.PUSH, "removed", "rows_in_table"):
             count, size = self.totals[deletions], self.untouched_rows + self.totals[rows]
             if count > limit and (2 * count > size or (state and direction in state.held)):
                 self.held[direction] = count, size
@@ -174,7 +174,7 @@ class Comparison:
         directions = [str(each) for each in Wait if survey.tally.waiting.get(each) and (each is Wait.PULL or survey.pushes)]
         if is_full or not directions:
             return changed
-        waiting = self._stored.where(lambda column: column("waits_for").isin(directions))
+        waiting = self._stored.where(lambda column: column("waits_for").isin([*directions, YIELDING]))
         return self.evaluator.run(_with_keys(changed.node, waiting.node))
 
     @cached_property

@@ -26,6 +26,8 @@ def require_same_table(request: Request, table: UserTable | None, state: State) 
         problem = "was dropped and created again"
     elif table.commit.version < state.commit.version:
         problem = f"is at version {table.commit.version}, but was at version {state.commit.version}, so its files were replaced"
+    elif table.has_other_commit(state.commit):
+        problem = f"has another commit of version {state.commit.version} than the last pass found, so its files were replaced"
     else:
         return table
     raise RefusedError(f"Table {request.name.shown} {problem}. Nothing was changed. {_RESET}")
@@ -55,7 +57,7 @@ def _dropped_and_added(schema: StructType, commits: Iterable[LoggedCommit]) -> s
             return None
         for name in commit.dropped_columns:
             if columns.field_named(schema, name.strip("`")) or columns.field_named(schema, name.partition(".")[0].strip("`")):
-                return f"column {name} was dropped"
+                return f"column {name} was dropped or renamed"
     return None
 
 

@@ -159,7 +159,10 @@ class TablePass:
         self._reports.progress(manifest.versions, manifest.versions)
         if deletions and survey.state and survey.state.commit and Wait.PULL not in survey.state.held and survey.user_commits:
             restore = f"RESTORE TABLE {survey.table.name.sql} TO VERSION AS OF {survey.state.commit.version}"
-            logger.warning("Deleted %s. To undo all changes since the last pass, run `%s`.", counted(deletions, "row"), restore)
+            logger.warning(
+                "Deleted %s. To undo all changes since the last pass, including those that arrive from other sites, run `%s`.",
+                counted(deletions, "row"), restore,
+            )  # fmt: skip
 
     def _advise_feed(self, survey: Survey, state: State) -> None:
         if (table := survey.table) and not (table.is_enabled(CHANGE_FEED) or state.is_feed_advised):

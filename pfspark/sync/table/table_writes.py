@@ -141,9 +141,11 @@ def merge(table: UserTable, writes: DataFrame, schema: T.StructType, key: Sequen
     which thereby enters the table's history. A MERGE takes no `userMetadata` other than through a session setting.
 
     Raises:
-        TableChangedError: If a row has changed.
+        TableChangedError: If a row or the columns have changed.
         RefusedError: If the table refuses a row.
     """
+    if columns.portable(table.spark.sql(f"SELECT * FROM {table.name.sql}").schema) != table.schema:
+        raise TableChangedError  # the check would not cover a new column
     targets = [f"target.{identifier(each.name)}" for each in table.schema]
     values = [
         _as_read(target, table.declared_schema[each.name], each) for target, each in zip(targets, table.schema, strict=True)

@@ -32,12 +32,14 @@ _BYPASS_FEED = ("REPLACE", "RENAME", "DROP COLUMNS", "CLONE")
 _NOT_A_TABLE = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW", "DELTA_ONLY_OPERATION")
 _RECENT_COMMITS = 8
 """How much of the history is read at first. Most passes need no more."""
+_ADJUSTED_MICROS = 1_000_000
+"""Delta makes the times of a history increase, so a commit's time can vary a little with the part that is read."""
 BYTES_PER_ROW = 50
 """A guess by which a table's size selects the session for its queries."""
 
 
 class LoggedCommit(NamedTuple):
-    """An entry of a table's history. `marker` is set if a sync made the commit."""
+    """An entry of a table's history. `marker` is set if a sync made the commit. A renamed column counts as dropped."""
 
     commit: Commit
     operation: str
@@ -84,12 +86,15 @@ class TableName:
         # A user who replaces the table may repeat its properties, and with them the marker of its creation.
         may_mark = (F.col("version") == 0) | (F.col("operation") == "MERGE")
         marked = F.concat_ws(" ", "userMetadata", F.when(may_mark, F.map_values(parameters)))
+        former_name = F.try_element_at(parameters, F.lit("oldColumnPath"))
         rows = spark.sql(f"DESCRIBE HISTORY {self.sql} LIMIT {commits}").select(
             "version",
             F.unix_micros("timestamp").alias("micros"),
             "operation",
             F.regexp_extract(marked, _MARKER, 1).alias("marker"),
-            F.when(F.col("operation") == "DROP COLUMNS", F.try_element_at(parameters, F.lit("columns"))).alias("dropped"),
+            F.when(F.col("operation") == "DROP COLUMNS", F.try_element_at(parameters, F.lit("columns")))
+            .when(F.col("operation") == "RENAME COLUMN", F.to_json(F.array_compact(F.array(former_name))))
+            .alias("dropped"),
         )
         return [
             LoggedCommit(
@@ -149,6 +154,13 @@ class UserTable:
     def has_commit(self, commit: Commit) -> bool:
         """Return whether the history has this very commit."""
         return any(each.commit == commit for each in self.history_from(commit.version)[-1:])
+
+    def has_other_commit(self, commit: Commit) -> bool:
+        """Return whether the history has that version with another time."""
+        return any(
+            each.commit.version == commit.version and abs(each.commit.micros - commit.micros) > _ADJUSTED_MICROS
+            for each in self.history_from(commit.version)[-1:]
+        )
 
     def may_have_had(self, commit: Commit) -> bool:
         """Return whether the history has a commit, or no longer reaches back to it."""
