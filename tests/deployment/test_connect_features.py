@@ -200,6 +200,7 @@ def test_directory_sync_pulls_and_pushes(directory_sync):
     assert [counts["known"] for counts in directory_sync.counts.values()] == [1, 1]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_table_is_copied_and_its_conflict_is_listed(table_sync):
     first, created, updated, merged, idle = table_sync.counts
@@ -285,7 +286,7 @@ def test_maintenance_purges_only_the_blocks_that_no_file_needs(large_files):
     assert (large_files.before, large_files.after, large_files.body) == ("abcd", "abc", noise("abc"))
 
 
-@pytest.mark.usefixtures("replication", "backfill", "table_sync")  # they write enough files for a compaction
+@pytest.mark.usefixtures("replication", "backfill", "backup", "directory_pull")  # they write enough files for a compaction
 def test_tables_have_the_features_of_managed_tables(maintenance):
     assert {"deletionVectors", "rowTracking", "v2Checkpoint", "clustering"} <= {*maintenance.table_features}
     assert maintenance.clustering == ["hash"] and maintenance.sidecars
