@@ -61,6 +61,7 @@ EXPECTED: dict[str, tuple[str, object]] = {
     "07_what_if": ("list(outcomes['variant'])", ["baseline", "extra post", "post and outage", "post and 1h timeout"]),
     "09_losing_a_site": ("sorted(rebuilt)", ["invoice", "offer", "reply"]),
     "10_dataframes_and_mail": ("[after['units'].tolist(), int(chart['count'].sum())]", [[3, 4, 1], 32]),
+    "11_replicating_a_table": ("list(restored.values())", [{"chair": 45, "desk": 110, "shelf": 80}] * 2),
 }
 """An expression to evaluate after each notebook, and its expected value. test_workspace_check.py runs the Databricks one."""
 RUN = """
