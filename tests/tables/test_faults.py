@@ -7,7 +7,11 @@ import pytest
 
 from pfspark import Lake
 from pfspark.errors import LakeError
-from pfspark.sync.table import encoding
+from pfspark.spark.runtime.tuning import BULK_SETTINGS
+from pfspark.spark.small import shared_child_session
+from pfspark.sync.table import encoding, table_writes
+from pfspark.sync.table.row_identity import RowIdentity
+from pfspark.sync.table.user_table import TableName, UserTable
 from tests.support.hosts import TWO, Sites, declaration
 from tests.support.selection import only
 from tests.support.syncs import Killed, killing
@@ -39,6 +43,21 @@ def test_commit_during_a_pass_or_after_its_kill_is_not_overwritten(pair):
     a.sync()
     assert a.values() == b.values() == {key: value for key, value in (OLD | {0: "raced", 3: "a"}).items() if key != 2}
     assert a.conflicts() == [(0, "a", "A", False)]
+
+
+def test_write_checks_only_matching_rows_with_all_optimizer_rules(spark, tmp_path):
+    """No column can be null, and one file also has a row that is not written. The test session skips some optimizer rules."""
+    session, name = shared_child_session(spark, BULK_SETTINGS), f"delta.`{tmp_path}`"
+    session.sql(f"CREATE TABLE {name} (id INT NOT NULL, v STRING NOT NULL) USING delta")
+    session.sql(f"INSERT INTO {name} SELECT id, 'old' FROM range(0, 3, 1, 1)")
+    table = UserTable(session, TableName("t", name, str(tmp_path)))
+    table.spark, identity = session, RowIdentity(table.schema, ("id",))
+    [expected] = table.rows().where("c0 = 1").selectExpr(identity.hash).first()
+    rows = f"VALUES ('1', {expected}L, false, 1, 'new'), ('5', NULL, false, 5, 'new') AS w(key, expected, is_removal, c0, c1)"
+    table_writes.merge(table, session.sql(rows), table.schema, ("id",), "marker")
+    assert dict(session.table(name).collect()) == {0: "old", 1: "new", 2: "old", 5: "new"}
+    with pytest.raises(table_writes.TableChangedError):
+        table_writes.merge(table, session.sql(rows).where("c0 = 1"), table.schema, ("id",), "marker")
 
 
 @pytest.mark.exhaustive

@@ -152,14 +152,15 @@ def merge(table: UserTable, writes: DataFrame, schema: T.StructType, key: Sequen
     ]
     sources = [f"source.{name}" for name in columns.value_names(table.schema)]
     identity, source_view = RowIdentity(table.schema, key, values), f"pfspark_writes_{uuid.uuid4().hex}"
-    failure, first_key = f"raise_error({literal(marker)})", next(iter(identity.key_fields))
-    # Delta evaluates the conditions of all clauses for every joined row, whether it has matched or not.
-    is_expected = f"source.key IS NULL OR {targets[first_key]} IS NULL OR source.expected <=> {identity.hash}"
+    failure, same_key = f"raise_error({literal(marker)})", _same_key(table, identity, values, sources)
+    # Delta evaluates the conditions of all clauses for every joined row, whether it has matched or not. A test for null cannot
+    # tell these apart, because Spark removes it if the column is never null before the join.
+    has_changed = f"{same_key} AND NOT (source.expected <=> {identity.hash})"
     assignments = [f"{targets[index]} = {source}" for index, source in enumerate(sources) if index not in identity.key_fields]
     inserted = [f"IF(source.expected IS NULL, {sources[0]}, {failure})", *sources[1:]]
     statement = f"""
-        MERGE INTO {table.name.sql} AS target USING {source_view} AS source ON {_same_key(table, identity, values, sources)}
-        WHEN MATCHED AND IF({is_expected}, source.is_removal, {failure}) THEN DELETE
+        MERGE INTO {table.name.sql} AS target USING {source_view} AS source ON {same_key}
+        WHEN MATCHED AND IF({has_changed}, {failure}, source.is_removal) THEN DELETE
         {f"WHEN MATCHED THEN UPDATE SET {', '.join(assignments)}" if assignments else ""}
         WHEN NOT MATCHED AND NOT source.is_removal
         THEN INSERT ({", ".join(identifier(each.name) for each in table.schema)}) VALUES ({", ".join(inserted)})"""
