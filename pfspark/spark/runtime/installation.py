@@ -104,7 +104,7 @@ def require_pyspark() -> None:
         raise SparkStartError(f"The Python package pyspark is not installed. {INSTALL_SPARK}")
     import pyspark
 
-    major = pyspark.__version__.partition(".")[0]
+    major = getattr(pyspark, "__version__", "").partition(".")[0]  # another distribution need not declare one
     if major.isdigit() and int(major) < MIN_SPARK_VERSION:
         raise SparkStartError(
             f"PySpark {pyspark.__version__} is installed, but {MIN_SPARK_VERSION}.0 or newer is required. On Databricks, choose "
