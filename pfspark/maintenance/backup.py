@@ -38,10 +38,12 @@ def back_up(source: Tables, target: Tables, materializer: Materializer, *, verif
         raise UsageError(f"The backup location {target.where} is the lake or lies inside it. Choose another location.")
     for table, file in source.damaged_files():
         raise damage_error(table, source.where, file)
+    had_backup = False
     try:
         if file_copy := FileCopy.between(source, target):
             if not file_copy.prepare():
                 raise _occupied(target)
+            had_backup = file_copy.previous() is not None
             copy: Callable[[LedgerWriter], _Copy] = partial(_copy_files, source, target, file_copy)
         else:
             target.recover()
@@ -54,9 +56,9 @@ def back_up(source: Tables, target: Tables, materializer: Materializer, *, verif
                 _verify(source, target, materializer)
             copied.prune()
     except (OSError, *SPARK_ERRORS) as error:
+        earlier = "An earlier backup there is still usable. " if had_backup else ""
         raise as_damage_error(error) or LakeError(
-            f"The backup to {target.where} failed: {short_cause(error)}. An earlier backup there is still usable. Fix the cause "
-            "and try again."
+            f"The backup to {target.where} failed: {short_cause(error)}. {earlier}Fix the cause and try again."
         ) from error
     files, size = (None, None) if copied.sizes is None else (len(copied.sizes), sum(copied.sizes))
     return {"kind": "backup", "target": target.where, "round": copied.round, "files": files, "bytes": size, "verified": verify}

@@ -2,6 +2,8 @@
 
 New data files are copied first, and are invisible without their log files. Those are staged, and one rename commits them all.
 Whoever opens the backup next moves them into place, so an interruption leaves either the previous backup or the new one.
+
+Files that only the retained history needs are compared by name, because a busy lake has about a million.
 """
 
 from __future__ import annotations
@@ -9,6 +11,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 import shutil
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -19,7 +22,7 @@ from typing import NamedTuple
 from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.storage import durability
-from pfspark.storage.delta_log import LOG, Log, commit_name, size_of
+from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, hinted_checkpoint, list_names, read_commit, size_of
 from pfspark.storage.ledger import LEDGER
 from pfspark.storage.locks import UNKNOWN_VERSION, append_lock
 from pfspark.storage.sidecar_files import APPEND_LOCK, BACKUP, BACKUP_READY, BACKUP_STAGED, WRITER_LOCK
@@ -27,8 +30,10 @@ from pfspark.storage.table_io import TableIO
 
 logger = logging.getLogger(__name__)
 
-DATA_DIRECTORIES = (".", "_change_data", f"{LOG}/_sidecars")
-"""The directories of an unpartitioned table that hold the files to which its log refers."""
+SUBDIRECTORIES = ("_change_data", f"{LOG}/_sidecars")
+"""The subdirectories of an unpartitioned table that hold files to which its log refers."""
+_DATA_FILE = re.compile(r"[^._].*\.parquet|deletion_vector_.*\.bin")
+_COPIED_LOG_FILE = re.compile(r"\d{20}\.(?:json|checkpoint\.(?:.*\.)?parquet)")
 
 
 class Manifest(NamedTuple):
@@ -73,7 +78,7 @@ class FileCopy:
     def was_written_to(self, previous: Manifest | None) -> bool:
         """Return whether a table of the target has a commit that no backup wrote."""
         versions = {**dict.fromkeys((LEDGER, *OPTIONAL_TABLES), UNKNOWN_VERSION), **(previous.versions if previous else {})}
-        return any(Log(self.target / name).latest > version for name, version in versions.items())
+        return any(Log.tail(self.target / name).latest > version for name, version in versions.items())
 
     def sync_source(self, names: Iterable[str]) -> None:
         """Sync tables to disk, so that a power failure cannot take a commit from the source that the backup has."""
@@ -83,7 +88,7 @@ class FileCopy:
     def diverged(self, versions: Mapping[str, int], previous: Manifest) -> Iterator[str]:
         """Yield the tables of the source that lack the last commit of a backup, as far as their logs still reach back."""
         for name, version in previous.versions.items():
-            ours, theirs = Log(self.source / name).commit(version), Log(self.target / name).commit(version)
+            ours, theirs = read_commit(self.source / name, version), read_commit(self.target / name, version)
             if versions.get(name, UNKNOWN_VERSION) < version or (ours and theirs and ours != theirs):
                 yield name
 
@@ -108,10 +113,14 @@ class FileCopy:
     def prune(self, manifest: Manifest) -> None:
         """Delete the files that maintenance has removed from the source, except those that the backup's last round needs."""
         for name, version in manifest.versions.items():
-            log = Log(self.target / name)
-            oldest = log.checkpoint_before(min([version, *Log(self.source / name).commits]))
-            expired = {*_data_files(self.target / name)} - {*_data_files(self.source / name)} - log.data_files(version).keys()
-            for path in (*log.paths(range(oldest)), *(self.target / name / each for each in expired)):
+            source, target = self.source / name, self.target / name
+            first = int(min(filter(_COPIED_LOG_FILE.fullmatch, list_names(source / LOG)), default=str(version))[:20])
+            end = f"{min(first, version) + 1:020}"
+            old = Log(target, (each for each in list_names(target / LOG) if each.removeprefix(".") < end))
+            oldest = old.checkpoint_before(min(first, version))
+            hints = [target / LOG / LAST_CHECKPOINT] if hinted_checkpoint(target) < oldest else []
+            expired = _data_files(target) - _data_files(source) - Log.reaching(target, version).data_files(version).keys()
+            for path in (*hints, *old.paths(range(oldest)), *(target / each for each in expired)):
                 path.unlink(missing_ok=True)
 
 
@@ -128,19 +137,18 @@ def stage(source: Path, target: Path, manifest: Manifest) -> list[int]:
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
     sizes = []
     for name, version in manifest.versions.items():
-        log = Log(source / name)
-        log_files = [commit_name(each) for each in log.commits if each <= version]
-        log_files += [f"{LOG}/{path.name}" for each, parts in log.checkpoints.items() if each <= version for path in parts]
-        needed, data_files = log.data_files(version), [*_data_files(source / name)]
+        log = Log.reaching(source / name, version)
+        needed = log.data_files(version)
+        log_files, data_files = _log_candidates(log, target / name, version), _data_candidates(log, target / name, version)
         # Data files without a log would keep the previous backup, if it is used as a lake, from creating the table.
         data_root = staged if name in OPTIONAL_TABLES and not (target / name).exists() else target
-        for root, files in ((staged, log_files), (data_root, dict.fromkeys([*data_files, *needed]))):
+        for root, files in ((staged, log_files), (data_root, sorted({*data_files, *needed}))):
             # Files never change, so a longer one in the target is the better copy.
             new = [each for each in files if (size_of(source / name / each) or 0) > (size_of(target / name / each) or 0)]
             sizes += [size for each in new if (size := _copy(source / name / each, root / name / each, staged))]
-            durability.flush(
-                {directory for each in new for directory in (root / name / each).parents if directory.is_relative_to(target)}
-            )
+            changed = [root / name / each for each in {*map(os.path.dirname, new)}]
+            durability.flush(each for path in changed for each in (path, *path.parents) if each.is_relative_to(target))
+        _stage_hint(log, version, staged)
         if log.damaged_log_files(version) or any(size_of(data_root / name / each) != size for each, size in needed.items()):
             raise LakeError(f"Table `{name}` in {source} lost files during the backup. If maintenance has just run, try again.")
     (staged / BACKUP).write_text(json.dumps(manifest._asdict()), "utf-8")
@@ -148,10 +156,38 @@ def stage(source: Path, target: Path, manifest: Manifest) -> list[int]:
     return sizes
 
 
-def _data_files(table: Path) -> Iterator[str]:
-    for directory in (table / each for each in DATA_DIRECTORIES):
-        for path in (*directory.glob("[!._]*.parquet"), *directory.glob("deletion_vector_*.bin")):
-            yield str(path.relative_to(table))
+def _log_candidates(log: Log, copy: Path, version: int) -> list[str]:
+    """Return the log files up to a version that the `copy` of a table lacks, and those that are needed to read that version."""
+    names = {*list_names(log.table / LOG)} - {*list_names(copy / LOG)}
+    names |= {path.name for path in log.paths(range(log.checkpoint_before(version), version + 1))}
+    return [f"{LOG}/{name}" for name in sorted(names) if _COPIED_LOG_FILE.fullmatch(name) and int(name[:20]) <= version]
+
+
+def _data_candidates(log: Log, copy: Path, version: int) -> set[str]:
+    """Return the data files that the `copy` of a table lacks, or that were perhaps copied while Spark was still writing them."""
+    files, last_copied = _data_files(log.table), Log.tail(copy).latest
+    if last_copied == UNKNOWN_VERSION:
+        return files
+    complete = {name for name in _data_files(copy) if "/" not in name}
+    for commit in map(log.commit, range(last_copied + 1, version + 1)):
+        if commit is None or commit.has_row_level_files:
+            return files
+        complete.difference_update(commit.added)
+    return files - complete
+
+
+def _data_files(table: Path) -> set[str]:
+    nested = (f"{each}/{name}" for each in SUBDIRECTORIES for name in filter(_DATA_FILE.fullmatch, list_names(table / each)))
+    return {*filter(_DATA_FILE.fullmatch, list_names(table)), *nested}
+
+
+def _stage_hint(log: Log, version: int, staged: Path) -> None:
+    """Copy the pointer to the last checkpoint if the backup has that one. Without it, each read examines the whole log."""
+    hint, copy = Path(LOG, LAST_CHECKPOINT), staged / log.table.name
+    if (log.table / hint).exists() and _copy(log.table / hint, copy / hint, staged):
+        if hinted_checkpoint(copy) != log.checkpoint_before(version):
+            (copy / hint).unlink()
+        durability.flush([copy / LOG, copy])
 
 
 def _copy(source: Path, destination: Path, staged: Path) -> int:
@@ -190,6 +226,7 @@ def publish(target: Path) -> None:
                     path.replace(target / name / LOG / path.name)
                 durability.flush([target / name / LOG, target / name, target])
                 durability.record_synced(target / name, manifest.versions[name])
+                durability.flush([target / name / SYNCED])  # after a long pause, the log has a gap behind the older version
             (ready / BACKUP).replace(target / BACKUP)
             durability.flush([target])
         shutil.rmtree(ready, ignore_errors=True)

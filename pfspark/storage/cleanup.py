@@ -16,13 +16,16 @@ OLD_SNAPSHOT, OLD_SNAPSHOT_COLUMNS = "base", ("digest", "name", "piece", "rows")
 
 
 def clean_logs(snapshot: Snapshot, optional: Collection[str]) -> None:
-    """Delete the expired log files and abandoned temporary files of a local lake. Delta cleans the logs of any other."""
+    """Delete the expired log files and abandoned temporary files of a local lake. Delta cleans the logs of any other.
+
+    This needs no writer role. Rounds that commit after `snapshot` pin the same or later versions, which are all kept.
+    """
     tables, row = snapshot.tables, snapshot.row
     if tables.local_dir is None:
         return
     pinned = {**row.versions, "edits": min(row.versions["edits"], row.cursors["edits"]), LEDGER: tables.version(LEDGER)}
     pinned |= tables.versions(optional)
-    for name in (*TABLES, *optional):
+    for name in pinned.keys() & {*TABLES, *optional}:  # older formats have fewer tables
         retention = tables.properties(name).get("delta.logRetentionDuration", "30 days")
         log_files.remove_expired(tables.local_dir / name, retention, pinned[name])
         log_files.remove_staging_files(tables.local_dir / name)

@@ -52,7 +52,7 @@ def remove(tables: TableIO, names: Collection[str], salvage: Callable[[Relation]
 def _data_files(tables: TableIO) -> dict[str, Path]:
     if tables.local_dir is None:
         return {}
-    log = Log(tables.local_dir / "content")
+    log = Log.tail(tables.local_dir / "content")
     return {name: log.table / name for name in log.data_files(log.latest)}
 
 

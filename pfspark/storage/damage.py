@@ -33,12 +33,12 @@ def damaged_log_files(log: Log, pinned: int = UNKNOWN_VERSION) -> list[str]:
 
 
 class LogChecks:
-    """Checks logs for damage, each again only after its directory has changed, and then from its last checkpoint."""
+    """Checks logs for damage, each again only after its directory has changed."""
 
     def __init__(self) -> None:
         """Nothing is read until a log is checked."""
-        self._intact: dict[Path, tuple[int, int, int]] = {}
-        """The modification time, the last version and the last checkpoint of each log that was found intact."""
+        self._intact: dict[Path, tuple[int, int]] = {}
+        """The modification time and the last version of each log that was found intact."""
 
     def first_damaged_file(self, table: Path, pinned: int) -> str | None:
         """Return the first of `damaged_log_files`, or None."""
@@ -46,22 +46,20 @@ class LogChecks:
             modified = (table / LOG).stat().st_mtime_ns
         except FileNotFoundError:
             return LOG
-        checked_at, latest, checkpoint = self._intact.get(table, (None, UNKNOWN_VERSION, UNKNOWN_VERSION))
+        checked_at, latest = self._intact.get(table, (None, UNKNOWN_VERSION))
         if checked_at == modified and latest >= pinned:
             return None
-        log = Log(table, since=checkpoint)
-        if checkpoint > 0 and checkpoint not in log.checkpoints:  # the log was cleaned or replaced
-            log = Log(table)
+        log = Log.tail(table)
         if files := damaged_log_files(log, pinned):
             return files[0]
-        self._intact[table] = modified, log.latest, log.checkpoint_before(log.latest)
+        self._intact[table] = modified, log.latest
         return None
 
 
 def find(lake: Path, row: LedgerRow, unpinned: Iterable[str] = ()) -> Iterator[Damage]:
     """Yield the damaged files of the ledger, of the tables that its last `row` pins, and of the `unpinned` tables."""
     for name, pinned in {LEDGER: UNKNOWN_VERSION, **row.versions, **dict.fromkeys(unpinned, UNKNOWN_VERSION)}.items():
-        log = Log(lake / name)
+        log = Log.tail(lake / name)
         yield from (Damage(name, file) for file in (*damaged_log_files(log, pinned), *log.damaged_data_files(log.latest)))
 
 
@@ -72,10 +70,10 @@ def lost_ledger_commit(lake: Path, row: LedgerRow) -> Damage | None:
     `row` is still the last one.
     """
     for name in row.versions.keys() & {*ROUND_TABLES}:
-        log = Log(lake / name)
+        log = Log.tail(lake / name)
         later = filter(None, map(log.commit, range(row.versions[name] + 1, log.latest + 1)))
         # Other operations, such as OPTIMIZE, take their `userMetadata` from the user's session.
         rounds = (str(commit.info.get("userMetadata")) for commit in later if commit.info.get("operation") == "WRITE")
         if any(number.isdigit() and int(number) > row.round + 1 for number in rounds):
-            return Damage(LEDGER, commit_name(Log(lake / LEDGER).latest + 1))
+            return Damage(LEDGER, commit_name(Log.tail(lake / LEDGER).latest + 1))
     return None

@@ -2,6 +2,9 @@
 
 Spark and delta-rs read an empty commit file as a commit without changes, and cannot open a log with a corrupt one. Finding
 and repairing damage therefore needs the files themselves.
+
+A busy table retains tens of thousands of commits. Their numbers are consecutive, so routine work finds the end of a log by name,
+from `LAST_CHECKPOINT` and `SYNCED`, and lists the directory only if the files contradict these two.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,8 +26,9 @@ LOG = "_delta_log"
 LAST_CHECKPOINT = "_last_checkpoint"
 SYNCED = "_synced"
 """The file in a table's directory that holds the last version known to be on disk."""
+CHECKPOINT_INTERVAL = 100
+"""The number of commits between two checkpoints of a lake's table."""
 
-_COMMIT = re.compile(r"(\d{20})\.json")
 _LOG_FILE = re.compile(r"\.?(?:\d{20}\.)?(\d{20})\.(.+)")
 """A log file or its Hadoop checksum. A compacted log file has two versions, and belongs to the second."""
 _FILE_COUNTS = {
@@ -40,6 +44,8 @@ class Commit(NamedTuple):
     info: Mapping[str, Any]
     added: Mapping[str, int]
     removed: frozenset[str]
+    has_row_level_files: bool
+    """Whether it also refers to deletion vectors or change data files."""
 
 
 def commit_name(version: int) -> str:
@@ -47,11 +53,60 @@ def commit_name(version: int) -> str:
     return f"{LOG}/{version:020}.json"
 
 
+def checkpoint_name(version: int) -> str:
+    """Return the path of a checkpoint that is a single file, relative to its table."""
+    return f"{LOG}/{version:020}.checkpoint.parquet"
+
+
 def latest_version(table: Path) -> int | None:
     """Return the latest version of the table in a directory, or None if it has no log."""
-    with contextlib.suppress(FileNotFoundError):
-        return max((int(match[1]) for match in map(_COMMIT.fullmatch, os.listdir(table / LOG)) if match), default=None)
-    return None
+    version = synced_version(table)
+    # A cleanup deletes the oldest commits first, so in this order it cannot make an old one look like the last.
+    found = [_exists(table, commit_name(each)) for each in (version + 2, version + 1, version)]
+    if found == [False, False, True] and hinted_checkpoint(table) <= version:
+        return version
+    return max(Log.tail(table).commits, default=None)
+
+
+def hinted_checkpoint(table: Path) -> int:
+    """Return the version that `LAST_CHECKPOINT` names, or `UNKNOWN_VERSION`."""
+    with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
+        return int(json.loads((table / LOG / LAST_CHECKPOINT).read_bytes())["version"])
+    return UNKNOWN_VERSION
+
+
+def list_names(directory: Path) -> list[str]:
+    """List a directory. A missing one is empty."""
+    try:
+        return os.listdir(directory)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+def _exists(table: Path, name: str) -> bool:
+    return os.path.exists(f"{table}/{name}")
+
+
+def _probe_tail(table: Path, synced: int) -> list[str] | None:
+    """Return the names for `Log.tail`, or None if only a listing can find them all."""
+    checkpoint = hinted_checkpoint(table)
+    if not _exists(table, checkpoint_name(checkpoint)):
+        return None
+    first = end = synced if max(0, checkpoint - CHECKPOINT_INTERVAL) <= synced < checkpoint else checkpoint
+    while _exists(table, commit_name(end)):
+        end += 1
+    # A longer gap would include a checkpoint, and the hint would name that one.
+    beyond = range(end, end + CHECKPOINT_INTERVAL)
+    if end <= max(checkpoint, synced) or any(_exists(table, commit_name(each)) for each in beyond):
+        return None
+    candidates = [f"{each:020}.checkpoint.parquet" for each in range(first, synced)]
+    for version in range(max(first, synced), end + 1):
+        kinds = ("json", "crc", "checkpoint.parquet")
+        candidates += (name for kind in kinds for name in (f"{version:020}.{kind}", f".{version:020}.{kind}.crc"))
+    found = [name for name in candidates if _exists(table, f"{LOG}/{name}")]
+    if any(f"{end:020}" in name for name in found):  # a commit is in progress, or lost
+        return None
+    return [*(f"{each:020}.json" for each in range(first, synced)), *found]
 
 
 def synced_version(table: Path) -> int:
@@ -66,10 +121,10 @@ def synced_version(table: Path) -> int:
 
 
 class Log:
-    """One listing of a table's log directory."""
+    """The files in a table's log directory at one time."""
 
-    def __init__(self, table: Path, since: int = 0) -> None:
-        """List the log from version `since`, which saves time in a long one. A missing directory is an empty log."""
+    def __init__(self, table: Path, names: Iterable[str] | None = None) -> None:
+        """List the whole log, unless the `names` of the files of interest are given. A missing directory is an empty log."""
         self.table = table
         self.synced = synced_version(table)  # read first, because a writer may commit and sync in the meantime
         self.names: dict[str, int] = {}
@@ -77,11 +132,22 @@ class Log:
         self.commits: set[int] = set()
         self.checkpoints: dict[int, list[Path]] = {}
         self._checksums: set[int] = set()
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            first = f"{max(since, 0):020}"
-            recent = (name for name in os.listdir(table / LOG) if name.removeprefix(".") >= first)
-            for match in filter(None, map(_LOG_FILE.fullmatch, recent)):
-                self._add(match[0], int(match[1]), match[2])
+        for match in filter(None, map(_LOG_FILE.fullmatch, list_names(table / LOG) if names is None else names)):
+            self._add(match[0], int(match[1]), match[2])
+
+    @classmethod
+    def tail(cls, table: Path) -> Log:
+        """Return at least the files from the last checkpoint on, except for the checksums of versions before `synced`."""
+        synced = synced_version(table)
+        log = cls(table, _probe_tail(table, synced))
+        log.synced = synced
+        return log
+
+    @classmethod
+    def reaching(cls, table: Path, version: int) -> Log:
+        """Return the `tail` if that suffices to read a version, and otherwise the whole log."""
+        log = cls.tail(table)
+        return log if 0 in log.commits or log.checkpoint_before(version) >= 0 else cls(table)
 
     def _add(self, name: str, version: int, suffix: str) -> None:
         if "#" in suffix or ".tmp" in suffix:  # a commit in progress
@@ -114,12 +180,7 @@ class Log:
 
     def commit(self, version: int) -> Commit | None:
         """Read a commit, or return None if its file is missing or incomplete."""
-        path = self.table / commit_name(version)
-        try:
-            stat = path.stat()
-            return _read_commit(path, stat.st_ino, stat.st_ctime_ns, stat.st_size) if stat.st_size else None
-        except FileNotFoundError:
-            return None
+        return read_commit(self.table, version)
 
     def checkpoint_before(self, version: int) -> int:
         """Return the last checkpoint up to a version, or `UNKNOWN_VERSION`."""
@@ -144,6 +205,16 @@ class Log:
     def damaged_data_files(self, version: int) -> list[str]:
         """Return the data files of a version that are missing or have another size than the log records."""
         return sorted(name for name, size in self.data_files(version).items() if size_of(self.table / name) != size)
+
+
+def read_commit(table: Path, version: int) -> Commit | None:
+    """Read a commit, or return None if its file is missing or incomplete."""
+    path = table / commit_name(version)
+    try:
+        stat = path.stat()
+        return _read_commit(path, stat.st_ino, stat.st_ctime_ns, stat.st_size) if stat.st_size else None
+    except FileNotFoundError:
+        return None
 
 
 def size_of(path: Path) -> int | None:
@@ -199,7 +270,8 @@ def _read_commit(path: Path, *_identity: int) -> Commit | None:
     if (actions := parse_commit(path.read_bytes())) is None:
         return None
     added = {each["path"]: each["size"] for each in actions["add"]}
-    return Commit(commit_info(actions), added, frozenset(each["path"] for each in actions["remove"]))
+    has_row_level_files = "cdc" in actions or any(each.get("deletionVector") for each in actions["add"])
+    return Commit(commit_info(actions), added, frozenset(each["path"] for each in actions["remove"]), has_row_level_files)
 
 
 def _is_cut_short(info: Mapping[str, Any], actions: Mapping[str, list[Any]]) -> bool:

@@ -1,7 +1,8 @@
 """Cache of delta-rs table handles, so that reopening a local table reads only the new log entries.
 
 A directory can be replaced or its log truncated at any time. Each entry is therefore validated against the fingerprint of the
-last commit file that it read.
+last commit file that it read. delta-rs lists the whole log to refresh a table, so it is asked to only after a
+commit or a checkpoint.
 """
 
 from __future__ import annotations
@@ -10,8 +11,9 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from pfspark.storage.delta_log import hinted_checkpoint, latest_version
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt
 
 if TYPE_CHECKING:
@@ -21,8 +23,17 @@ MAX_CACHED_TABLES = 64
 """Maximum number of cached tables, enough for four lakes."""
 
 Fingerprint = tuple[int, ...]
-_cache: dict[Path, tuple[Fingerprint | None, DeltaTable]] = {}
-"""Cached tables by directory, each with the fingerprint of its last commit file."""
+
+
+class _Entry(NamedTuple):
+    """A handle, with the fingerprint of its last commit file and the table's last checkpoint when its log was listed."""
+
+    table: DeltaTable
+    commit_id: Fingerprint | None
+    checkpoint: int
+
+
+_cache: dict[Path, _Entry] = {}
 
 
 @contextmanager
@@ -33,11 +44,14 @@ def open_table(table_dir: Path, version: int | None = None) -> Iterator[DeltaTab
     """
     from deltalake import DeltaTable  # imported lazily because the import is slow
 
-    commit_id, cached = _cache.pop(table_dir, (None, None))
-    if cached is not None and (commit_id is None or commit_id != fingerprint(table_dir, cached.version())):
-        cached = None
-    if cached is not None and (version is None or version > cached.version()):
-        cached = _refresh(table_dir, cached)
+    entry, cached, checkpoint = _cache.pop(table_dir, None), None, hinted_checkpoint(table_dir)
+    if entry and entry.commit_id and entry.commit_id == fingerprint(table_dir, known := entry.table.version()):
+        if version is not None and version <= known:
+            cached, checkpoint = entry.table, entry.checkpoint
+        elif entry.checkpoint == checkpoint and latest_version(table_dir) == known:
+            cached = entry.table
+        else:
+            cached = _refresh(table_dir, entry.table)
     table = DeltaTable(table_dir, version=version) if cached is None or version not in (None, cached.version()) else cached
     newest = cached or table
     initial_version = newest.version()
@@ -45,9 +59,11 @@ def open_table(table_dir: Path, version: int | None = None) -> Iterator[DeltaTab
     try:
         yield table  # an unexpected error evicts the table
     except DeltaRsUnsupportedError:
-        _store(table_dir, commit_id, newest)
+        _store(table_dir, _Entry(newest, commit_id, checkpoint))
         raise
-    _store(table_dir, commit_id if newest.version() == initial_version else fingerprint(table_dir, newest.version()), newest)
+    if newest.version() != initial_version:
+        commit_id = fingerprint(table_dir, newest.version())
+    _store(table_dir, _Entry(newest, commit_id, checkpoint))
 
 
 def _refresh(table_dir: Path, table: DeltaTable) -> DeltaTable | None:
@@ -58,8 +74,8 @@ def _refresh(table_dir: Path, table: DeltaTable) -> DeltaTable | None:
     return None
 
 
-def _store(table_dir: Path, commit_id: Fingerprint | None, table: DeltaTable) -> None:
-    _cache[table_dir] = commit_id, table
+def _store(table_dir: Path, entry: _Entry) -> None:
+    _cache[table_dir] = entry
     while len(_cache) > MAX_CACHED_TABLES:
         with suppress(KeyError, StopIteration, RuntimeError):  # another thread may be evicting too
             del _cache[next(iter(_cache))]

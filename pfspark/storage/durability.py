@@ -42,14 +42,18 @@ def sync_table(table: Path) -> None:
     """
     if not is_enabled():
         return
-    log = Log(table, since=synced_version(table))
+    log = Log.tail(table)
+    if max(log.synced, 0) not in log.commits:
+        log = Log(table)
     if not log.commits:
         return
-    new = (log.commit(version) for version in log.commits if version > log.synced)
-    files = [table / name for commit in new if commit for name in commit.added]
-    files += [*table.glob("deletion_vector_*"), *table.glob("_change_data/*")] if _has_row_level_changes(log) else []
+    new = [commit for version in log.commits if version > log.synced and (commit := log.commit(version))]
+    files = [table / name for commit in new for name in commit.added]
+    if any(commit.has_row_level_files for commit in new):
+        files += [*table.glob("deletion_vector_*"), *table.glob("_change_data/*")]
     # A checkpoint can be written long after its commit.
-    checkpoints = [*log.checkpoints.get(log.synced, ()), table / LOG / LAST_CHECKPOINT] if log.checkpoints else []
+    has_new_checkpoint = any(version >= log.synced for version in log.checkpoints)
+    checkpoints = [*log.checkpoints.get(log.synced, ()), table / LOG / LAST_CHECKPOINT] if has_new_checkpoint else []
     checked = [each for path in (*files, *checkpoints) for each in (path, checksum_of(path))]
     is_new = [table.parent] if log.synced < 0 else []
     flush(
@@ -64,11 +68,6 @@ def sync_table(table: Path) -> None:
     )
     if log.latest > log.synced:
         record_synced(table, log.latest)
-
-
-def _has_row_level_changes(log: Log) -> bool:
-    """Return whether a new commit may have deletion vectors or change data files."""
-    return any((commit := log.commit(version)) and commit.removed for version in log.commits if version > log.synced)
 
 
 def sync_if_behind(table: Path) -> None:

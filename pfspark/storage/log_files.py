@@ -1,4 +1,4 @@
-"""Changes to the files of a local table that Delta has no command for. The caller must keep other writers out."""
+"""Changes to the files of a local table that Delta has no command for. Only the removal of old files tolerates other writers."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import os
 import re
 import time
 from collections.abc import Iterable
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import takewhile
 from pathlib import Path
 from urllib.parse import quote
 
 from pfspark.storage import durability
-from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, commit_name, is_complete_parquet
+from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, SYNCED, Log, commit_name, is_complete_parquet, list_names
 from pfspark.storage.sidecar_files import DAMAGED
 
 logger = logging.getLogger(__name__)
@@ -76,13 +76,21 @@ def remove_expired(table: Path, retention: str, pinned: int) -> None:
     """Delete the log files that neither the `pinned` version nor time travel within the `retention` interval needs.
 
     Delta's own cleanup ignores pinned versions, and may rely on a checkpoint that is not on disk yet.
+
+    Other processes may read and write meanwhile. The checkpoint that replaces the files must itself be older than the retention,
+    so nobody is still replaying the commits before it, and nobody is still writing it.
     """
     if (span := parse_interval(retention)) is None:
         logger.info("Keeping the whole log of %s, because its retention %r has no known unit", table, retention)
         return
-    log, cutoff = Log(table), time.time() - span.total_seconds()
-    recent = (version for version in sorted(log.commits) if (table / commit_name(version)).stat().st_mtime > cutoff)
-    checkpoint = log.checkpoint_before(min(pinned, next(recent, pinned + 1) - 1))
+    cutoff = time.time() - span.total_seconds()
+    oldest_first = sorted(list_names(table / LOG), key=lambda name: name.removeprefix("."))
+
+    def is_expired(name: str) -> bool:
+        return not name.endswith((".json", ".parquet")) or _is_older(table / LOG / name, cutoff)
+
+    log = Log(table, takewhile(is_expired, oldest_first))
+    checkpoint = log.checkpoint_before(min(pinned, log.latest))
     if (parts := log.checkpoints.get(checkpoint)) and all(map(is_complete_parquet, parts)):
         durability.flush([*parts, *map(durability.checksum_of, parts), table / LOG])
         for path in log.paths(range(checkpoint)):
@@ -93,7 +101,14 @@ def remove_staging_files(table: Path) -> None:
     """Delete the temporary files that killed writers left."""
     cutoff = time.time() - STAGING_AGE.total_seconds()
     for directory in (table, table / LOG):
-        for name in filter(_STAGING.fullmatch, os.listdir(directory)):
-            with suppress(FileNotFoundError):
-                if (directory / name).stat().st_mtime < cutoff:
-                    (directory / name).unlink()
+        unusual = (name for name in os.listdir(directory) if "#" in name or ".tmp" in name)  # much faster than the pattern
+        for name in filter(_STAGING.fullmatch, unusual):
+            if _is_older(directory / name, cutoff):
+                (directory / name).unlink(missing_ok=True)
+
+
+def _is_older(path: Path, cutoff: float) -> bool:
+    try:
+        return path.stat().st_mtime < cutoff
+    except FileNotFoundError:  # another process has published or removed it
+        return False

@@ -1,4 +1,4 @@
-"""Create the tables of a new lake, and add tables to an existing one."""
+"""Create the tables of a new lake, add tables to an existing one, and set how much history they retain."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from pathlib import Path
 
 from pyspark.errors import PySparkException
 
-from pfspark.errors import LakeError
-from pfspark.model.schemas import ADDED_COLUMNS, OPTIONAL_TABLES, STORED_TABLES, TABLES
+from pfspark.errors import LakeError, UsageError
+from pfspark.model.schemas import ADDED_COLUMNS, OPTIONAL_TABLES, STATE_TABLES, STORED_TABLES, TABLES
 from pfspark.model.table import Table
 from pfspark.spark.conversion import arrow_schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, delta_rs_cache, durability, log_files, quoting, sidecar_files, torn_commits
 from pfspark.storage.failures import SPARK_ERRORS, damage_error, is_missing, read_error, write_error
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
-from pfspark.storage.ledger import LEDGER
+from pfspark.storage.ledger import LEDGER, USER_TABLES
 from pfspark.storage.locks import append_lock
 from pfspark.storage.table_io import TableIO
 
@@ -31,6 +31,11 @@ RETENTION = ("delta.logRetentionDuration", "delta.deletedFileRetentionDuration")
 UNLIMITED = dict.fromkeys(RETENTION, "interval 5200 weeks")
 DELTA_LOG_RETENTION = timedelta(days=30)
 """Delta's default."""
+MIN_HISTORY, MAX_HISTORY = timedelta(days=2), timedelta(days=36_000)
+"""The range of `set_history`. Readers rely on a round's files for a day, and VACUUM spares uncommitted files only for this time.
+
+The maximum is below `UNLIMITED`, which marks the tables of a backup.
+"""
 
 
 def create(tables: TableIO, name: str, history: timedelta) -> bool:
@@ -39,7 +44,35 @@ def create(tables: TableIO, name: str, history: timedelta) -> bool:
     Raises:
         LakeError: If a different table has that name, or the table cannot be written.
     """
-    return _create(tables, name, dict.fromkeys(RETENTION, f"interval {max(1, round(history.total_seconds() / 3600))} hours"))
+    return _create(tables, name, _retention_for(history))
+
+
+def set_history(tables: TableIO, history: timedelta) -> None:
+    """Change how long all tables of a lake retain past rounds. The next maintenance deletes what is older.
+
+    The caller must hold the writer role. The ledger changes last, and a repeated call completes an interrupted one. A table under
+    `retain_versions` gets the new value from `reset_retention`.
+
+    Raises:
+        UsageError: If the history is out of range, in which case nothing is changed.
+        LakeError: If a table cannot be altered.
+    """
+    if not MIN_HISTORY <= history <= MAX_HISTORY:
+        raise UsageError(
+            f"The history must be between {MIN_HISTORY.days} and {MAX_HISTORY.days:,} days. With less, maintenance could delete "
+            "files that a peer, a query or a running import still needs. Choose a value in that range."
+        )
+    wanted = _retention_for(history)
+    # Older formats have no state tables.
+    names = [name for name in TABLES if name != LEDGER and (name not in STATE_TABLES or exists(tables, name))]
+    for name in (*names, *optional_tables(tables), LEDGER):
+        current = tables.properties(name).items()
+        if not (wanted.items() <= current or (name in USER_TABLES and UNLIMITED.items() <= current)):
+            tables.set_properties(name, wanted)
+
+
+def _retention_for(history: timedelta) -> dict[str, str]:
+    return dict.fromkeys(RETENTION, f"interval {max(1, round(history.total_seconds() / 3600))} hours")
 
 
 def create_like(tables: TableIO, name: str, model: TableIO, extra_properties: Mapping[str, str]) -> None:
@@ -79,7 +112,7 @@ def definition(table: Table, properties: Mapping[str, str]) -> str:
 def _create(tables: TableIO, name: str, properties: Mapping[str, str]) -> bool:
     table = STORED_TABLES[name]
     settings = {
-        "delta.checkpointInterval": "100",
+        "delta.checkpointInterval": str(delta_log.CHECKPOINT_INTERVAL),
         **properties,
         "delta.enableChangeDataFeed": str(name == "edits").lower(),
         **tables.required_properties(name),
@@ -143,7 +176,7 @@ def exists(tables: TableIO, name: str) -> bool:
 
 def has_optional(tables: TableIO, name: str) -> bool:
     """Return whether the lake has an optional table, even a damaged one. A table with other columns is not the lake's."""
-    if tables.local_dir is not None and delta_log.Log(tables.local_dir / name).expected < 0:
+    if tables.local_dir is not None and delta_log.Log.tail(tables.local_dir / name).expected < 0:
         return False
     if tables.damaged_log_files(name):
         return True
@@ -265,6 +298,8 @@ def _has_ledger(tables: TableIO) -> bool:
 
 def _clear_half_created(table_dir: Path) -> None:
     """Remove a table directory that has neither a commit nor data. delta-rs stages a commit as `NAME.json#N`."""
+    if delta_log.synced_version(table_dir) >= 0:  # saves listing a table that is in use
+        return
     files = (file for file in table_dir.rglob("*") if not file.is_dir())
     if table_dir.is_dir() and all(
         file.parent.name == "_delta_log" and (delta_log.is_ignorable(file) or "#" in file.suffix) for file in files

@@ -13,7 +13,7 @@ from pathlib import Path
 from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.storage import log_files
-from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, Log, is_complete_parquet, size_of
+from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, Log, commit_name, is_complete_parquet, size_of
 from pfspark.storage.durability import checksum_of
 from pfspark.storage.ledger import USER_TABLES
 from pfspark.storage.locks import UNKNOWN_VERSION, append_lock, writer_lock_if_free
@@ -35,7 +35,7 @@ def discard(lake: Path, names: Iterable[str], pinned: Callable[[str], int] = lam
     """
     for name in names:
         try:
-            is_torn = any(_findings(Log(lake / name), pinned))
+            is_torn = any(_findings(Log.tail(lake / name), pinned))
         except (LakeError, OSError) as error:  # the read that follows reports it
             logger.info("Cannot check table `%s` in %s for incomplete commits: %r", name, lake, error)
             continue
@@ -87,7 +87,7 @@ def _torn_derived_files(log: Log) -> Iterator[Path]:
     checkpoint, hint = log.checkpoint_before(log.latest), log.table / LOG / LAST_CHECKPOINT
     parts = log.checkpoints.get(checkpoint, [])
     is_complete = all(map(is_complete_parquet, parts))
-    if not is_complete and {max(checkpoint - 1, 0), checkpoint} <= log.commits:
+    if not is_complete and all((log.table / commit_name(each)).exists() for each in (max(checkpoint - 1, 0), checkpoint)):
         yield from (hint, *parts)
     elif is_complete and hint.exists() and (_json_object(hint) or {}).get("version") not in log.checkpoints:
         yield hint

@@ -20,7 +20,15 @@ from urllib.parse import unquote
 import pyarrow as pa
 
 from pfspark.errors import LakeError
-from pfspark.storage.delta_log import LAST_CHECKPOINT, LOG, commit_info, commit_name, parse_commit
+from pfspark.storage.delta_log import (
+    CHECKPOINT_INTERVAL,
+    LAST_CHECKPOINT,
+    LOG,
+    checkpoint_name,
+    commit_info,
+    commit_name,
+    parse_commit,
+)
 from pfspark.storage.fallback import attempt
 from pfspark.storage.locks import UNKNOWN_VERSION
 from pfspark.storage.remote.files import CONCURRENT_REQUESTS, LakeFiles, Status, concurrently
@@ -199,8 +207,11 @@ class FollowedLog:
         pointer = re.search(rb'"version"\s*:\s*(\d+)', self._read(f"{log}/{LAST_CHECKPOINT}")[1])
         if pointer is None and self._files.status(self._commit_path(0)):
             return TableVersion()
-        if pointer and (up_to is None or int(pointer[1]) <= up_to) and (version := self._read_checkpoint(int(pointer[1]))):
-            return version
+        if pointer:
+            # A peer's ledger can pin a version that is just before the table's last checkpoint.
+            likely = int(pointer[1]) if up_to is None or int(pointer[1]) <= up_to else up_to - up_to % CHECKPOINT_INTERVAL
+            if version := self._read_checkpoint(likely):
+                return version
         names = {*self._files.names(log)}
         listed = {int(match[1]) for match in map(_CHECKPOINT.fullmatch, names) if match}
         for number in sorted((each for each in listed if up_to is None or each <= up_to), reverse=True):
@@ -213,7 +224,7 @@ class FollowedLog:
     def _read_checkpoint(self, number: int) -> TableVersion | None:
         import pyarrow.parquet as pq
 
-        status, path = self._files.status(self._commit_path(number)), f"{self._table}/{LOG}/{number:020}.checkpoint.parquet"
+        status, path = self._files.status(self._commit_path(number)), f"{self._table}/{checkpoint_name(number)}"
         _, content = self._read(path)
         with attempt("read the checkpoint", path), pq.ParquetFile(pa.BufferReader(content), pre_buffer=False) as file:
             rows = file.read(_CHECKPOINT_COLUMNS, use_threads=False)
