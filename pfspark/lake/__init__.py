@@ -52,6 +52,7 @@ from pfspark.lake.whatif import WhatIf
 from pfspark.replication.loading import scan
 from pfspark.spark.conversion import Session
 from pfspark.spark.lazy_session import LazySession
+from pfspark.spark.leases import with_leases
 from pfspark.spark.session import open_session
 from pfspark.storage import backlog
 from pfspark.storage.failures import SPARK_ERRORS
@@ -67,6 +68,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 
 
 @accepts_released_keywords  # outermost, so that the types are checked under the current names
+@with_leases
 @with_reused_checks
 @type_checked
 class Lake(
@@ -148,7 +150,10 @@ class Lake(
         return cls(Tables.open(spark or start, where, hook), ahead=ahead)
 
     def close(self) -> None:
-        """Drop the cached state and release the writer lock. The instance remains usable."""
+        """Drop the cached state and the scratch data, and release the writer lock. The instance remains usable.
+
+        A DataFrame that reads scratch data, as a large result of `search` does, fails afterwards. Read or save it first.
+        """
         self._context.close()
 
     def __repr__(self) -> str:
@@ -176,7 +181,4 @@ class Lake(
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        if kind is None:
-            self.close()
-        else:
-            self._context.runner.close()
+        self.close()

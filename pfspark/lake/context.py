@@ -5,6 +5,7 @@ The directory is the configuration stored in the `organizations`, `stores` and `
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -28,6 +29,7 @@ from pfspark.replication.hosts.topology import Hosts, hosts_of
 from pfspark.replication.loading import load_state
 from pfspark.replication.runner import Runner
 from pfspark.replication.state import ReplicationState
+from pfspark.spark import leases
 from pfspark.spark.conversion import rows_of
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
@@ -82,8 +84,11 @@ class LakeContext:
         return head if self.runner.is_cached(head) else self.runner.head()
 
     def close(self) -> None:
-        """Drop the cached state and release the writer lock. The instance remains usable."""
-        self._latest = None
+        """Drop the cached state and the scratch data, and release the writer lock. The instance remains usable."""
+        self._latest = self._past = None
+        self.runner.invalidate()
+        if leases.end(self.runner.materializer):
+            gc.collect()  # reference cycles may hold the scratch data too
         self.runner.close()
 
     @property

@@ -67,7 +67,7 @@ def checkpoint(frame: DataFrame) -> Materialized:
     A checkpoint inherits the size estimate of its plan, and joins multiply estimates, so along a chain of steps they grow until
     planning never ends. A limit or a cache replaces the estimate with the real size.
     """
-    _unpersist_released(frame.sparkSession)
+    unpersist_released(frame.sparkSession)
     stored = frame.localCheckpoint(storageLevel=StorageLevel.DISK_ONLY)
     rows = stored.count()
     if rows <= limits.MAX_ROWS:
@@ -77,7 +77,8 @@ def checkpoint(frame: DataFrame) -> Materialized:
     return materialized
 
 
-def _unpersist_released(spark: SparkSession) -> None:
+def unpersist_released(spark: SparkSession) -> None:
+    """Remove the cached rows of a session's checkpoints that are no longer referenced."""
     for _ in range(len(_RELEASED)):
         try:
             frame = _RELEASED.popleft()

@@ -15,7 +15,7 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
-from pfspark.spark import limits
+from pfspark.spark import leases, limits
 from pfspark.spark.arrow_keys import semi_join
 from pfspark.spark.checkpoint import CHECKPOINTS, Materializer, fetch_all_if_small, rebound
 from pfspark.spark.conversion import Session
@@ -32,10 +32,6 @@ PAGE_ROWS = 20_000
 
 EAGER_ROWS = 2_000
 """Maximum rows of each input of a query that is computed at once, rather than returned as a lazy plan."""
-
-
-_PINNED_SCRATCH: set[object] = set()
-"""Scratch data that a user's DataFrame may read. It is never released, because derived plans cannot be tracked."""
 
 
 class Evaluator:
@@ -85,8 +81,8 @@ class Evaluator:
         return Relation(build, schema=schema, scratch=[item for each in _inputs(output) for item in each.scratch])
 
     def dataframe(self, relation: Relation) -> DataFrame:
-        """Return a DataFrame in the user's session. It, and those derived from it, stay valid until the process ends."""
-        _PINNED_SCRATCH.update(relation.scratch)
+        """Return a DataFrame in the user's session. `leases` decides how long its scratch data is kept."""
+        leases.retain(self.materializer, relation.scratch)
         return rebound(relation.frame(self.spark), self.spark)
 
     def query(self, output: DataFrame) -> DataFrame:

@@ -23,7 +23,7 @@ from weakref import ref
 from pyspark.errors import PySparkException
 
 from pfspark.spark import row_groups, spill
-from pfspark.spark.checkpoint import Materialized, Materializer, fetch_if_small
+from pfspark.spark.checkpoint import Materialized, Materializer, fetch_if_small, unpersist_released
 from pfspark.spark.runtime import file_systems, tuning
 from pfspark.spark.runtime.requirements import STRICT_READ
 from pfspark.storage.failures import SPARK_ERRORS
@@ -60,10 +60,15 @@ class Scratch:
         self.release()
 
     def release(self) -> None:
-        """Remove the scratch tables that are no longer referenced."""
-        for name in [name for name, materialized in self._stored.items() if materialized() is None]:
-            del self._stored[name]
-            _drop(self._tables, name)
+        """Remove the scratch tables and checkpoints that are no longer referenced. Threads may call this concurrently."""
+        for name, materialized in self._stored.copy().items():
+            if materialized() is None and self._stored.pop(name, None):
+                _drop(self._tables, name)
+        if not callable(session := self._tables.session):
+            try:
+                unpersist_released(session)
+            except (*SPARK_ERRORS, OSError) as error:  # OSError: the JVM has exited
+                logger.info("Leaving a checkpoint until the session ends: %r", error)
 
     def _materialize(self, frame: DataFrame) -> Materialized:
         lake_dir = self._tables.local_dir
@@ -81,13 +86,16 @@ class Scratch:
         return self._write_scratch_data(frame)
 
     def _write_scratch_data(self, frame: DataFrame) -> Materialized:
+        self.release()  # a process that only queries ends no round
         name, tables = PREFIX + uuid4().hex, self._tables
         if tables.in_schema:
             frame.write.format("delta").saveAsTable(tables.name(name))
             stored = frame.sparkSession.table(tables.name(name))
         else:
-            frame.write.options(**row_groups.parquet_settings(frame.schema)).parquet(_path(tables, name))
-            stored = frame.sparkSession.read.options(**STRICT_READ).schema(frame.schema).parquet(_path(tables, name))
+            # `_drop` may leave an empty result in the parent directory, which an outdated DataFrame must not read.
+            path = f"{_path(tables, name)}/rows"
+            frame.write.options(**row_groups.parquet_settings(frame.schema)).parquet(path)
+            stored = frame.sparkSession.read.options(**STRICT_READ).schema(frame.schema).parquet(path)
         materialized = Materialized(stored, stored.count(), partial(fetch_if_small, stored))
         self._stored[name] = ref(materialized)
         return materialized

@@ -1,0 +1,90 @@
+"""The scratch data of users' DataFrames is bounded, ends with the lake, and never reads as empty afterwards."""
+
+from __future__ import annotations
+
+import gc
+from collections import deque
+from weakref import WeakSet
+
+import pytest
+from pyspark.sql import DataFrame
+
+from pfspark.spark import leases, limits, spill
+from pfspark.spark.checkpoint import CHECKPOINTS
+from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
+from pfspark.storage import scratch
+from pfspark.storage.failures import SPARK_ERRORS
+from pfspark.storage.tables import Tables
+
+
+@pytest.fixture(autouse=True)
+def one_recent_query(monkeypatch):
+    monkeypatch.setattr(leases, "RECENT_QUERIES", 1)
+    monkeypatch.setattr(leases, "_RECENT", deque())
+
+
+def test_data_is_kept_for_referenced_and_recent_results_until_its_owner_ends(spark):
+    class Data:
+        pass
+
+    @leases.with_leases
+    class Queries:
+        def query(self, owner, parts) -> DataFrame:
+            for _ in range(parts):
+                kept.add(data := Data())
+                leases.retain(owner, [data])
+            return spark.range(1)
+
+    kept, query = WeakSet(), Queries().query
+    results = [query(CHECKPOINTS, 1), query(CHECKPOINTS, 2)]
+    for parts in (4, 8, 0):
+        query(spill.FILE_MATERIALIZER, parts)
+    assert len(kept) == 1 + 2 + 8
+    results.pop()
+    assert len(kept) == 1 + 8
+    assert leases.end(CHECKPOINTS) and len(kept) == 8
+    assert leases.end(spill.FILE_MATERIALIZER) and not kept
+
+
+@pytest.mark.exhaustive
+def test_loop_over_changed_items_keeps_bounded_scratch_data_until_close(lake, tmp_path_factory, monkeypatch):
+    root = tmp_path_factory.mktemp("scratch")
+    monkeypatch.setattr(spill, "_temporary_root", lambda: root)
+    monkeypatch.setenv(limits.CACHE_VARIABLE, "1")
+    held, counts = lake.items("PFS1", since=1), []
+    for _ in range(2):
+        derived = lake.items("PFS1", since=1).select("name")
+        gc.collect()
+        counts.append(len([*root.iterdir()]))
+    assert counts[0] == counts[1] > 0
+    assert sorted(row["name"] for row in held.collect()) == ["first", "mine"]
+    lake.close()
+    assert [*root.iterdir()] == []
+    with pytest.raises(SPARK_ERRORS, match="FILE_NOT_EXIST"):
+        derived.collect()
+
+
+@pytest.mark.exhaustive
+def test_reader_without_checkpoints_removes_earlier_files_and_their_path(spark, tmp_path):
+    """Spark Connect resolves a path for every action, so one that remained would give an outdated DataFrame no rows."""
+    tables = Tables(spark, str(tmp_path))
+    tables.local_dir = None  # as on an object store
+    storage = scratch.Scratch(tables)
+    storage._supports_checkpoints = False
+    evaluator, paths = Evaluator(spark, storage.materializer), []
+    for _ in range(3):
+        [file] = evaluator.dataframe(evaluator.spilled(Relation.of([{"n": 1}], "n int"))).inputFiles()
+        paths.append(file.rpartition("/")[0])
+    assert spark.read.parquet(paths[-1]).count() == 1
+    with pytest.raises(SPARK_ERRORS, match="PATH_NOT_FOUND"):
+        spark.read.schema("n int").parquet(paths[0])
+
+
+@pytest.mark.exhaustive
+def test_release_unpersists_checkpoints(spark, tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "MAX_ROWS", 2)
+    frame = CHECKPOINTS.keep(spark.range(3)).frame
+    assert frame.storageLevel.useDisk
+    scratch.Scratch(Tables(spark, str(tmp_path))).release()
+    assert not frame.storageLevel.useDisk
