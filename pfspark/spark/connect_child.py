@@ -3,7 +3,7 @@
 It is a clone of the user's session, whose settings do not change. Older clients cannot clone a session, and serverless compute
 refuses the settings. Small steps then run in the user's session, which takes about twice as long.
 
-The child ends with its parent. PySpark has no notification for that, so a thread checks the parent.
+The child ends with its parent, or once it has been replaced. PySpark does not report the end of a session, so a thread checks.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ import atexit
 import logging
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
 from threading import Lock, Thread
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakKeyDictionary, ref
@@ -26,7 +28,16 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
-_CHILDREN: WeakKeyDictionary[SparkSession, SparkSession | None] = WeakKeyDictionary()
+
+@dataclass
+class _Child:
+    session: Any
+    queries: int = 0
+    """The running queries. Closing the client would give them another error than the one after which they are repeated."""
+    is_replaced: bool = False
+
+
+_CHILDREN: WeakKeyDictionary[SparkSession, _Child | None] = WeakKeyDictionary()
 _LOCK, _CLOSE_LOCK = Lock(), Lock()
 CHECK_INTERVAL_S = 0.5
 
@@ -36,22 +47,27 @@ def run(spark: SparkSession, query: Callable[[SparkSession], T]) -> T:
     with _LOCK:
         if spark not in _CHILDREN:
             _CHILDREN[spark] = _clone(spark)
-        child = _CHILDREN[spark]
+        if child := _CHILDREN[spark]:
+            child.queries += 1
     if child is not None:
         try:
-            return query(child)
+            return query(child.session)
         except PySparkException as error:
             if "INVALID_HANDLE" not in str(error):
                 raise
             # The server closes a session that has been idle, even while its parent is in use.
             logger.info("Replacing the child session, which the server has closed: %r", error)
             with _LOCK:
-                if _CHILDREN.get(spark) is child:  # its client stays open until the end, because other threads may be using it
+                child.is_replaced = True
+                if _CHILDREN.get(spark) is child:
                     del _CHILDREN[spark]
+        finally:
+            with _LOCK:
+                child.queries -= 1
     return query(spark)
 
 
-def _clone(parent: Any) -> SparkSession | None:
+def _clone(parent: Any) -> _Child | None:
     from grpc import RpcError  # a classic installation lacks gRPC
 
     child = None
@@ -64,16 +80,17 @@ def _clone(parent: Any) -> SparkSession | None:
         if child is not None:
             _close(child)
         return None
-    atexit.register(_close, child)  # runs before the client's own handler, which retries a stopped server for ten minutes
-    Thread(target=_close_after, args=(ref(parent), child), name="pfspark-connect-child", daemon=True).start()
-    session: SparkSession = child
-    return session
+    cloned, close = _Child(child), partial(_close, child)
+    atexit.register(close)  # runs before the client's own handler, which retries a stopped server for ten minutes
+    Thread(target=_close_after, args=(ref(parent), cloned, close), name="pfspark-connect-child", daemon=True).start()
+    return cloned
 
 
-def _close_after(parent: ref[Any], child: Any) -> None:
-    while not (child.is_stopped or getattr(parent(), "is_stopped", True)):
+def _close_after(parent: ref[Any], child: _Child, close: Callable[[], None]) -> None:
+    while not (child.session.is_stopped or getattr(parent(), "is_stopped", True) or (child.is_replaced and not child.queries)):
         time.sleep(CHECK_INTERVAL_S)
-    _close(child)
+    close()
+    atexit.unregister(close)
 
 
 def _close(child: Any) -> None:
@@ -88,3 +105,5 @@ def _close(child: Any) -> None:
             except (PySparkException, RpcError) as error:
                 logger.info("Could not release the child session: %r", error)
             child.client.close()
+            if on_exit := getattr(child.client, "_on_exit", None):  # PySpark's handler would keep the client forever
+                atexit.unregister(on_exit)

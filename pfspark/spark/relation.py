@@ -122,6 +122,8 @@ class Relation(WithAliases):
         """Return the rows as a DataFrame, which is valid as long as this relation is referenced."""
         with self._lock:
             if spark not in self._frames:
+                # A cached table outlives the children of a Spark Connect session, which expire.
+                self._frames = {each: rows for each, rows in self._frames.items() if not getattr(each, "is_stopped", False)}
                 self._frames[spark] = self._build(spark)
             return self._frames[spark]
 

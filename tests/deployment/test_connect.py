@@ -119,9 +119,10 @@ def test_catalog_ledger_of_format_1_opens_and_a_missing_one_logs_nothing(service
 
 
 CHILD_SESSION = """
-import json, sys, time
+import gc, json, sys, threading, time, weakref
 from pyspark.sql import SparkSession
 from pfspark.spark import connect_child
+from pfspark.spark.relation import Relation
 from pfspark.spark.small import SINGLE_PARTITION
 spark = SparkSession.builder.remote(sys.argv[1]).getOrCreate()
 name = "spark.sql.autoBroadcastJoinThreshold"
@@ -133,6 +134,24 @@ def setting():
 seen = [setting(), spark.conf.get(name)]
 connect_child.run(spark, lambda child: child.client.release_session())
 seen += [setting(), setting()]
+
+def expire(child):
+    clients.add(child.client)
+    assert cached.frame(child).count() == 1
+    child.client.release_session()
+    assert setting() == "7"  # another query finds it expired
+    time.sleep(2 * connect_child.CHECK_INTERVAL_S)
+    assert not child.is_stopped, "a query is still using it"
+
+cached, clients = Relation.of([{"n": 1}], "n int"), weakref.WeakSet()
+for _ in range(2):
+    connect_child.run(spark, expire)
+for thread in [each for each in threading.enumerate() if each.name == "pfspark-connect-child"]:
+    thread.join(60)
+    assert not thread.is_alive()
+assert connect_child.run(spark, lambda child: cached.frame(child).count()) == 1
+gc.collect()
+assert not clients
 
 other = SparkSession.builder.remote(sys.argv[1]).create()
 other.range(1).count()  # the server knows a session from its first request

@@ -5,7 +5,8 @@ Spark Connect (`connect`). Each of them checks itself first. Plan reuse depends 
 runtime it also needs the setting to be true explicitly.
 
 A few uses do not depend on it, because public API has no equivalent and correctness depends on them: detecting the kind of
-session, its file system and its heap size, restoring the active session (`small`), and observing a peer's jobs (`watchdog`).
+session, its file system and its heap size, restoring the active session (`small`), observing a peer's jobs (`watchdog`), and
+releasing a closed client (`connect_child`).
 """
 
 from __future__ import annotations
