@@ -49,6 +49,8 @@ NO_DELTA_ERRORS = ("PARSE_SYNTAX_ERROR", "DELTA_CONFIGURE_SPARK_SESSION_WITH_EXT
 CHECKPOINTING_PACKAGE = "org.apache.spark.sql.execution.streaming.checkpointing"
 DEFAULT_MEMORY = "2g"
 """The default JVM heap size of a session that pfspark starts."""
+CACHED_DELTA_LOGS = 100
+"""The tables whose snapshot Delta keeps, at 2 MB of heap or more each. By default it keeps 10,000 for up to an idle hour."""
 JIT_THRESHOLD_FACTOR = 20
 JIT_OPTIONS = " ".join(
     f"-XX:Tier4{counter}Threshold={JIT_THRESHOLD_FACTOR * calls}"
@@ -229,6 +231,7 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
         "spark.app.name": app,
         "spark.databricks.delta.snapshotPartitions": "1",  # a snapshot is rebuilt after each append
         "spark.databricks.delta.allFilesInCrc.enabled": "false",  # listing them takes jobs in a commit, and no read uses the list
+        "spark.databricks.delta.delta.log.cacheSize": str(CACHED_DELTA_LOGS),
         **DELTA_SETTINGS,
         **TIME_TRAVEL_SETTINGS,
         # The default implementations fork a process per file to check for symbolic links, 16 times per append. These do not.

@@ -102,6 +102,7 @@ class _Children:
 
 
 _CHILDREN: WeakKeyDictionary[SparkSession, _Children] = WeakKeyDictionary()
+_FOLLOWERS: WeakKeyDictionary[SparkSession, tuple[SparkSession, Mapping[str, str]]] = WeakKeyDictionary()
 _ACTIVE_AT_ENTRY: list[SparkSession | None] = []
 """One entry for each open `keeping_active_session` block: the session that was active before the earliest of them."""
 _LOCK = Lock()
@@ -127,26 +128,45 @@ def enable_plan_cache(spark: SparkSession) -> None:
 def child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:
     """Create a session with the given SQL settings on the SparkContext of `spark`."""
     from pyspark import RDD
-    from pyspark.errors import AnalysisException
 
     to_frame = RDD.toDF
     child = spark.newSession()
     RDD.toDF = to_frame  # type: ignore[method-assign]  # PySpark binds it to the newest session
-    for name, value in settings.items():
+    _configure(child, {}, settings)
+    return child
+
+
+def _configure(child: SparkSession, previous: Mapping[str, str], settings: Mapping[str, str]) -> None:
+    from pyspark.errors import AnalysisException
+
+    for name in {**previous, **settings}:
         try:
-            child.conf.set(name, value)
+            if name not in settings:
+                child.conf.unset(name)
+            elif settings[name] != previous.get(name):
+                child.conf.set(name, settings[name])
         except AnalysisException as error:  # all sessions share the static settings and those of the SparkContext
             if not (error.getCondition() or "").startswith("CANNOT_MODIFY"):
                 raise
     # A new session starts with the settings of the SparkContext, even those that the user has since corrected in the parent.
     for name in invalid_settings(child, WRITE_SETTINGS):
         child.conf.unset(name)
-    return child
 
 
 def shared_child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:
-    """Return the child session with the given SQL settings, creating it on first use."""
+    """Return the child session with the given SQL settings, which must be constants: it is kept as long as the context."""
     return _children(spark).session(settings)
+
+
+def following_child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:
+    """Return a session's own child, after changing its SQL settings to the given ones. It is released with the session."""
+    with _LOCK:
+        child, previous = _FOLLOWERS.get(spark) or (child_session(spark, settings), settings)
+        if settings != previous:
+            del _FOLLOWERS[spark]  # a failure would leave its settings unknown
+            _configure(child, previous, settings)
+        _FOLLOWERS[spark] = child, settings
+        return child
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import shutil
 import signal
@@ -12,6 +13,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from weakref import ref
 
 import pyarrow as pa
 import pyspark.errors.utils
@@ -170,8 +172,15 @@ def test_supplied_local_session_has_a_child_with_its_settings(spark: SparkSessio
     supplied._jsparkSession.sessionState().conf().setConfString("spark.executor.memory", "7g")  # as a second `getOrCreate` does
     assert supplied.conf.get("spark.executor.memory") == "7g"
     assert tuning.session_for_rows(supplied, 0).conf.get(custom) == "second"
+    supplied.conf.unset(custom)
+    assert tuning.session_for_rows(supplied, 0) is child, "a job that changes a setting per batch must not collect sessions"
+    assert child.conf.get(custom, None) is None
     supplied.conf.set(timestamps, "INT96")
     assert tuning.session_for_rows(supplied, 0) is supplied
+    released = ref(child)
+    del supplied, child
+    gc.collect()
+    assert released() is None
 
 
 def test_dataframe_for_users_belongs_to_their_session(spark: SparkSession) -> None:
@@ -587,3 +596,12 @@ def test_supplied_gateway_caches_lookups_and_skips_call_sites_only_in_own_thread
     with inheriting_thread_pool(spark, 1) as pool:
         assert pool.submit(observe).result() == (True, False)
     assert observe() == (False, True)
+
+
+@pytest.mark.exhaustive
+def test_delta_keeps_a_bounded_number_of_logs(spark: SparkSession, tmp_path: Path) -> None:
+    """Spark silently ignores an unknown setting."""
+    logs = getattr(getattr(spark._jvm, "org.apache.spark.sql.delta.DeltaLog$"), "MODULE$")
+    for number in range(session.CACHED_DELTA_LOGS + 1):
+        logs.forTable(spark._jsparkSession, str(tmp_path / str(number)))
+    assert 0 < logs.cacheSize() <= session.CACHED_DELTA_LOGS

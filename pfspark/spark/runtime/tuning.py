@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.runtime.file_systems import executors_are_local
 from pfspark.spark.runtime.private_api import untested_runtime
-from pfspark.spark.small import INTERPRETED, shared_child_session
+from pfspark.spark.small import INTERPRETED, following_child_session, shared_child_session
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, Row, SparkSession
@@ -119,7 +119,7 @@ def session_for_rows(spark: SparkSession, rows: int) -> SparkSession:
     if not executors_are_local(spark) or untested_runtime(spark):
         return spark
     settings = spark.conf.getAll
-    return spark if PLAN_DEFAULTS.keys() <= settings.keys() else shared_child_session(spark, PLAN_DEFAULTS | settings)
+    return spark if PLAN_DEFAULTS.keys() <= settings.keys() else following_child_session(spark, PLAN_DEFAULTS | settings)
 
 
 def describe_tuning(spark: SparkSession) -> str:
