@@ -62,7 +62,7 @@ class Scratch:
     def release(self) -> None:
         """Remove the scratch tables and checkpoints that are no longer referenced. Threads may call this concurrently."""
         for name, materialized in self._stored.copy().items():
-            if materialized() is None and self._stored.pop(name, None):
+            if materialized() is None and self._stored.pop(name, None) is not None:
                 _drop(self._tables, name)
         if not callable(session := self._tables.session):
             try:
