@@ -25,6 +25,28 @@ groups:
         for: 1d
         annotations:
           summary: "Peer status in {{ $labels.org }} is over two days old. A store is down, or two stores have no shared activity. Run `pfspark status`."
+      # The following series exist only while a sync has a problem.
+      - alert: PfsparkSyncStopped
+        expr: pfspark_sync_problem_seconds{problem="stopped"} > 900
+        annotations:
+          summary: "The sync of {{ $labels.target }} at {{ $labels.store }} has stopped watching. Start it, or run `pfspark syncs forget {{ $labels.sync }}`."
+      - alert: PfsparkSyncBlocked
+        expr: pfspark_sync_problem_seconds{problem="blocked"} > 900
+        annotations:
+          summary: "The sync of {{ $labels.target }} at {{ $labels.store }} has been failing for 15 minutes. Run `pfspark syncs list`."
+      - alert: PfsparkSyncHeldDeletions
+        expr: pfspark_sync_problem_seconds{problem="held"} > 900
+        annotations:
+          summary: "The sync of {{ $labels.target }} at {{ $labels.store }} holds deletions. Run `pfspark syncs held`."
+      - alert: PfsparkSyncSkippedEntries
+        expr: pfspark_sync_problem_seconds{problem="skipped"} > 86400
+        annotations:
+          summary: "The sync of {{ $labels.target }} at {{ $labels.store }} has been skipping entries for a day. Run `pfspark syncs list`."
+      - alert: PfsparkSyncsUnknown
+        expr: pfspark_sync_problems unless pfspark_sync_problem_seconds
+        for: 15m
+        annotations:
+          summary: "The state of the syncs of {{ $labels.org }} cannot be read. Run `pfspark status`."
       # Only organizations with several hosts have the following series.
       - alert: PfsparkPeerError
         expr: pfspark_peer_error > 0

@@ -28,6 +28,7 @@ COMMAND_MODULES = {
     "items": ("post", "modify", "delete", "undelete", "resolve", "import"),
     "export": ("export",),
     "sync": ("sync",),
+    "syncs": ("syncs",),
     "rounds": ("round", "run", "wait"),
     "play": ("play",),
     "inspection": ("status", "state", "items", "cat", "gaps", "referrals", "trace", "why", "metrics", "report", "diff"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -49,3 +50,22 @@ def defer_interrupts() -> Iterator[None]:
         signal.signal(signal.SIGINT, previous)
     if received:
         signal.raise_signal(signal.SIGINT)
+
+
+def process_name() -> str:
+    """Return this process as `HOST:PROCESS`."""
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
+def has_exited(name: str) -> bool:
+    """Return whether the process with a `process_name` is known to have ended, which only its own machine can tell."""
+    host, _, process = name.rpartition(":")
+    if host != socket.gethostname():
+        return False
+    try:
+        os.kill(int(process), 0)
+    except ProcessLookupError:
+        return True
+    except PermissionError:  # it belongs to another user
+        return False
+    return False

@@ -59,7 +59,7 @@ class RecordQueries:
     _context: LakeContext
 
     def overdue(self, age: timedelta = timedelta(0), *, as_of: When = None, org: str | None = None) -> list[str]:
-        """List overdue work and organizations that cannot run.
+        """List overdue work, the problems of syncs, and organizations that cannot run.
 
         Args:
             age: How long work may be missing, pending or due. Measured against the system time, or the organization's clock

@@ -5,13 +5,18 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 from importlib.util import find_spec
+from typing import TYPE_CHECKING
 
 from pyspark.sql import DataFrame
 
-from pfspark.documents.walking import Tree
+from pfspark.documents.walking import Tree, root_error
 from pfspark.errors import ImapError
 from pfspark.lake.context import LakeContext
-from pfspark.sync.options import Options, Reports, patterns
+from pfspark.storage import locations
+from pfspark.sync.options import Counts, Options, Reports, patterns
+
+if TYPE_CHECKING:
+    from pfspark.sync.target import Target
 
 
 class Sync:
@@ -52,8 +57,8 @@ class Sync:
             direction: `"pull"` changes only the lake, `"push"` only the server, and `"both"` either.
             exclude: Glob patterns for the names or relative paths of subtrees to leave out on both sides.
             delete: Also apply deletions, in the same direction.
-            max_delete: Skip the deletions of a folder that has more than this many, or of a pass that also empties most of the
-                tree. Defaults to 100. Only a higher limit applies the deletions of a server that has lost all its mail at once.
+            max_delete: Hold the deletions of a folder that has more than this many, or of a pass that also empties most of the
+                tree. Defaults to 100. Unless it is higher, the deletions of a server that has lost all its mail are held too.
             ca_file: PEM file with the certificates to trust instead of those of the system.
             dry_run: Count without changing the lake or the server.
             org: Organization name. Optional if the lake has only one.
@@ -61,6 +66,7 @@ class Sync:
             progress: Called with the completed and total number of messages to fetch, and then to append.
             delete_folders: With `delete`, let the deletion of a mailbox travel too, instead of refilling it.
             reset: Forget what earlier syncs recorded, and pair the two sides by content. This deletes nothing.
+                If the same sync is watching, it makes the reset, and the call returns the totals of that pass.
             watch: Repeat the pass whenever a side has changed, and run rounds, until interrupted or a callback raises.
             rounds: With `watch`, whether to run rounds.
             on_pass: Called with the counts of each pass.
@@ -83,19 +89,18 @@ class Sync:
         options = Options(direction, patterns(exclude), delete, delete_folders, max_delete, dry_run, reset, watch, rounds, wait)
         if find_spec("imapclient") is None:
             raise ImapError("A sync requires the `imap` extra. Run `pip install '.[imap]'` in a clone of the repository.")
-        from pfspark.lake.sync_store import open_store
         from pfspark.sync.imap.connection import Connection
         from pfspark.sync.imap.target import ImapTarget
-        from pfspark.sync.run import synchronize
 
         def open_target() -> ImapTarget:
             server = Connection(endpoint, Secret.from_environment(), tls_context(ca_file), prefers_tls=ca_file is not None)
-            if not watch:  # a failed login then leaves no trace in the lake
+            if not watch:  # a failed login then takes no lease
                 server.connect()
             return ImapTarget(endpoint.account, server)
 
         reports = Reports.of(left_out, progress, on_pass)
-        return synchronize(open_store(self._context, org, store, folder, options), open_target, options, reports)
+        name = "/".join((endpoint.account, *endpoint.mailbox))
+        return _synchronize(self._context, org, store, folder, name, open_target, options, reports)
 
     def sync_files(
         self,
@@ -128,13 +133,14 @@ class Sync:
             direction: `"pull"` changes the lake, `"push"` the directory, and `"both"` either. Each writes the marker.
             exclude: Glob patterns for the names or relative paths of files and subtrees to leave out on both sides.
             delete: Also apply the deletions of files and directories, in the same direction.
-            max_delete: Skip the deletions of a folder that has more than this many, or of a pass that also empties most of the
+            max_delete: Hold the deletions of a folder that has more than this many, or of a pass that also empties most of the
                 tree. Moves do not count. Defaults to 100.
             dry_run: Count without changing the lake or the directory.
             org: Organization name. Optional if the lake has only one.
             left_out: Called with the folder path and reason for everything counted as `unkept`. The default logs a warning.
             progress: Called with the completed and total number of files to read, and then to write.
             reset: Accept a directory that was restored or replaced, and pair the two sides by content. This deletes nothing.
+                If the same sync is watching, it makes the reset, and the call returns the totals of that pass.
             watch: Repeat the pass whenever a side has changed, and run rounds, until interrupted or a callback raises.
             rounds: With `watch`, whether to run rounds.
             on_pass: Called with the counts of each pass.
@@ -152,19 +158,21 @@ class Sync:
             RefusedError: If the marker is missing, older than the last sync or not writable, or the store is retired or belongs
                 to another host.
         """
-        from pfspark.lake.sync_store import open_store
         from pfspark.sync.files.target import DirectoryTarget
-        from pfspark.sync.run import synchronize
 
         context = self._context
         options = Options(direction, patterns(exclude), delete, delete, max_delete, dry_run, reset, watch, rounds, wait)
-        is_lake = context.tables.is_stored_at
-        is_awaited = watch and os.fspath(directory) and not os.path.exists(directory)  # its volume may not be mounted yet
-        root = os.fsencode(os.path.realpath(directory)) if is_awaited else Tree(directory, is_lake=is_lake).directories[0].path
+        try:
+            is_lake, path = context.tables.is_stored_at, os.fsencode(os.path.realpath(directory))
+        except ValueError as error:
+            raise root_error(directory, str(error)) from error
+
+        def open_target() -> DirectoryTarget:
+            is_awaited = watch and os.fspath(directory) and not os.path.exists(directory)  # its volume may not be mounted yet
+            return DirectoryTarget(path if is_awaited else Tree(directory, is_lake=is_lake).directories[0].path, options, is_lake)
+
         reports = Reports.of(left_out, progress, on_pass)
-        return synchronize(
-            open_store(context, org, store, folder, options), lambda: DirectoryTarget(root, options, is_lake), options, reports
-        )
+        return _synchronize(context, org, store, folder, path.decode(errors="backslashreplace"), open_target, options, reports)
 
     def sync_table(
         self,
@@ -198,7 +206,7 @@ class Sync:
             key: Column or columns that identify a row. The folder's first pass records them, and later ones may omit them.
             direction: `"pull"` changes only the lake, `"push"` only the table, and `"both"` either.
             delete: Also apply deletions, in the same direction.
-            max_delete: Skip the deletions of a pass that has more than this many, if they are also over half of the rows.
+            max_delete: Hold the deletions of a pass that has more than this many, if they are also over half of the rows.
                 Defaults to 100.
             full: Compare all rows, instead of those that the table's change feed lists.
             dry_run: Count without changing the lake or the table.
@@ -206,6 +214,7 @@ class Sync:
             left_out: Called with the folder path and reason for everything counted as `unkept`. The default logs a warning.
             progress: Called with the completed and total number of rows before and after they are sent, and then written.
             reset: Accept a table that was dropped or replaced, and pair the two sides by content. This deletes nothing.
+                If the same sync is watching, it makes the reset, and the call returns the totals of that pass.
             watch: Repeat the pass whenever a side has changed, and run rounds, until interrupted or a callback raises.
             rounds: With `watch`, whether to run rounds.
             on_pass: Called with the counts of each pass.
@@ -225,11 +234,19 @@ class Sync:
             LakeError: If the table or the lake cannot be read or written. The next call resumes.
         """
         from pfspark.lake.sync_store import open_store
+        from pfspark.sync.supervision import delegate_reset, starting
         from pfspark.sync.table.run import key_names, synchronize
+        from pfspark.sync.table.user_table import TableName
 
         options, names = Options(direction, (), delete, False, max_delete, dry_run, reset, watch, rounds, wait), key_names(key)
         reports = Reports.of(left_out, progress, on_pass)
-        return synchronize(open_store(self._context, org, store, folder, options), table, names, options, reports, is_full=full)
+        tables = self._context.tables
+        name = TableName(os.fspath(table), *locations.resolve_table(tables.spark, table))
+        with starting(tables, org, store, folder, name.sql, options):
+            opened = open_store(self._context, org, store, folder, options)
+        return delegate_reset(opened, name.sql, options, reports) or synchronize(
+            opened, name, names, options, reports, is_full=full
+        )
 
     def row_conflicts(self, store: str, folder: str, *, org: str | None = None) -> DataFrame:
         """Return the versions of a synchronized table's rows that have lost a conflict, until somebody changes the row again.
@@ -253,3 +270,20 @@ class Sync:
         with context.pinned():
             org = context.resolve_org(org, store)
             return row_conflicts(context.lookup(None, org), org, store, context.resolve_folder(org, store, folder), folder)
+
+
+def _synchronize(
+    context: LakeContext, org: str | None, store: str, folder: str, name: str, open_target: Callable[[], Target],
+    options: Options, reports: Reports,
+) -> Counts:  # fmt: skip
+    """Open the target last, because asking a running sync for a reset needs neither its privileges nor its password."""
+    from pfspark.lake.sync_store import open_store
+    from pfspark.sync.run import synchronize
+    from pfspark.sync.supervision import delegate_reset, starting
+
+    with starting(context.tables, org, store, folder, name, options):
+        opened = open_store(context, org, store, folder, options)
+        if counts := delegate_reset(opened, name, options, reports):
+            return counts
+        target = open_target()
+    return synchronize(opened, name, target, options, reports)

@@ -35,7 +35,7 @@ from pfspark.replication.round_result import RoundResult
 from pfspark.spark import limits
 from pfspark.sync.options import Options
 from pfspark.sync.store import Bodies, Store
-from pfspark.sync.watch import RETRY_INTERVAL_S, poll
+from pfspark.sync.watch import RETRY_INTERVAL_S, Rounds
 
 logger = logging.getLogger(__name__)
 
@@ -82,10 +82,11 @@ def _open(context: LakeContext, org: str | None, store: str, folder: str) -> Sto
 
 def _await_change(context: LakeContext, version: object, *, runs_rounds: bool) -> None:
     runner, retry_at = context.runner, time.monotonic() + RETRY_INTERVAL_S
+    rounds = Rounds(runner, partial(warn_about_lost_posts, context))
     runner.release_writer()
     with runner.exchange.continuously():
         while context.version() == version and time.monotonic() < retry_at:
-            if not (runs_rounds and poll(runner, partial(warn_about_lost_posts, context))):
+            if not (runs_rounds and rounds.run()):
                 time.sleep(runner.poll_interval_s())
 
 

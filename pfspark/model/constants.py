@@ -155,6 +155,10 @@ class MappingKind(StrEnum):
     """Who could use a directory."""
     BODY = "body"
     LEASE = "lease"
+    HEALTH = "health"
+    """How a sync is doing."""
+    HELD = "held"
+    """A deletion that waits for an administrator."""
 
 
 class Outcome(StrEnum):

@@ -26,6 +26,8 @@ class Submissions(NamedTuple):
 NOT_SUBMITTED = Submissions(0, False)
 SYNC_DELETION_PREFIX = "sync-delete:"
 """Starts the ID of an edit with which a sync deletes an item."""
+APPROVED_TAG = ":approved"
+"""Follows the random part of that ID if an administrator has approved the deletion, so that no other site holds it again."""
 
 
 def check_unreserved(edit_id: str) -> None:

@@ -58,6 +58,7 @@ _REPLICA_COLUMNS = f"""
 store | string | store name
 folder | string | folder path at the store, or the folder ID if the store does not know the path; 1-1 is the hierarchy
 """
+_SYNC_PROBLEM = "problem:string,count:bigint,since:time?,age_s:bigint?,says:string"
 
 
 def _record(kind: str, description: str, commands: str, keys: str) -> RecordSchema:
@@ -351,6 +352,8 @@ equal_everywhere? | boolean? | whether the replicas of all hosts are in sync, as
 kept? | bigint | number of released replicas that are not erased until a readable host has a copy of all their changes
 peers? | array<struct<host:string,reachable:boolean?,read_until:time?,lag_rounds:bigint?,lag_s:bigint?,awaited:boolean?,\
 error:string?>> | the other hosts that have a store in service or undelivered changes, as in `host` records
+sync_problems? | array<struct<sync:string,store:string,target:string,{_SYNC_PROBLEM}>> | the problems of this lake's syncs, as \
+in `sync_status` records; present if there are any. Users' files, mail or rows may then differ even if `equal` is true
 """),
         _record(
             "host", "a lake that runs some of an organization's stores", "host list", """
@@ -517,6 +520,28 @@ expunged | bigint | number of emails, files or rows removed from the target
 unkept | bigint | number of emails, files, rows, items, folders and deletions that were left out; these are listed on stderr
 """),
         _record(
+            "sync_status", "a sync that has run in this lake", "syncs list", f"""
+org | string | organization name
+sync | string | ID of the sync
+store | string | store name
+folder | string | folder that the sync was given
+target | string | directory, mailbox or table
+watching | boolean | whether it was last started with `--watch`
+problems | array<struct<{_SYNC_PROBLEM}>> | whether it is `stopped` or `blocked`, or has `held` deletions or `skipped` \
+entries, with their number, the start and age by the system time, and an explanation
+"""),
+        _record(
+            "held_deletion", "a deletion that a sync holds back", "syncs held", """
+org | string | organization name
+store | string | store name
+target | string | directory, mailbox or table
+list | string | ID with which `syncs approve` and `syncs reject` cover the listed deletions of this sync
+direction | string | pull if the entry is gone from the target; push if its item is deleted and the target still has it
+folder | string | folder path
+name | string | name of the file, subject of the mail, or key of the row
+since | time | when it was first held
+"""),
+        _record(
             "export", "the result of an export", "export, demo", """
 mails | bigint | number of emails or files exported
 target | string | output file or directory
@@ -538,6 +563,9 @@ name | string | gauge name, such as pfspark_missing_numbers
 org | string? | organization name; null for a lake-wide gauge
 store | string? | store name; null if the gauge is not per store
 peer? | string | name of the other host; present if the gauge is per peer
+sync? | string | ID of the sync; present, like the next two keys, if the gauge is per problem of a sync
+target? | string | its directory, mailbox or table
+problem? | string | stopped, blocked, held or skipped
 value | double | gauge value
 """),
         _record(

@@ -329,7 +329,7 @@ def _stored(view: Table) -> Table:
 TABLES |= by_name(_stored(view) for view in (*VIEWS.values(), _DEFERRED) if view.name in STATE_TABLES)
 
 IMAP_MAPPING, MICRO_BATCHES, PENDING_PURGES = "imap_mapping", "micro_batches", "pending_purges"
-TABLE_RECORDS = "table_records"
+TABLE_RECORDS, SYNC_REQUESTS = "table_records", "sync_requests"
 OPTIONAL_TABLES = by_name(
     [
         Table(
@@ -339,13 +339,13 @@ OPTIONAL_TABLES = by_name(
             columns(f"""
 org | string | organization name
 store | string | store that is synchronized
-endpoint | string | IMAP account, as `user@host:port`, or `directory`; for the lease of a directory, its path
+endpoint | string | IMAP account, as `user@host:port`, or `directory`; a leased directory's path; `sync ID` for health and held
 kind | string | {one_of(MappingKind)}; a directory counts as a mailbox, and a file as a message
 id | string | ID of the mailbox's mapping, which its messages share; the hash of a body; otherwise an ID of the row
 uid | bigint | UID of a message, or a number that stands for one; otherwise 0
-mailbox | string | name of the mailbox when the row was written; for a marker, the path of the tree
+mailbox | string | name of the mailbox when the row was written; for a marker, the path of the tree; for `held`, the folder
 uid_validity | bigint | UIDVALIDITY of the mailbox
-root | string | for a mailbox or summary, the folder and the mailbox or tree that the sync was given
+root | string | for a mailbox or summary, the folder and the mailbox or tree that the sync was given; for `held`, pull or push
 folder | string | for a mailbox, summary or marker, its folder, as `@` plus the ID of the edit that created it
 path | array<string> | for a mailbox, the folder's path below the root when both last had the same name
 first_new_uid | bigint | for a mailbox, the lowest UID that a new message can have; for `vanished`, the highest lost UID
@@ -355,7 +355,7 @@ identity | string | hash of the message without client flags and transport diffe
 occurrence | bigint | number of the message among the mailbox's copies with that identity; for a marker, its pass
 is_held | boolean | for a message, whether it stays although its item was deleted before the pairing
 is_mail | boolean | for a body, whether it has mail headers
-stamp | string | what identifies a message or file without reading it; a summary as JSON; the host and process of a lease
+stamp | string | what identifies a message or file without reading it; a summary or health as JSON; the process of a lease
 deleted | boolean | whether the row is a tombstone, which removes the earlier rows of its key
 at | timestamp | when the row was written
 """),
@@ -407,6 +407,20 @@ state | string | progress of the sync as JSON; null for a key
 at | timestamp | when the row was written
 """),
             "`pfspark sync --as table`",
+        ),
+        Table(
+            SYNC_REQUESTS,
+            "the last request of an administrator to a sync",
+            ("sync",),
+            columns("""
+sync | string | ID of the sync
+id | string | ID of the request
+command | string | approve, reject, reset or `reset at once`
+listed_at | timestamp | `at` of the latest held deletion that is approved or rejected; null for a reset
+run | string | run of the watching sync, with which a reset lapses
+at | timestamp | when the row was written
+"""),
+            "`pfspark syncs` and `pfspark sync --reset`",
         ),
     ]
 )

@@ -20,7 +20,7 @@ from pfspark.config.resources import conf_folder
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import time_before
-from pfspark.query import edits, gaps, hosts, json_records, peer_status, records, status, store_state
+from pfspark.query import edits, gaps, hosts, json_records, peer_status, records, status, store_state, sync_health
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.paging import history, paged
 from pfspark.replication.directory import clock_columns
@@ -166,6 +166,8 @@ class SnapshotReader(WithAliases):
                     "host": self.hosts[org].local, "equal_locally": record["equal"], "equal_everywhere": all_equal,
                     "equal": bool(all_equal), "kept": hosts.kept_replicas(self.replication, org, self.peers), "peers": peers,
                 }  # fmt: skip
+            if problems := sync_health.problems(self.snapshot, org):
+                record["sync_problems"] = problems
             yield record
 
     def due(self, org: str) -> datetime | None:
@@ -191,7 +193,7 @@ class SnapshotReader(WithAliases):
         return RoundGrid(self.organizations[org]["start"], self.policies[org].interval)
 
     def overdue(self, age: timedelta, now: datetime | None) -> Iterator[str]:
-        """Yield a message for each gap, pending edit or round that is overdue by more than `age`.
+        """Yield a message for each gap, pending edit, round or problem of a sync that is overdue by more than `age`.
 
         If `now` is None, each organization's own clock is used. A host also reports each peer that it cannot replicate with, and
         messages that have not been pulled, in either direction, for `age`.
@@ -209,7 +211,13 @@ class SnapshotReader(WithAliases):
             for peer in self.peer_records(org)
             for message in peer_status.overdue(peer, age)
         )
-        for org, message in heapq.merge(*late, late_peers, key=itemgetter(0)):
+        late_syncs = (
+            (org, sync_health.describe(problem))
+            for org in sorted(self.folder_names)
+            for problem in sync_health.problems(self.snapshot, org)
+            if problem["age_s"] is None or problem["age_s"] >= age.total_seconds()
+        )
+        for org, message in heapq.merge(*late, late_peers, late_syncs, key=itemgetter(0)):
             yield f"{org}: {message}"
 
     def edits(self) -> Iterator[JsonRecord]:

@@ -12,7 +12,7 @@ from pyspark.sql import functions as F
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, show_span
-from pfspark.query import json_records, peer_status, store_state
+from pfspark.query import json_records, peer_status, store_state, sync_health
 from pfspark.query.paths import folder_paths, with_paths
 from pfspark.replication.state import ReplicationState, times
 from pfspark.spark.dag import rule
@@ -50,7 +50,7 @@ def describe(record: Mapping[str, Any]) -> str:
     suspension = ["content suspended"] if record["suspended"] else []
     edits = [f"{counted(record['waiting'], 'edit')} waiting"] if record["waiting"] else []
     summary = ", ".join([replicas, sync_state, *suspension, *amounts, *edits, f"at {record['at']}"])
-    return "; ".join([summary, *describe_peers(record)])
+    return "; ".join([summary, *describe_peers(record), *map(sync_health.describe, record.get("sync_problems", ()))])
 
 
 def describe_peers(record: Mapping[str, Any]) -> list[str]:

@@ -141,7 +141,7 @@ def with_proven(records: DataFrame, *, proven: DataFrame) -> DataFrame:
 @rule(_DECISIONS, drives=("rows", "changed", "incoming", "records"))
 def decide(
     rows: DataFrame, *, changed: DataFrame, incoming: DataFrame, records: DataFrame, targets: DataFrame, settings: DataFrame,
-    mode: Mode,
+    mode: Mode, approved: DataFrame | None = None,
 ) -> DataFrame:  # fmt: skip
     """Return the decision and the new record for each key that is not settled.
 
@@ -153,6 +153,7 @@ def decide(
         targets: The `TARGETS`. They are computed from a first result of this rule, if it has a key that `needs_values`.
         settings: One row of `SETTINGS`.
         mode: The options.
+        approved: The keys whose deletions are sent or carried out even if the mode allows no others.
     """
     if mode.are_keys_unique:
         present = rows.select("key", F.col("hash").alias("found"), F.lit(1).cast("bigint").alias("copies"))
@@ -165,6 +166,10 @@ def decide(
         .join(targets, "key", "left")
         .crossJoin(F.broadcast(settings))
     )
+    if approved is None:
+        joined = joined.withColumn("is_approved", F.lit(False))
+    else:
+        joined = joined.join(approved.withColumn("is_approved", F.lit(True)), "key", "left")
     is_compared = F.lit(True) if mode.is_full else F.col("is_listed").isNotNull()
     compared = joined.withColumns(
         {
@@ -211,7 +216,7 @@ def _with_edits(rows: DataFrame, mode: Mode) -> DataFrame:
         is_lost = F.when(F.col("resend_above").isNull(), False).otherwise(is_own_loss)
     is_paired = _is_paired(mode)
     repeats_deletion = is_lost & F.col("hash").isNull()  # the options and the limit have allowed it before
-    may_send = F.lit(mode.pulls) & (current.isNotNull() | F.lit(mode.sends_deletions) | repeats_deletion)
+    may_send = F.lit(mode.pulls) & (current.isNotNull() | F.lit(mode.sends_deletions) | F.col("is_approved") | repeats_deletion)
     edit = (
         F.when(F.col("is_invalid"), Edit.INVALID)
         .when(~is_lost & (current.eqNullSafe(F.col("hash")) | is_paired), F.lit(None))
@@ -252,7 +257,9 @@ def _with_actions(rows: DataFrame, mode: Mode) -> DataFrame:
         F.when(F.lit(not mode.pushes) | F.col("winner").isNull() | F.col("is_invalid") | target.eqNullSafe(current), F.lit(None))
         .when(is_withheld & target.eqNullSafe(F.col("hash")), F.lit(None))
         .when(is_withheld & current.isNotNull(), RowAction.BLOCKED)
-        .when(target.isNull(), RowAction.REMOVE if mode.removes_rows else RowAction.SPARE)
+        .when(
+            target.isNull(), F.when(F.lit(mode.removes_rows) | F.col("is_approved"), RowAction.REMOVE).otherwise(RowAction.SPARE)
+        )
         .when(F.col("is_unavailable"), RowAction.UNAVAILABLE)
         .otherwise(RowAction.WRITE)
     )

@@ -6,4 +6,5 @@
 
 Start reading at `run`, which orders the steps of a pass, and at `decisions`, whose table decides about each entry. The
 subpackages `imap` and `files` implement the interfaces of `target`. The `Lake` API implements that of `store`.
+`supervision` runs the passes of all syncs, including those of tables.
 """

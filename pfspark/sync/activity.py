@@ -12,7 +12,7 @@ from pfspark.model.units import counted
 logger = logging.getLogger(__name__)
 
 MAX_LINES = 100
-"""A pass with more changes than this is summarized. Its conflicts are still named."""
+"""The number of changes that a pass names. Steps that would exceed it are summarized, except for their conflicts."""
 
 
 class Event(StrEnum):
@@ -28,7 +28,7 @@ class Event(StrEnum):
     """It was written beside another version."""
 
 
-_COUNTED_AS = {Event.STORED: "pulled", Event.DELETED: "deleted", Event.WRITTEN: "pushed", Event.REMOVED: "expunged"}
+COUNTED_AS = {Event.STORED: "pulled", Event.DELETED: "deleted", Event.WRITTEN: "pushed", Event.REMOVED: "expunged"}
 
 
 class Activity:
@@ -36,16 +36,20 @@ class Activity:
 
     def __init__(self) -> None:
         self._events: list[tuple[Event, str]] = []
+        self._logged: dict[str, Counter[str]] = {}
+        self._lines = 0
 
     def add(self, event: Event, path: str) -> None:
         """Note a change of an entry that has a name."""
-        if len(self._events) < MAX_LINES or event is Event.CONFLICT:
+        if self._lines + len(self._events) < MAX_LINES or event is Event.CONFLICT:
             self._events.append((event, path))
 
     def log(self, counts: Mapping[str, Counter[str]], noun: str) -> None:
-        """Log a line for each change, or else a summary of the `counts` by folder."""
-        changed = {path: each for path, each in counts.items() if any(map(each.get, _COUNTED_AS.values()))}
-        totals = {event: sum(each[name] for each in changed.values()) for event, name in _COUNTED_AS.items()}
+        """Log a line for each change since the last call, or else a summary. `counts` has those of the whole pass, by folder."""
+        active = {path: Counter(each) for path, each in counts.items() if any(map(each.get, COUNTED_AS.values()))}
+        new = {path: each - self._logged.get(path, Counter()) for path, each in active.items()}
+        changed = {path: each for path, each in new.items() if any(map(each.get, COUNTED_AS.values()))}
+        totals = {event: sum(each[name] for each in changed.values()) for event, name in COUNTED_AS.items()}
         is_summarized = sum(totals.values()) > len(self._events)
         for event, path in self._events:
             if event is Event.CONFLICT or not is_summarized:
@@ -53,3 +57,4 @@ class Activity:
         if is_summarized:
             amounts = ", ".join(f"{counted(amount, noun)} {event}" for event, amount in totals.items() if amount)
             logger.info("%s in %s", amounts, next(iter(changed)) if len(changed) == 1 else counted(len(changed), "folder"))
+        self._logged, self._lines, self._events = active, self._lines + len(self._events), []

@@ -36,12 +36,13 @@ class Containers:
         parents = {path for pair in pairs for path in _ancestors(pair.path) if not self._exists(path)}
         paired = {pair.path for pair in pairing.pairs.values() if pair.record}
         self._tree.mark({pair.path for pair in pairs} | (parents - paired), is_removed=True)
-        self._unpair(pairs)
+        self.unpair(pairs)
 
     def _exists(self, path: FolderPath) -> bool:
         return self._pairing.survey.shows(path)
 
-    def _unpair(self, pairs: Collection[Pair]) -> None:
+    def unpair(self, pairs: Collection[Pair]) -> None:
+        """End the pairing of containers that are gone. A push creates them again, unless their folders are marked."""
         self._sync.mapping.write(Tombstone(MappingKind.MAILBOX, pair.id) for pair in pairs)
         for pair in pairs:
             pair.name, pair.record, pair.is_vanished = None, None, False
@@ -94,7 +95,7 @@ class Containers:
                 continue
             pairing.survey.remove(pair.name)
             removed.append(pair)
-        self._unpair(removed)
+        self.unpair(removed)
         self.removed.update(pair.id for pair in removed)
 
 

@@ -279,9 +279,9 @@ def deletions(actions: DataFrame, *, arrivals: DataFrame) -> DataFrame:
     return _with_moves(actions.where(F.col("action") == SyncAction.DELETE), places)
 
 
-@rule("pair string, action string, entries bigint")
+@rule(like="actions", adds="is_move boolean")
 def losses(actions: DataFrame, *, arrivals: DataFrame, records: DataFrame) -> DataFrame:
-    """Count the deletions and removals that are not moves.
+    """Return the deletions and removals, and whether each is a move.
 
     The two halves of a move can fall into different passes, so any entry that stays in the tree can be the new place.
     """
@@ -289,8 +289,7 @@ def losses(actions: DataFrame, *, arrivals: DataFrame, records: DataFrame) -> Da
     untouched = records.join(actions, KEY, "left_anti").select("content", "identity")
     staying = actions.where(~is_deletion & (F.col("action") != SyncAction.FORGET)).select("content", "identity")
     places = untouched.union(staying).unionByName(arrivals, allowMissingColumns=True)
-    lost = _with_moves(actions.where(is_deletion), places).where("not is_move")
-    return lost.groupBy("pair", "action").agg(F.count("*").alias("entries"))
+    return _with_moves(actions.where(is_deletion), places)
 
 
 def _with_moves(deleted: DataFrame, places: DataFrame) -> DataFrame:

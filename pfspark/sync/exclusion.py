@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-import os
-import socket
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 from pyspark.sql import functions as F
 
+from pfspark.config.process import has_exited, process_name
 from pfspark.errors import OtherWriterError
 from pfspark.model.constants import MIN_TIME, MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.model.units import MAX_AHEAD, TICK
 from pfspark.query.imap_mapping import current_rows
+from pfspark.query.sync_health import MAX_SILENCE
 from pfspark.spark.conversion import rows_of, to_arrow
 from pfspark.storage import table_creation
 from pfspark.storage.tables import Tables
 from pfspark.sync.records import LeaseRecord
 
-LEASE = timedelta(minutes=15)
+LEASE = MAX_SILENCE
 """How long a sync that was killed on another machine keeps others out."""
 
 Renew = Callable[[], None]
@@ -53,8 +53,7 @@ class _Lease:
 
     def __init__(self, tables: Tables, scope: Mapping[str, str]) -> None:
         self._tables, self._account = tables, scope["endpoint"]
-        holder = f"{socket.gethostname()}:{os.getpid()}"
-        self._row = {**scope, **LeaseRecord(id=uuid.uuid4().hex, holder=holder).row()}
+        self._row = {**scope, **LeaseRecord(id=uuid.uuid4().hex, holder=process_name()).row()}
         self._written = MIN_TIME
 
     @contextmanager
@@ -89,18 +88,5 @@ class _Lease:
         recent = self._tables.read_raw(IMAP_MAPPING).where(is_lease & (F.col("at") > F.lit(now - LEASE)))
         for other in to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist():
             is_misdated = other["at"] > now + MAX_AHEAD  # it would keep others out for as long as its clock was ahead
-            if other["id"] != self._row["id"] and not (is_misdated or _has_exited(other["stamp"])):
+            if other["id"] != self._row["id"] and not (is_misdated or has_exited(other["stamp"])):
                 raise _running(self._account, f" (process {other['stamp']}, whose lease ends at {other['at'] + LEASE:%H:%M} UTC)")
-
-
-def _has_exited(holder: str) -> bool:
-    host, _, process = holder.rpartition(":")
-    if host != socket.gethostname():
-        return False
-    try:
-        os.kill(int(process), 0)
-    except ProcessLookupError:
-        return True
-    except PermissionError:  # it belongs to another user
-        return False
-    return False

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from pfspark.errors import UsageError
+from pfspark.model.constants import MAX_SYNC_DELETIONS
 
 logger = logging.getLogger(__name__)
 
@@ -32,6 +33,8 @@ class Options:
     watch: bool
     rounds: bool
     wait: bool = True
+    is_requested: bool = False
+    """Whether these are the options of one pass that an administrator has asked a watching sync for."""
 
     def __post_init__(self) -> None:
         for is_wrong, message in (
@@ -39,11 +42,16 @@ class Options:
             ((self.max_delete or 0) < 0, f"Invalid limit of {self.max_delete} deletions. Use 0 or more."),
             (self.delete_folders and not self.delete, "--delete-folders deletes items. Add --delete to allow that."),
             (self.watch and self.dry_run, "A dry run makes one pass. Omit --watch or --dry-run."),
-            (self.watch and self.reset, "A reset makes one pass. Run it without --watch first."),
+            (self.watch and self.reset and not self.is_requested, "A reset makes one pass. Run it without --watch."),
             (not self.watch and not self.rounds, "Only a watching sync runs rounds. Add --watch, or omit --no-rounds."),
         ):
             if is_wrong:
                 raise UsageError(message)
+
+    @property
+    def limit(self) -> int:
+        """The number of deletions that are applied without an approval."""
+        return MAX_SYNC_DELETIONS if self.max_delete is None else self.max_delete
 
     @property
     def pulls(self) -> bool:

@@ -3,55 +3,47 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection
-from contextlib import closing, nullcontext
+from collections.abc import Collection
+from contextlib import closing
 from dataclasses import replace
-from functools import partial
 
 from pfspark.model.units import counted
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions, first_pass
+from pfspark.sync.activity import Event
 from pfspark.sync.clock import ClockWarnings
 from pfspark.sync.containers import Containers
 from pfspark.sync.decisions import SyncAction
 from pfspark.sync.deletions import Deletions
-from pfspark.sync.exclusion import Renew, exclusive
+from pfspark.sync.exclusion import Renew
 from pfspark.sync.folders import FolderTree
+from pfspark.sync.holds import REMEDY, Holds
 from pfspark.sync.options import Counts, Options, Reports
 from pfspark.sync.pairing import Pairing
 from pfspark.sync.store import Store
 from pfspark.sync.summaries import Deferred, Summaries
+from pfspark.sync.supervision import supervise
 from pfspark.sync.survey import Container
 from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Entries, Target, Totals
-from pfspark.sync.watch import watch
 
 
-def synchronize(store: Store, open_target: Callable[[], Target], options: Options, reports: Reports) -> Counts:
-    """See `Lake.sync_imap`."""
+def synchronize(store: Store, name: str, target: Target, options: Options, reports: Reports) -> Counts:
+    """See `Lake.sync_imap`. This closes the target."""
     clock_warnings = ClockWarnings()
-    with closing(open_target()) as target:
 
-        def run_pass(renew: Renew, reports: Reports, deferred: Deferred) -> SyncPass:
-            with store.new_pass():
-                sync = SyncPass(store, target.endpoint, target.traits, options, reports, renew)
-                clock_warnings.check(store, sync.lookup)
-                try:
-                    _run(sync, target, deferred)
-                finally:
-                    if not options.dry_run:
-                        sync.activity.log(sync.counts, target.traits.entry_noun)
-                return sync
+    def run_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, deferred: Deferred) -> SyncPass:
+        with store.new_pass():
+            sync = SyncPass(store, target.endpoint, target.traits, options, reports, renew, holds)
+            clock_warnings.check(store, sync.lookup)
+            try:
+                _run(sync, target, deferred)
+            finally:
+                sync.log()
+            return sync
 
-        lock = exclusive(store.tables, {"org": store.org, "store": store.name, "endpoint": target.lock_name})
-        with nullcontext(lambda: None) if options.dry_run else lock as renew:
-            if options.watch:
-                store.runner.exchange.reset()
-                with store.runner.exchange.continuously():
-                    watch(store, target, partial(run_pass, renew), reports, renew, runs_rounds=options.rounds)
-            counts = run_pass(renew, reports, {}).result()
-    reports.on_pass(counts)
-    return counts
+    with closing(target):
+        return supervise(store, name, target, run_pass, options, reports)
 
 
 def _run(sync: SyncPass, target: Target, deferred: Deferred) -> None:
@@ -72,6 +64,8 @@ def _run(sync: SyncPass, target: Target, deferred: Deferred) -> None:
         _apply(sync, entries, containers)
     else:
         containers.remove(())
+        if not any(reason.endswith(REMEDY) for pair in sync.skipped.values() for reason, _ in pair.notices):
+            sync.holds.replace()  # any pairs that held deletions are gone
     if not sync.options.dry_run:
         _conclude(sync, entries, containers.removed, summaries)
 
@@ -99,16 +93,26 @@ def _apply(sync: SyncPass, entries: Entries, containers: Containers) -> None:
     for rows in sync.pages(
         actions, SyncAction.RECORD, SyncAction.KEEP, pairs=totals[SyncAction.RECORD] + totals[SyncAction.KEEP]
     ):
+        sync.log_interrupted(Event.WRITTEN, rows)
         sync.record(rows)
     for rows in sync.pages(actions, SyncAction.FORGET, pairs=totals[SyncAction.FORGET]):
+        sync.log_interrupted(Event.REMOVED, rows)
         sync.forget(rows)
     if options.pulls and (totals[SyncAction.POST] or totals[SyncAction.MODIFY]):
         entries.submit(actions)
+    sync.log()
     deletions = Deletions(sync, entries, actions, totals)
     deletions.delete_items()  # after the posts, so that a moved entry has reached its new place
-    containers.mark_vanished(actions, deletions.skipped)
-    if not options.pushes:
-        return
+    containers.unpair(deletions.undo_rejected())
+    containers.mark_vanished(actions, deletions.limit.held_pairs)
+    if options.pushes:
+        _push(sync, entries, containers, deletions, actions, totals)
+    sync.holds.replace(deletions.limit.held)  # last, so that a verdict outlasts an interruption
+
+
+def _push(
+    sync: SyncPass, entries: Entries, containers: Containers, deletions: Deletions, actions: Relation, totals: Totals
+) -> None:
     to_write = {pair for pair in totals[SyncAction.WRITE] if not sync.active[pair].is_vanished}
 
     def remove() -> None:
@@ -116,7 +120,7 @@ def _apply(sync: SyncPass, entries: Entries, containers: Containers) -> None:
         containers.remove(to_write)
 
     def write() -> None:
-        if options.dry_run:
+        if sync.options.dry_run:
             for pair in to_write:
                 sync.count(sync.active[pair].path, "pushed", totals[SyncAction.WRITE][pair])
             return

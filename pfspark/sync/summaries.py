@@ -61,7 +61,8 @@ class Summaries:
             digests = _target_digest(pair.name, containers.get(pair.name or "")), self._lake_digest(pair)
             if (summary := self._summaries.get(pair.folder_name)) and (summary.target, summary.lake) == digests:
                 valid[pair.id] = summary
-        skipped = [pair for pair in pairs if pair.id in valid and (len(valid) == len(pairs) or not valid[pair.id].affects_others)]
+        is_idle = len(valid) == len(pairs) and not (self._sync.holds.request or self._sync.holds.is_unknown)
+        skipped = [pair for pair in pairs if pair.id in valid and (is_idle or not valid[pair.id].affects_others)]
         for pair in skipped:
             self._sync.count(pair.path, "known", valid[pair.id].known)
             for reason, amount in valid[pair.id].notices:

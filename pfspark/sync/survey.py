@@ -50,6 +50,7 @@ class Pair:
         notices: What this pass left out, with the amounts.
         needs_retry: Whether another pass could achieve more, even if neither side changes.
         affects_others: Whether what it left out can hold back the deletions of other pairs.
+        suspicion: Why its items are not deleted without an approval, however few they are.
     """
 
     id: str
@@ -67,6 +68,7 @@ class Pair:
     notices: list[tuple[str, int]] = field(default_factory=list)
     needs_retry: bool = False
     affects_others: bool = False
+    suspicion: str = ""
 
 
 class Survey:

@@ -19,8 +19,9 @@ from pfspark.spark.conversion import rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.sync import decisions
-from pfspark.sync.activity import Activity, Event
+from pfspark.sync.activity import COUNTED_AS, Activity, Event
 from pfspark.sync.decisions import Decision, ItemRef, RecordKey, SyncAction
+from pfspark.sync.holds import Holds
 from pfspark.sync.mapping import MappingTable
 from pfspark.sync.options import Options, Reports
 from pfspark.sync.patterns import PatternHistory
@@ -69,8 +70,9 @@ class SyncPass:
     """
 
     def __init__(
-        self, store: Store, endpoint: str, traits: Traits, options: Options, reports: Reports, renew: Callable[[], None]
-    ) -> None:
+        self, store: Store, endpoint: str, traits: Traits, options: Options, reports: Reports, renew: Callable[[], None],
+        holds: Holds,
+    ) -> None:  # fmt: skip
         self.store, self.traits, self.options, self.reports, self.renew = store, traits, options, reports, renew
         self.lookup, self.root_path = store.current(), store.root_path
         scope = {"org": store.org, "store": store.name, "endpoint": endpoint}
@@ -79,7 +81,7 @@ class SyncPass:
         self.skipped: dict[str, Pair] = {}
         self.counts = defaultdict[str, Counter[str]](Counter)
         self.submitted, self.has_edits = Counter[str](), False
-        self.activity = Activity()
+        self.holds, self._activity = holds, Activity()
         self._times: dict[str, datetime] = {}
 
     def select_root(self, name: str) -> None:
@@ -104,7 +106,23 @@ class SyncPass:
     def note(self, event: Event, row: Decision) -> None:
         """Add a change of an entry to the log."""
         if self.traits.has_names:
-            self.activity.add(event, self.label((*self.active[row["pair"]].path, row["identity"])))
+            self._activity.add(event, self.label((*self.active[row["pair"]].path, row["identity"])))
+
+    def log(self) -> None:
+        """Log the changes since the last call. A step calls it before it records them, so that a kill loses no line."""
+        if not self.options.dry_run:
+            self._activity.log(self.counts, self.traits.entry_noun)
+
+    def log_interrupted(self, event: Event, rows: Iterable[Decision]) -> None:
+        """Log the entries that an interrupted pass has `WRITTEN` or `REMOVED`. An intention to write has a negative UID."""
+        activity, counts, is_write = Activity(), defaultdict[str, Counter[str]](Counter), event is Event.WRITTEN
+        for row in () if self.options.dry_run else rows:
+            if any(each["kind"] == MappingKind.INTENTION and (each["uid"] < 0) == is_write for each in row["records"] or ()):
+                path = self.active[row["pair"]].path
+                counts[self.label(path)][COUNTED_AS[event]] += 1
+                if self.traits.has_names:
+                    activity.add(event, self.label((*path, row["identity"])))
+        activity.log(counts, self.traits.entry_noun)
 
     def result(self) -> dict[str, dict[str, int]]:
         """Return the counts as the API does."""

@@ -114,6 +114,9 @@ class Entries(ABC):
         """Report the deletions of items whose entries may still exist, and return the others."""
         return deletions
 
+    def readmit(self, decisions: Sequence[Decision]) -> None:  # noqa: B027
+        """Let the next pass take entries for new ones, once their records are gone."""
+
     def separate(self, decision: Decision) -> Sequence[ItemRef]:
         """Resolve any conflict among an entry's items, and return the items that stand for that entry alone."""
         return decision["items"] or ()

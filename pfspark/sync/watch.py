@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable, Iterable
-from typing import NoReturn, Protocol
+from collections.abc import Callable
+from typing import NamedTuple, NoReturn, Protocol
 
 from pfspark.errors import OtherWriterError, PfsparkError
 from pfspark.replication.round_result import RoundResult
@@ -24,6 +24,8 @@ RETRY_INTERVAL_S = 120.0
 """How long the entries that failed wait for another attempt, unless their container or folder changes."""
 FIRST_PAUSE_S, LAST_PAUSE_S = 2.0, 60.0
 """The pause after a failed pass, which doubles with each further one."""
+LONG_WAIT_S = 30.0
+"""How long rounds wait for another writer before that is a warning."""
 
 
 class Watched(Protocol):
@@ -36,66 +38,82 @@ class Watched(Protocol):
         """Wait at most this long, and return whether a pass should look for changes."""
 
 
-class FinishedPass(Protocol):
-    """The outcome of a pass. `has_edits` is whether it has submitted any."""
+class Outcome(NamedTuple):
+    """The counts of a pass, and whether it has submitted any edit."""
 
+    counts: Counts
     has_edits: bool
 
-    def result(self) -> Counts:
-        """Return the counts as the API does."""
+
+class Passes(Protocol):
+    """Makes the passes of a sync."""
+
+    def check_requests(self) -> bool:
+        """Look for an administrator's request, which the next pass carries out. Return whether there is a new one."""
+
+    def run(self, reports: Reports, deferred: Deferred) -> Outcome:
+        """Make a pass."""
 
 
-RunPass = Callable[[Reports, Deferred], FinishedPass]
-
-
-def watch(store: Store, target: Watched, run_pass: RunPass, reports: Reports, renew: Renew, *, runs_rounds: bool) -> NoReturn:
+def watch(store: Store, target: Watched, passes: Passes, reports: Reports, renew: Renew, *, runs_rounds: bool) -> NoReturn:
     """Run until interrupted. The writer lock is held only during rounds."""
-    passes, runner = _Passes(store, target, run_pass, reports), store.runner
+    schedule, runner = _Schedule(store, target, passes, reports), store.runner
+    rounds = Rounds(runner, store.warn_about_lost_posts)
     has_news, is_unflushed, flushed_at = True, False, -math.inf
     runner.release_writer()
     activity.logger.info("Watching %s for folder %s of store %s.", target.lock_name, store.root_path, store.name)
     if runs_rounds and store.org in runner.head().hosts:  # a first pass must see what the peers have sent meanwhile
-        poll(runner, store.warn_about_lost_posts)
+        rounds.run()
     while True:
         renew()
-        is_unflushed |= passes.run_if_due(has_news)
+        is_unflushed |= schedule.run_if_due(has_news)
         pause = runner.poll_interval_s()
         if runs_rounds and is_unflushed and (remaining := flushed_at + FLUSH_INTERVAL_S - time.monotonic()) > 0:
             pause = min(pause, remaining)
-        elif runs_rounds:
-            try:
-                results = runner.flush() if is_unflushed else runner.poll()
-                pause = 0 if _run_rounds(runner, results, store.warn_about_lost_posts) else pause
-                is_unflushed, flushed_at = False, time.monotonic() if is_unflushed else flushed_at
-            except OtherWriterError as error:
-                logger.info("Postponing the rounds: %s", error)
+        elif runs_rounds and (count := rounds.run(flush=is_unflushed)) is not None:
+            pause = 0 if count else pause
+            is_unflushed, flushed_at = False, time.monotonic() if is_unflushed else flushed_at
         has_news = target.wait(pause)
 
 
-def poll(runner: Runner, on_round: Callable[[RoundResult], None]) -> bool:
-    """Run a round if one is due and no other process is writing. Return whether one ran."""
-    try:
-        return bool(_run_rounds(runner, runner.poll(), on_round))
-    except OtherWriterError as error:
-        logger.info("Postponing the rounds: %s", error)
-        return False
+class Rounds:
+    """Runs rounds whenever no other process is writing, and logs a long wait for one."""
+
+    def __init__(self, runner: Runner, on_round: Callable[[RoundResult], None]) -> None:
+        self._runner, self._on_round = runner, on_round
+        self._waiting_since, self._has_warned = math.inf, False
+
+    def run(self, *, flush: bool = False) -> int | None:
+        """Flush, or run a round if one is due. Return the number of rounds, or None if another writer has or takes the lake."""
+        count, began = 0, time.monotonic()
+        try:
+            for result in self._runner.flush() if flush else self._runner.poll():
+                count += 1
+                self._on_round(result)
+        except OtherWriterError as error:
+            self._postpone(error)
+            return None
+        finally:
+            self._runner.release_writer()
+        if self._has_warned:
+            logger.warning("Rounds run again, after waiting %.0f seconds for another writer.", began - self._waiting_since)
+        self._waiting_since, self._has_warned = math.inf, False
+        return count
+
+    def _postpone(self, error: OtherWriterError) -> None:
+        self._waiting_since = min(self._waiting_since, now := time.monotonic())
+        if now - self._waiting_since > LONG_WAIT_S and not self._has_warned:
+            logger.warning("No changes have been sent or received for %.0f seconds. %s", now - self._waiting_since, error)
+            self._has_warned = True
+        else:
+            logger.info("Postponing the rounds: %s", error)
 
 
-def _run_rounds(runner: Runner, results: Iterable[RoundResult], on_round: Callable[[RoundResult], None]) -> int:
-    count = 0
-    try:
-        for count, result in enumerate(results, 1):  # noqa: B007
-            on_round(result)
-    finally:
-        runner.release_writer()
-    return count
-
-
-class _Passes:
+class _Schedule:
     """Decides when a pass runs, and reports each notice and failure once for as long as it lasts."""
 
-    def __init__(self, store: Store, target: Watched, run_pass: RunPass, reports: Reports) -> None:
-        self._store, self._target, self._run_pass, self._reports = store, target, run_pass, reports
+    def __init__(self, store: Store, target: Watched, passes: Passes, reports: Reports) -> None:
+        self._store, self._target, self._passes, self._reports = store, target, passes, reports
         self._deferred: Deferred = {}
         self._notices: set[tuple[str, str]] = set()
         self._version: object = None
@@ -104,7 +122,7 @@ class _Passes:
 
     def run_if_due(self, has_news: bool) -> bool:
         """Return whether the pass may have submitted edits."""
-        version, is_retry = self._store.version(), time.monotonic() >= self._retry_at
+        version, is_retry = self._store.version(), self._passes.check_requests() or time.monotonic() >= self._retry_at
         if not (is_retry or (not self._failures and (has_news or version != self._version))):
             return False
         if is_retry:
@@ -118,7 +136,7 @@ class _Passes:
             notices.add((path, reason))
 
         try:
-            sync = self._run_pass(self._reports._replace(left_out=left_out), self._deferred)
+            outcome = self._passes.run(self._reports._replace(left_out=left_out), self._deferred)
         except self._target.temporary_errors as error:
             logger.log(logging.INFO if self._failures else logging.WARNING, "%s The sync keeps trying.", error)
             self._retry_at = time.monotonic() + min(FIRST_PAUSE_S * 2 ** min(self._failures, 10), LAST_PAUSE_S)
@@ -129,5 +147,5 @@ class _Passes:
         self._failures, self._notices = 0, notices
         if self._deferred or notices:
             self._retry_at = min(self._retry_at, time.monotonic() + RETRY_INTERVAL_S)
-        self._reports.on_pass(sync.result())
-        return sync.has_edits
+        self._reports.on_pass(outcome.counts)
+        return outcome.has_edits

@@ -15,11 +15,12 @@ import pytest
 from pfspark import cli
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
+from pfspark.lake.syncs import Syncs
 from pfspark.sync import bodies
 from pfspark.sync.files import disk, monitor
 from tests.support.file_sync import contents, put
 from tests.support.lakes import mounted
-from tests.support.syncs import Killed, items, lake_with_stores, sync
+from tests.support.syncs import Killed, held, items, lake_with_stores, problems, sync
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
@@ -227,10 +228,13 @@ def test_deletion_of_most_of_a_tree_is_limited_as_a_whole(lake, tree, tmp_path, 
     (tmp_path / "unmounted").rename(tree)
     for directory in range(15):
         shutil.rmtree(tree / str(directory))
+    assert problems(lake) == {"blocked": 1}
     assert sync(lake, tree, delete=True) == {"known": 20, "unkept": 300}
     put(tree, {"0/new": "new"})  # only one of the folders changes
     assert sync(lake, tree, delete=True) == {"known": 20, "pulled": 1, "unkept": 300}
-    assert sync(lake, tree, delete=True, max_delete=300) == {"known": 21, "deleted": 300}
+    assert problems(lake) == {"held": 300} and Syncs(lake).approve(held(lake)[0]) == 300
+    (tree / "0/new").unlink()  # this was not listed
+    assert sync(lake, tree, delete=True) == {"known": 20, "deleted": 300, "unkept": 1}
 
 
 def test_idle_pass_needs_no_spark_and_reads_no_file(lake, tree, monkeypatch, capsys):
@@ -276,3 +280,4 @@ def test_watch_follows_both_sides_and_releases_the_writer_lock(lake, tree, spark
     with pytest.raises(Killed):
         sync(lake, tree, watch=True, on_pass=on_pass)
     assert items(lake) == {"": ["back"], "new": ["f"]}
+    assert problems(lake) == {"stopped": 1}

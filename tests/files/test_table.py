@@ -10,8 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 from pfspark.config.process import current_umask
+from pfspark.lake.syncs import Syncs
 from tests.support.file_sync import contents, put
-from tests.support.syncs import exchange, lake_with_stores, mail, post_row_batch, sync
+from tests.support.syncs import exchange, held, lake_with_stores, mail, post_row_batch, sync
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.filterwarnings("ignore:The folder .* only by case")]
 
@@ -25,7 +26,7 @@ FIRST = {
     **dict.fromkeys(("gone/edited", "gone/other"), "old"),
     **{f"{directory}/f.txt": "old" for directory in CONFLICTS},
     **{f"moved/{number}": f"moved {number}" for number in range(5)},
-    **{f"many/{number}": f"many {number}" for number in range(5)},
+    **{f"many/{number % 2}/{number}": f"many {number}" for number in range(5)},
     **{f"names/{name}/{name}": name.encode(errors="replace").hex() for name in NAMES},
     **{f"junk/{name}": "junk" for name in JUNK},
     "plain/renamed": "renamed", "to file/f": "inner", "to directory": "file", "to link/f": "linked", "removed/deep/f": "removed",
@@ -99,7 +100,8 @@ def story(spark, tmp_path_factory):
         put(a, {"edit/f": "again", "removed/back": "back"})
         (a / "gone/edited").unlink()
         (b / "to link").unlink()
-        seen.last_passes = exchange(lake, targets, **options | {"max_delete": 5})
+        Syncs(lake).approve(held(lake)[0])
+        seen.last_passes = exchange(lake, targets, **options)
         lake.export_files("A", "/Shared/saved and resolved", home / "export")
         seen.export = contents(home / "export")
         seen.third, seen.third_items = [contents(a), contents(b)], items(lake)
@@ -144,9 +146,9 @@ def test_touched_file_gets_no_version_and_a_saved_one_keeps_its_item(story):
 
 def test_moves_do_not_count_toward_the_limit_but_deletions_do(story):
     assert below(story.second, "moved here") == {str(number): f"moved {number}" for number in range(5)}
-    assert "moved" not in story.second[1] and "many/0" in story.second[1] and "many" not in story.third[1]
+    assert "moved" not in story.second[1] and "many/0/0" in story.second[1] and "many" not in story.third[1]
     limited = [folder for folder, reason in story.notices if "because the limit is 4" in reason]
-    assert limited == ["/Shared/many"]
+    assert sorted(limited) == ["/Shared/many/0", "/Shared/many/1"]
 
 
 def test_both_sites_end_with_both_edits(story):

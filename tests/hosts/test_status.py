@@ -169,7 +169,7 @@ def test_whatif_is_refused(settled):
 @pytest.mark.exhaustive
 def test_commands_never_show_an_unread_peer_as_in_sync(settled, run, monkeypatch):
     lake = settled["redmond"]
-    token = inspection._version_with_peers(lake, None)
+    token = inspection._status_version(lake, None)
     before = token()
     assert status_of(lake, lake.status()["round"])["equal_everywhere"] is None
     with settled.unreachable("paris"):

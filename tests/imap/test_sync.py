@@ -11,13 +11,14 @@ import pytest
 
 from pfspark import cli
 from pfspark.errors import UsageError
+from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import MappingKind
 from pfspark.sync import bodies
 from pfspark.sync.imap import pull
 from pfspark.sync.mapping import MappingTable
 from tests.support import imap_server
 from tests.support.lakes import run_at
-from tests.support.syncs import Killed, cut_every, items, mail, post_row_batch, subjects, sync
+from tests.support.syncs import Killed, cut_every, held, items, mail, post_row_batch, problems, subjects, sync
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("spark")]
 
@@ -151,6 +152,31 @@ def test_faults_of_the_server_delete_nothing(lake, server):
     assert sync(lake, server, delete=True) == {"pushed": 4, "known": 1}
     lake.round()
     assert subjects(server) == items(lake) == everything
+
+
+@pytest.mark.exhaustive
+def test_held_deletions_of_mail_are_rejected_and_approved(lake, server, other):
+    everything, syncs = {"A": ["a1", "a2"], "B": ["b1"]}, Syncs(lake)
+    for name, mails in everything.items():
+        server.append(name, *map(mail, mails))
+    sync(lake, server), lake.round(), sync(lake, other)
+    server.expunge("A", ""), server.expunge("B", "")
+    assert sync(lake, server, delete=True) == {"unkept": 3}
+    listed, names = held(lake)
+    assert names == ["A/a1", "A/a2", "B/b1"] and syncs.reject(listed) == 3
+    assert sync(lake, server, delete=True) == {"pushed": 3} and subjects(server) == everything
+
+    strict = {"delete": True, "max_delete": 1}
+    server.expunge("A", "")
+    sync(lake, server, delete=True), lake.round()
+    assert sync(lake, other, **strict)["unkept"] == syncs.reject(held(lake)[0]) == sync(lake, other, **strict)["pulled"] == 2
+    lake.round(), sync(lake, server, **strict)
+    assert subjects(server) == subjects(other) == everything
+
+    server.expunge("A", "")
+    assert sync(lake, server, **strict)["unkept"] == syncs.approve(held(lake)[0]) == sync(lake, server, **strict)["deleted"] == 2
+    lake.round()
+    assert (sync(lake, other, **strict), problems(lake)) == ({"known": 1, "expunged": 2}, {})
 
 
 @pytest.mark.data_loss

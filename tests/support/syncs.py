@@ -8,7 +8,9 @@ from collections import Counter
 from pathlib import Path
 
 from pfspark import Lake
+from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
+from tests.support.output_validation import assert_declared
 from tests.support.shortcuts import assert_no_shortcuts
 
 
@@ -68,6 +70,25 @@ def sync(lake, server, store: str = "A", direction: str = "both", **options) -> 
     folders = method(target, store, "/Shared", direction=direction, **options)
     assert all(amount >= 0 for counts in folders.values() for amount in counts.values())
     return dict(sum(map(Counter, folders.values()), Counter()))
+
+
+def held(lake, store: str = "A") -> tuple[str | None, list[str]]:
+    """Return the ID of a store's list of held deletions, and their paths below `/Shared`."""
+    records = [each for each in Syncs(lake).held() if each["store"] == store]
+    for each in records:
+        assert_declared(each)
+    return records[0]["list"] if records else None, [
+        f"{each['folder']}/{each['name']}".removeprefix("/Shared/") for each in records
+    ]
+
+
+def problems(lake) -> dict[str, int]:
+    """Return the count of each problem of the lake's syncs."""
+    found = Counter()
+    for record in Syncs(lake).status():
+        assert_declared(record)
+        found.update({each["problem"]: each["count"] for each in record["problems"]})
+    return dict(found)
 
 
 def subjects(server) -> dict[str, list[str]]:

@@ -14,11 +14,11 @@ MAPPING = "ALTER TABLE $t SET TBLPROPERTIES (delta.columnMapping.mode = 'name')"
 
 
 def refusal(copy, root, **options):
-    """Return the message of a pass that is refused and changes nothing."""
+    """Return the message of a pass that is refused and changes nothing but the health of the sync."""
     before = commits(root)
     with pytest.raises(RefusedError) as raised:
         copy.sync(**options)
-    assert commits(root) == before
+    assert [file.parents[1].name for file in commits(root) ^ before] in ([], ["imap_mapping"])
     return str(raised.value)
 
 

@@ -8,10 +8,11 @@ import shutil
 import pytest
 
 from pfspark.errors import OtherWriterError, RefusedError, UsageError
+from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
 from pfspark.sync.table import compaction, encoding, records, sizing
 from tests.support.lakes import failed_checks
-from tests.support.syncs import Killed
+from tests.support.syncs import Killed, held, problems
 from tests.support.table_sync import FOLDER, Copy, commits
 
 pytestmark = pytest.mark.data_loss
@@ -54,10 +55,31 @@ def test_mass_deletion_is_held_and_a_replaced_table_needs_a_reset(pair):
     b.create("VALUES (0, 'old'), (1, 'own'), (5, 'old'), (20, 'own') AS rows(id, v)")
     with pytest.raises(RefusedError, match=r"dropped and created again.*--reset"):
         b.sync()
+    assert problems(a.lake) == {"held": 7, "blocked": 1}
     assert b.send(reset=True) == {"known": 1, "pulled": 3, "pushed": 2, "unkept": 1}
     assert b.values() == {0: "old", 1: "old", 2: "old", 5: "old", 20: "own"}
     assert (a.sync(), a.values()) == ({"known": 3, "pushed": 1}, {0: "old", 1: "old", 2: "old", 20: "own"})
     assert a.conflicts() == [(1, "own", "B", False), (5, "old", "B", False)]
+
+
+@pytest.mark.exhaustive
+def test_verdict_covers_the_listed_rows_at_all_sites(pair):
+    a, b = pair
+    syncs = Syncs(a.lake)
+    a.sql("DELETE FROM $t WHERE id > 3")
+    a.sync(max_delete=1)
+    listed, names = held(a.lake)
+    assert names == [f"id={key}" for key in range(4, 10)] and syncs.approve(listed) == 6
+    a.sql("DELETE FROM $t WHERE id = 3")
+    assert a.send(max_delete=1) == {"known": 3, "deleted": 6, "unkept": 1}
+    assert b.sync(max_delete=1) == {"known": 4, "expunged": 6}
+    assert syncs.reject(held(a.lake)[0]) == 1 and a.sync(max_delete=1) == {"known": 3, "pushed": 1}
+
+    a.sql("DELETE FROM $t WHERE id > 0")
+    a.send(), b.sync(max_delete=1)
+    assert syncs.reject(held(a.lake, "B")[0]) == 3 and b.send(max_delete=1) == {"known": 1, "pulled": 3}
+    a.sync()
+    assert a.values() == b.values() == dict.fromkeys(range(4), "old") and (a.conflicts(), problems(a.lake)) == ([], {})
 
 
 @pytest.mark.exhaustive

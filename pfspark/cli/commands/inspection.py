@@ -31,7 +31,7 @@ EMPTY_MESSAGES = {
 }  # fmt: skip
 """The message for an empty result, by kind of query."""
 
-MAX_LISTED_REPLICAS = 1_000
+MAX_LISTED_REPLICAS = 20
 """The number of replicas above which `status` omits those that are in sync."""
 
 StoreFilter = Annotated[str | None, typer.Option("--store", help="Filter by store.", autocompletion=completion.stores)]
@@ -43,14 +43,14 @@ FolderFilter = Annotated[
 @commands.command(rich_help_panel=PANEL)
 def status(
     store: StoreFilter = None, folder: FolderFilter = None,
-    check: Annotated[bool, typer.Option("--check", help="Exit with code 3 if a gap, edit, round or peer is overdue.")] = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit with code 3 if work, a peer or a sync is overdue.")] = False,
     max_age: Annotated[
-        str | None, typer.Option(help="Age at which --check treats a gap, edit, round or lag as overdue.", show_default="0m")
+        str | None, typer.Option(help="Age at which --check reports a gap, edit, round, lag or sync problem.", show_default="0m")
     ] = None,
     watch: Annotated[bool, typer.Option("--watch", help="Refresh on every change until Ctrl-C.")] = False,
     lake: options.LakeName = None, org: options.Org = None, as_of: options.AsOf = None, json: options.Json = False,
 ) -> None:  # fmt: skip
-    """Show whether replicas are in sync, what they are missing and when the next round is due."""
+    """Show whether replicas and synchronized targets are in sync, what is missing and when the next round is due."""
     when, age = options.round_or_time(as_of), parse_duration(max_age or "0m")
     if max_age is not None and not check:
         raise UsageError("--max-age requires --check. Add --check.")
@@ -61,11 +61,15 @@ def status(
     with options.open_lake(lake) as opened:
         from pfspark.lake.record_queries import status_records
         from pfspark.lake.snapshots import check_exists
+        from pfspark.query import sync_health
 
         check_exists(opened._context, store, folder, when, org=org)
-        for _ in progress.watch(_version_with_peers(opened, org), "waiting for a change") if watch else (0,):
+        for _ in progress.watch(_status_version(opened, org), "waiting for a change") if watch else (0,):
             records = list(status_records(opened._context, when, org=org))
             screen.print_records(records, json=json, empty_message="no organizations yet")
+            problems = [each for record in records for each in record.get("sync_problems", ())]
+            for problem in () if json else problems:
+                screen.print_line((sync_health.describe(problem), "yellow"))
             replicas: Iterable[JsonRecord] = opened.lines("replicas", when, org=org, store=store, folder=folder)
             total = sum(record["replicas"] for record in records)
             if total <= MAX_LISTED_REPLICAS or json or store or folder:
@@ -78,14 +82,21 @@ def status(
     if overdue:
         for message in overdue:
             screen.note((message, "yellow"))
-        raise ViolationError(f"{counted(len(overdue), 'check')} overdue by more than {max_age or '0m'}. Run `pfspark why --all`.")
+        remedy = f"Run {'`pfspark syncs list` and ' if problems else ''}`pfspark why --all`."
+        raise ViolationError(f"{counted(len(overdue), 'check')} overdue by more than {max_age or '0m'}. {remedy}")
 
 
-def _version_with_peers(lake: Lake, org: str | None) -> Callable[[], object]:
-    """Return a function whose result changes with the lake and, at a host, with each round or error of a peer."""
-    if not lake.hosts(org=org):
-        return lake._context.version
-    return lambda: (lake._context.version(), [(record["round"], record["error"]) for record in lake.hosts(org=org)])
+def _status_version(lake: Lake, org: str | None) -> Callable[[], object]:
+    """Return a function whose result changes with the lake, the problems of its syncs, and each round or error of a peer."""
+    from pfspark.query import sync_health
+
+    context, has_peers = lake._context, bool(lake.hosts(org=org))
+    snapshot, orgs = context.tables.recent_snapshot(), [org] if org else context.organizations
+    return lambda: (
+        context.version(),
+        [(each["sync"], each["problem"], each["count"]) for name in orgs for each in sync_health.problems(snapshot, name)],
+        has_peers and [(record["round"], record["error"]) for record in lake.hosts(org=org)],
+    )
 
 
 def _print_unsettled(replicas: Iterable[JsonRecord], *, show_orgs: bool) -> None:
@@ -100,9 +111,8 @@ def _print_unsettled(replicas: Iterable[JsonRecord], *, show_orgs: bool) -> None
             unknown += 1
     screen.print_records(listed, json=False, show_orgs=show_orgs)
     unverified = f", and {unknown:,} with a peer that could not be read" if unknown else ""
-    screen.note(
-        (f"{counted(settled, 'other replica')} in sync{unverified}. Use --store, --folder or --json to list them.", "dim")
-    )
+    noun = "other replica" if listed or unknown else "replica"
+    screen.note((f"{counted(settled, noun)} in sync{unverified}. Use --store, --folder or --json to list them.", "dim"))
 
 
 @commands.command(rich_help_panel=PANEL)

@@ -36,7 +36,7 @@ def sync(
     delete_folders: Annotated[bool, typer.Option("--delete-folders", help="With --delete, also for whole mailboxes.")] = False,
     max_delete: Annotated[
         int | None,
-        typer.Option(help="Skip more deletions than this at once.", metavar="N", show_default=str(MAX_SYNC_DELETIONS)),
+        typer.Option(help="Hold more deletions than this at once.", metavar="N", show_default=str(MAX_SYNC_DELETIONS)),
     ] = None,
     ca_file: Annotated[str | None, typer.Option(help="Trust the certificates in this PEM file.", metavar="FILE")] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the counts without changing anything.")] = False,
@@ -49,7 +49,7 @@ def sync(
     """Synchronize a folder tree with a directory or the mailboxes of an IMAP server, or a folder with a Delta table.
 
     For IMAP, set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds without --watch. Exits with code 1 if
-    anything is left out.
+    anything is left out. If the same sync is running with --watch, --reset asks it for the reset.
     """
     from pfspark.storage import backlog, locations
     from pfspark.sync import activity

@@ -72,7 +72,9 @@ def _status(record: JsonRecord) -> Iterable[Part]:
     yield short_time(record["at"]), "dim"
     location = f" at host {record['host']}" if "host" in record else ""
     yield f"  {record['org']}{location}: {counted(record['replicas'], 'replica')}, "
-    if record["played"] and peer_status.is_sync_unknown(record):
+    if problems := record.get("sync_problems"):
+        yield f"not in sync ({counted(len(problems), 'sync problem')})", "yellow"
+    elif record["played"] and peer_status.is_sync_unknown(record):
         yield peer_status.SYNC_UNKNOWN, "yellow"
     elif record["played"]:
         yield ("in sync", "green") if record["equal"] else ("not in sync", "yellow")
@@ -101,6 +103,17 @@ def _host(record: JsonRecord) -> Sequence[Part]:
     state = ("this lake", "dim") if record["local"] else _peer_state(record)
     rounds = (str(record[name] or "") for name in ("round", "round_read"))
     return record["host"], record["lake"], join_stores(record["stores"]), *rounds, state, (record["error"] or "", "yellow")
+
+
+def _sync_status(record: JsonRecord) -> Sequence[Part]:
+    problems = " ".join(each["says"] for each in record["problems"])
+    state = (problems, "yellow") if problems else ("watching" if record["watching"] else "last pass complete", "green")
+    return record["sync"], record["store"], record["folder"], record["target"], state
+
+
+def _held_deletion(record: JsonRecord) -> Sequence[Part]:
+    place = "at the target" if record["direction"] == "pull" else "in the lake"
+    return record["folder"], record["name"], place, short_time(record["since"])
 
 
 def _drain(record: JsonRecord) -> Iterable[Part]:
@@ -404,6 +417,8 @@ TABLE_LAYOUTS: Mapping[str, tuple[str, Sequence[str], Callable[[JsonRecord], Seq
     "referral": ("referrals", ("client at", "folder", "first (cost)", "fallback"), _referral),
     "store": ("stores", ("store", "site", "version", "overrides", ""), _store),
     "host": ("hosts", ("host", "lake", "stores", "round", "read", "state", "error"), _host),
+    "sync_status": ("syncs", ("id", "store", "folder", "target", "state"), _sync_status),
+    "held_deletion": ("held deletions", ("folder", "name", "deleted", "held since"), _held_deletion),
     "round": ("rounds", ("round", "kind", "round time", "committed at", "rows"), _round),
 }
 """The title, columns and row formatter for each kind of record that is displayed as a table."""

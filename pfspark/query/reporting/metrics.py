@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from pfspark.errors import UsageError
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import time_before
-from pfspark.query import store_state
+from pfspark.query import store_state, sync_health
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.reporting import overview
 from pfspark.replication.state import times
+from pfspark.storage.snapshot import Snapshot
 
 if TYPE_CHECKING:
-    from prometheus_client import CollectorRegistry
+    from prometheus_client import CollectorRegistry, Metric
 
 STALE_AFTER = timedelta(days=1)
 """The age at which a peer's reported state counts as stale.
@@ -45,10 +46,16 @@ PEER_GAUGES: Mapping[str, tuple[str, str]] = {
     "peer_awaited_seconds": ("Age of the first message that the other host is not known to have pulled, or 0.", "awaited_s"),
 }
 """The help text and the key of the `host` record for each gauge that only hosts have. The labels are `org` and `peer`."""
+SYNC_GAUGES: Mapping[str, tuple[str, str]] = {
+    "sync_problems": ("Number of held deletions or skipped entries, or 1 for a sync that is stopped or blocked.", "count"),
+    "sync_problem_seconds": ("Age of that problem. Absent if the state of the syncs cannot be read.", "age_s"),
+}
+"""The same for the gauges that exist while a sync has a problem."""
+SYNC_LABELS = ("org", "store", "sync", "target", "problem")
 
 
 def gauge_values(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], float]]:
-    """Yield the name, labels and value of each gauge."""
+    """Yield the name, labels and value of each gauge of the replication."""
     row, state = reader.snapshot.row, reader.replication
     yield "rounds", {}, row.round
     yield "round_seconds", {}, (row.ended - row.began).total_seconds()
@@ -71,13 +78,13 @@ def gauge_values(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str
 
 def samples(reader: SnapshotReader) -> Iterator[JsonRecord]:
     """Yield the value of each gauge as a JSON record."""
-    for name, labels, value in gauge_values(reader):
+    for name, labels, value in (*gauge_values(reader), *_syncs(reader.snapshot, reader.at)):
         yield {
             "kind": "metric",
             "name": f"pfspark_{name}",
             "org": labels.get("org"),
             "store": labels.get("store"),
-            **({"peer": labels["peer"]} if "peer" in labels else {}),
+            **labels,
             "value": value,
         }
 
@@ -108,6 +115,29 @@ def _peers(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], flo
                     yield name, {"org": org, "peer": peer["host"]}, int(values[key])
 
 
+def _syncs(snapshot: Snapshot, orgs: Iterable[str]) -> Iterator[tuple[str, Mapping[str, str], float]]:
+    for problem in (each | {"org": org} for org in orgs for each in sync_health.problems(snapshot, org)):
+        for name, (_, key) in SYNC_GAUGES.items():
+            if problem[key] is not None:
+                yield name, {label: problem[label] for label in SYNC_LABELS}, int(problem[key])
+
+
+class _SyncCollector:
+    """Reads the `SYNC_GAUGES` for each scrape, because a sync that fails causes no round, and therefore no update."""
+
+    source: tuple[Snapshot, list[str]] | None = None
+
+    def collect(self) -> Iterator[Metric]:
+        from prometheus_client.core import GaugeMetricFamily
+
+        families = {
+            name: GaugeMetricFamily(f"pfspark_{name}", text, labels=SYNC_LABELS) for name, (text, _) in SYNC_GAUGES.items()
+        }
+        for name, labels, value in _syncs(*self.source) if self.source else ():
+            families[name].add_metric([*labels.values()], value)
+        yield from families.values()
+
+
 class Metrics:
     """A Prometheus registry with the gauge values of the last update."""
 
@@ -124,6 +154,8 @@ class Metrics:
                 "Metrics require prometheus-client. Run `pip install '.[metrics]'` in a clone of the repository."
             ) from None
         self.registry: CollectorRegistry = CollectorRegistry()
+        self._syncs = _SyncCollector()
+        self.registry.register(self._syncs)
         self._gauges: dict[str, Any] = {
             name: Gauge(f"pfspark_{name}", help_text, labels, registry=self.registry)
             for name, (help_text, labels) in GAUGES.items()
@@ -133,6 +165,7 @@ class Metrics:
         """Set the gauges to the reader's values, and remove the series that no longer exist."""
         from prometheus_client import Gauge
 
+        self._syncs.source = reader.snapshot, [*reader.at]
         values = [*gauge_values(reader)]  # reading the peers can be slow, and scrapes continue meanwhile
         for name, (help_text, _) in PEER_GAUGES.items():
             if reader.hosts and name not in self._gauges:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import cast
@@ -27,8 +28,8 @@ from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.marker import Marker
 from pfspark.sync.files.monitor import Monitor
 from pfspark.sync.files.originals import Originals
-from pfspark.sync.files.paths import file_name, upward
-from pfspark.sync.survey import Container, Pair
+from pfspark.sync.files.paths import file_name, folder_path, upward
+from pfspark.sync.survey import Container, FolderPath, Pair
 from pfspark.sync.sync_pass import SyncPass
 from pfspark.sync.target import Entries, Totals
 
@@ -92,6 +93,9 @@ class Files(Entries):
             sync.leave_out(
                 sync.active[id], "its deletions are postponed, because the directory became unreadable or was unmounted"
             )
+        for id in sorted(self._being_emptied(second, deletions) - doubtful):
+            sync.leave_out(sync.active[id], "its deletions are postponed, because more files are being deleted")
+            doubtful.add(id)
         appeared = (
             Unsaved(directory, name, stamp)
             for directory, stamps in second.stamps.items()
@@ -106,6 +110,20 @@ class Files(Entries):
             reason = f"its deletion is postponed, because it may now be {row['place']!r}, which is not synchronized"
             sync.leave_out(sync.active[row["pair"]], f"{row['identity']!r}: {reason}")
         return sync.evaluator.run(plan.except_files(deletions.node, others=postponed.node))
+
+    def _being_emptied(self, second: Listing, deletions: Relation) -> set[str]:
+        """Return the pairs whose deletions may be the start of a removal that the limit must see as a whole.
+
+        They are in a top-level directory that has lost further files since the first walk, and had enough to exceed the limit.
+        """
+        sync, sizes, shrinking = self._sync, Counter[FolderPath](), set()
+        for directory, stamps in self._listing.stamps.items():
+            sizes[top := folder_path(directory)[:1]] += len(stamps)
+            if stamps.keys() - second.stamps[directory].keys():
+                shrinking.add(top)
+        large = {top for top in shrinking if sizes[top] + deletions.estimated_rows > sync.options.limit}
+        rows = sync.lookup.records(deletions, "pair", "is_approved") if large else ()
+        return {row["pair"] for row in rows if not row["is_approved"] and sync.active[row["pair"]].path[:1] in large}
 
     def separate(self, decision: Decision) -> Sequence[ItemRef]:
         """Split a conflict first, so that its other files stay."""
@@ -160,6 +178,7 @@ class Files(Entries):
             sync.count(pair.path, "pushed")
             is_conflict = not row["is_present"] and re.search(CONFLICT_PATTERN, row["identity"])
             sync.note(Event.CONFLICT if is_conflict else Event.WRITTEN, row)
+        sync.log()
         sync.record(written, self._originals.history.records_for(written))
 
     def remove(self, decisions: Sequence[Decision]) -> Iterable[Decision]:

@@ -47,6 +47,8 @@ class DirectoryTarget(Target):
         """Check the marker, and list the tree."""
         disk = Disk(self._root, SETTLE_S if sync.options.watch else 0, sync.renew)
         self._monitor.prepare(disk.mounts)
+        if sync.options.reset:  # a restore may have caused no events
+            self._monitor.scanner.forget_entries([paths.ROOT])
         return _DirectoryTree(sync, disk, self._monitor)
 
     def wait(self, seconds: float) -> bool:

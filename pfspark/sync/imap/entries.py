@@ -32,6 +32,12 @@ class Messages(Entries):
         unlisted = [pair.id for pair in sync.active.values() if pair.is_unlisted]
         self._push.unpushed |= sync.lookup.values(pull.copies, "identity", pair=unlisted, status=EntryStatus.LIVE)
 
+    def readmit(self, decisions: Sequence[Decision]) -> None:
+        """Lower `first_new` to these messages. All others above it are recorded, or new anyway."""
+        for row in decisions:
+            pair = self._sync.active[row["pair"]]
+            pair.first_new = self._pull.handled_until[pair.id] = min(pair.first_new, row["uid"] or pair.first_new)
+
     def write(self, actions: Relation) -> None:
         """Append the messages in the order in which they were posted."""
         self._push.run(self._sync.evaluator.run(plan.pushes(actions.node, copies=self._pull.copies.node)))

@@ -23,8 +23,9 @@ FETCHED = f"{LISTING}, identity string, hash string, stamp string, is_new boolea
 """An unrecorded message. `is_new` is whether it arrived after the last pull, or else after its mailbox was paired."""
 LINKS = f"{RECORDS}, is_present boolean, is_earlier boolean, is_posted boolean"
 """A record, with whether the server has its message, whether an earlier pass recorded it, and whether this pass posts it."""
-DOUBTS = "pair string, highest_uid bigint, arrival string, doubt string"
-"""Why missing messages may not have been deleted. Each other column narrows them down unless it is null."""
+BOUNDS = "pair string, highest_uid bigint"
+DOUBTS = "arrival string, doubt string"
+"""Why missing messages may not have been deleted. `arrival` narrows them down unless it is null."""
 
 _MESSAGE_KEY = ["pair", "uid"]
 
@@ -184,11 +185,8 @@ def losses(links: DataFrame, *, copies: DataFrame) -> DataFrame:
 def found(links: DataFrame, *, doubts: DataFrame) -> DataFrame:
     """Return the recorded messages that the server has, and the missing ones to which one of the `DOUBTS` applies."""
     present = links.where("is_present and not is_posted").withColumn("is_new", F.lit(False))
-    applies = F.expr(
-        "(doubt_pair is null or doubt_pair = pair) and (highest_uid is null or (is_gone and uid <= highest_uid)) "
-        "and (arrival is null or stamp is null or arrival = substring_index(stamp, '@', -1))"
-    )
-    missing = _with_missing(links).where("is_missing").join(F.broadcast(doubts.withColumnRenamed("pair", "doubt_pair")), applies)
+    applies = F.expr("arrival is null or stamp is null or arrival = substring_index(stamp, '@', -1)")
+    missing = _with_missing(links).where("is_missing").join(F.broadcast(doubts), applies)
     unknown = missing.groupBy(*KEY).agg(F.min("doubt").alias("doubt")).withColumn("is_unknown", F.lit(True))
     return present.unionByName(unknown, allowMissingColumns=True)
 
@@ -212,9 +210,9 @@ def unposted(links: DataFrame) -> DataFrame:
 
 
 @rule(LINKS, needs=("links", "doubts"))
-def gone(links: DataFrame, *, doubts: DataFrame) -> DataFrame:
+def gone(links: DataFrame, *, bounds: DataFrame) -> DataFrame:
     """Return the records of the messages that vanished with all others, up to the `highest_uid` of their pair."""
-    return _with_missing(links).join(doubts.select("pair", "highest_uid"), "pair").where("is_gone and uid <= highest_uid")
+    return _with_missing(links).join(bounds, "pair").where("is_gone and uid <= highest_uid")
 
 
 @rule(f"{DECISIONS}, {OUTGOING.replace(', hash string', '')}")

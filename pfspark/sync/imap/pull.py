@@ -44,10 +44,7 @@ logger = logging.getLogger(__name__)
 BATCH_MESSAGES = 10_000
 BATCH_BYTES = limits.MAX_BYTES
 
-_EMPTIED = (
-    f"the server has lost all mapped mail at once. To apply them, raise --max-delete above {MAX_SYNC_DELETIONS}. To refill the "
-    "server, push without --delete"
-)
+_EMPTIED = "the server has lost all mapped mail at once"
 _POST_SCHEMA = MAIL_SCHEMA.append(pa.field("edit_id", pa.string())).append(pa.field("is_first", pa.bool_()))
 
 
@@ -103,20 +100,21 @@ class Pull:
         return plan.arrivals(self._links.node)
 
     def _check_emptied(self) -> None:
-        """Doubt the deletions of a server that has lost all its mail. A push without deletions appends that mail again."""
+        """Hold the deletions of a server that has lost all its mail. A push without deletions appends that mail again."""
         sync, options, links = self._sync, self._sync.options, self._links
         rows = sync.evaluator.records(plan.losses(links.node, copies=self._listed_copies.node), ["pair"])
         bounds = track_emptying(sync, [Absences(**row) for row in rows])
-        doubts = [{"pair": pair, "highest_uid": bound, "doubt": _EMPTIED} for pair, bound in bounds.items()]
+        highest = Relation.of(({"pair": pair, "highest_uid": bound} for pair, bound in bounds.items()), plan.BOUNDS)
         deletes = options.delete and options.pulls
-        if doubts and options.pushes and not deletes:
-            gone = sync.evaluator.run(plan.gone(links.node, doubts=Relation.of(doubts, plan.DOUBTS).node))
+        if bounds and options.pushes and not deletes:
+            gone = sync.evaluator.run(plan.gone(links.node, bounds=highest.node))
             amount = counted(gone.estimated_rows, "mapped email")
             logger.warning("The server has lost all %s at once, so it is refilled.", amount)
             self._links = sync.discard(gone, among=links)
             sync.mapping.write(Tombstone(MappingKind.VANISHED, pair) for pair in bounds)
-        elif not (deletes and (options.max_delete or 0) > MAX_SYNC_DELETIONS):
-            self._doubts += doubts
+        elif options.limit <= MAX_SYNC_DELETIONS:
+            for pair in bounds:
+                sync.active[pair].suspicion = _EMPTIED
 
     def _listings(self) -> dict[str, array[int]]:
         listings = {}

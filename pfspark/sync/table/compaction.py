@@ -29,6 +29,8 @@ from pfspark.sync.table.survey import Survey, open_folder
 
 MAX_CHANGE_SETS = 32
 """The number of one writer's change sets above which the small ones are merged."""
+MAX_APPROVALS = 100
+"""The number of approvals that a replacement keeps. A site that is further behind may hold the earlier deletions again."""
 CHECKS_PER_TURNOVER = 8
 """Counting the superseded versions reads all of the store's, so it waits until this fraction of their number are new."""
 
@@ -92,6 +94,7 @@ def _replace(
         "previous": min(each.previous for each in manifests),
         "versions": survivors.estimated_rows,
         "columns": schema.jsonValue(),
+        "approved": sorted({numbers for each in manifests for numbers in each.approved})[-MAX_APPROVALS:],
         "is_mixed": any(each.is_mixed or len(each.table_schema) < len(schema) for each in complete),
     }
     manifest = Manifest.model_validate(manifests[-1].model_dump() | update)

@@ -10,8 +10,8 @@ from functools import cached_property
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.model.constants import MAX_SYNC_DELETIONS
 from pfspark.model.schemas import TABLE_RECORDS
+from pfspark.model.units import counted
 from pfspark.rules import row_decisions, row_versions
 from pfspark.rules.row_decisions import CHANGED, ROWS, SETTINGS, TARGETS, YIELDING, Mode, Wait
 from pfspark.spark.conversion import schema_of, struct
@@ -19,6 +19,9 @@ from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
+from pfspark.sync.holds import HELD, STILL_HELD, Holds
+from pfspark.sync.requests import Command
+from pfspark.sync.table import mass_loss
 from pfspark.sync.table.batches import BatchReader
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.sizing import for_join, lazy, reusable
@@ -37,10 +40,12 @@ class Comparison:
         reader: The incoming change sets.
         decisions: The result of `row_decisions.decide`.
         totals: The result of `row_decisions.totals`.
-        held: For each direction whose deletions the limit holds back, their number and that of all rows.
+        held: For each direction whose deletions the limit holds back, their number and the cause.
+        held_rows: These deletions, as `holds.HELD`.
+        sends_approved: Whether an administrator has approved the deletions that are sent.
     """
 
-    def __init__(self, survey: Survey, *, is_full: bool) -> None:
+    def __init__(self, survey: Survey, holds: Holds, *, is_full: bool) -> None:
         """Compare the two sides. With `is_full`, the change feed does not narrow the keys."""
         self.survey, self.evaluator, options = survey, survey.lookup.evaluator, survey.request.options
         self.reader = BatchReader(survey.listing, survey.incoming, survey.schema)
@@ -55,10 +60,13 @@ class Comparison:
         )  # fmt: skip
         self._rows, self._targets = self._table_rows(), Relation.empty(struct(TARGETS))
         self._incoming, self._records = self._versions_and_records()
-        self.held: dict[Wait, tuple[int, int]] = {}
+        self.held: dict[Wait, tuple[int, str]] = {}
+        self.held_rows, self.sends_approved = Relation.empty(struct(HELD)), False
+        self._approved = Relation.empty(struct("key string"))
         self.decisions: Relation
         self._decide()
-        self._apply_limit()
+        for direction in Wait:
+            self._apply_limit(direction, holds)
 
     @property
     def has_mixed_columns(self) -> bool:
@@ -111,24 +119,44 @@ class Comparison:
         return row_decisions.decide(
             self._rows.node, changed=self._changed.node, incoming=self._incoming.node, records=self._records.node,
             targets=self._targets.node, settings=self.settings.node, mode=self._mode,
+            approved=None if self._approved.is_empty else self._approved.node,
         )  # fmt: skip
 
-    def _apply_limit(self) -> None:
-        """Hold back deletions that suggest a mistake. They stay held when the table grows, until the limit is raised."""
-        state, limit = self.survey.state, self.limit
-        for direction, deletions, rows in (Wait.PULL, "deleted_rows", "rows_before"), (Wait.PUSH, "removed", "rows_in_table"):
-            count, size = self.totals[deletions], self.untouched_rows + self.totals[rows]
-            if count > limit and (2 * count > size or (state and direction in state.held)):
-                self.held[direction] = count, size
-                mode = self._mode
-                self._mode = replace(mode, sends_deletions=False) if direction is Wait.PULL else replace(mode, removes_rows=False)
-                self._decide()
+    def _apply_limit(self, direction: Wait, holds: Holds) -> None:
+        """Hold back deletions that suggest a mistake. They stay held when the table grows, until a verdict or a higher limit."""
+        survey, evaluator, is_pull = self.survey, self.evaluator, direction is Wait.PULL
+        count = self.totals[mass_loss.COUNTED_AS[direction]]
+        if not (self._excess(direction, count) or (count and direction in holds.current)):
+            return
+        self.stored_decisions()
+        deletions = mass_loss.deletions(
+            self.decisions.node, approvals=mass_loss.approvals(survey.listing.complete).node, direction=direction,
+            path=survey.request.store.root_path, name=mass_loss.row_name(RowIdentity(survey.schema, survey.key)),
+        )  # fmt: skip
+        reviewed = evaluator.run(holds.review(deletions)).node
+        [totals] = evaluator.collect(mass_loss.totals(reviewed)).to_pylist()
+        if not ((cause := self._excess(direction, totals["limited"])) or totals["were_held"]):
+            return
+        held, approved, rejected = (
+            evaluator.run(mass_loss.with_verdict(reviewed, verdict=each)) for each in (None, Command.APPROVE, Command.REJECT)
+        )
+        if not held.is_empty:
+            self.held[direction] = held.estimated_rows, cause or STILL_HELD
+        if not rejected.is_empty:
+            self._records = evaluator.run(mass_loss.without_rejected(self._records.node, rejected=rejected.node))
+        self.held_rows, self._approved = self.held_rows.union(held), self._approved.union(approved)
+        self.sends_approved |= is_pull and not approved.is_empty
+        self._mode = replace(self._mode, sends_deletions=False) if is_pull else replace(self._mode, removes_rows=False)
+        self._decide()
 
-    @property
-    def limit(self) -> int:
-        """The number of deletions that are never held back."""
-        given = self.survey.request.options.max_delete
-        return MAX_SYNC_DELETIONS if given is None else given
+    def _excess(self, direction: Wait, count: int) -> str | None:
+        """Return why this many deletions are too many, or None if they are not."""
+        state, limit = self.survey.state, self.survey.request.options.limit
+        rows, where = ("rows_before", "at the other sites") if direction is Wait.PULL else ("rows_in_table", "here")
+        size = self.untouched_rows + self.totals[rows]
+        if count > limit and (2 * count > size or (state and direction in state.held)):
+            return f"the limit is {limit:,}, and the pass would delete {count:,} of {counted(size, 'row')} {where}"
+        return None
 
     def _settings(self) -> Relation:
         survey = self.survey

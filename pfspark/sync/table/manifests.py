@@ -37,6 +37,7 @@ class Manifest(BaseModel, frozen=True):
         source: Identifies the writer's table, so that a sync that has lost its records finds its writer again.
         commit: The version of that table at which the change set ends.
         is_mixed: Whether some of its versions lack some of its columns.
+        approved: The ranges of numbers, each without its first, whose deletions an administrator has approved.
     """
 
     format: Literal[1] = 1
@@ -50,6 +51,7 @@ class Manifest(BaseModel, frozen=True):
     source: str
     commit: Commit
     is_mixed: bool = False
+    approved: tuple[tuple[int, int], ...] = ()
 
     @field_validator("columns")
     @classmethod

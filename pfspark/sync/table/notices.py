@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from pyspark.sql import functions as F
 
 from pfspark.model.units import counted, short_repr
-from pfspark.rules.row_decisions import NULL_KEY, Edit, RowAction, Wait
+from pfspark.rules.row_decisions import NULL_KEY, Edit, RowAction
+from pfspark.sync.holds import REMEDY
 from pfspark.sync.table.comparison import Comparison
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.survey import Survey
@@ -49,10 +50,8 @@ def of_rows(comparison: Comparison) -> Iterator[Notice]:
     if rows := totals["unavailable"]:
         cause = "a site has discarded their values for a newer version, which has not arrived. Keep the rounds running"
         yield f"{counted(rows, 'row')} not written, because {cause}", rows
-    for direction, (rows, size) in comparison.held.items():
-        where = "at the other sites" if direction is Wait.PULL else "here"
-        cause = f"the limit is {comparison.limit:,}, and the pass would delete {rows:,} of {counted(size, 'row')} {where}"
-        yield f"{counted(rows, 'deletion')} skipped, because {cause}. Check them, and raise --max-delete", rows
+    for rows, cause in comparison.held.values():
+        yield f"{counted(rows, 'deletion')} skipped, because {cause}. {REMEDY}", rows
     if options.reset and options.delete and (rows := totals["spared"]):
         yield (
             f"{counted(rows, 'row')} that the folder has deleted stayed, because a reset deletes nothing. The next pass does",

@@ -3,27 +3,27 @@
 from __future__ import annotations
 
 import logging
-import os
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
+from dataclasses import replace
 
 from pfspark.errors import LakeError, PfsparkError, RefusedError, UsageError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import locations
 from pfspark.storage.failures import SPARK_ERRORS, error_text, read_cause, short_cause
 from pfspark.sync.activity import Activity
 from pfspark.sync.clock import ClockWarnings
-from pfspark.sync.exclusion import exclusive
+from pfspark.sync.exclusion import Renew
+from pfspark.sync.holds import Holds
 from pfspark.sync.options import Counts, Options, Reports
 from pfspark.sync.store import Store
 from pfspark.sync.summaries import Deferred
+from pfspark.sync.supervision import supervise
 from pfspark.sync.table import batches, encoding
 from pfspark.sync.table.manifests import Commit
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.table_pass import TablePass
 from pfspark.sync.table.user_table import TableName
-from pfspark.sync.watch import watch
 
 logger = logging.getLogger(__name__)
 
@@ -37,32 +37,22 @@ def key_names(key: str | Iterable[str] | None) -> tuple[str, ...]:
 
 
 def synchronize(
-    store: Store, table: str | os.PathLike[str], key: tuple[str, ...], options: Options, reports: Reports, *, is_full: bool
+    store: Store, name: TableName, key: tuple[str, ...], options: Options, reports: Reports, *, is_full: bool
 ) -> Counts:
     """See `Lake.sync_table`."""
-    name = TableName(os.fspath(table), *locations.resolve_table(store.tables.spark, table))
     request, clock_warnings = Request(store, name, key, options, is_full), ClockWarnings()
-    watched = _WatchedTable(request)
-    lock = exclusive(store.tables, {"org": store.org, "store": store.name, "endpoint": watched.lock_name}, is_deferred=True)
-    with nullcontext(lambda: None) if options.dry_run else lock as renew:
 
-        def run_pass(reports: Reports, _deferred: Deferred) -> TablePass:
-            table_pass = TablePass(request, reports, renew, clock_warnings)
-            try:
-                with reporting_failures(f"Table {name.shown} cannot be synchronized"):
-                    table_pass.run()
-            finally:
-                if not options.dry_run:
-                    Activity().log({store.root_path: table_pass.counts}, "row")
-            return table_pass
+    def run_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> TablePass:
+        table_pass = TablePass(replace(request, options=options), reports, renew, holds, clock_warnings)
+        try:
+            with reporting_failures(f"Table {name.shown} cannot be synchronized"):
+                table_pass.run()
+        finally:
+            if not options.dry_run:
+                Activity().log({store.root_path: table_pass.counts}, "row")
+        return table_pass
 
-        if options.watch:
-            store.runner.exchange.reset()
-            with store.runner.exchange.continuously():
-                watch(store, watched, run_pass, reports, renew, runs_rounds=options.rounds)
-        counts = run_pass(reports, {}).result()
-    reports.on_pass(counts)
-    return counts
+    return supervise(store, name.sql, _WatchedTable(request), run_pass, options, reports, defers_lease=True)
 
 
 @contextmanager

@@ -26,6 +26,7 @@ from pfspark.spark.relation import Relation
 from pfspark.sync.clock import ClockWarnings
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.first_pass import waiting_notice
+from pfspark.sync.holds import Holds
 from pfspark.sync.options import Counts, Reports
 from pfspark.sync.sync_pass import COUNTS
 from pfspark.sync.table import batches, columns, compaction, notices, table_writes
@@ -53,9 +54,9 @@ class TablePass:
         has_edits: Whether it has submitted any edit.
     """
 
-    def __init__(self, request: Request, reports: Reports, renew: Renew, clock_warnings: ClockWarnings) -> None:
+    def __init__(self, request: Request, reports: Reports, renew: Renew, holds: Holds, clock_warnings: ClockWarnings) -> None:
         self._request, self._reports, self._renew, self._clock_warnings = request, reports, renew, clock_warnings
-        self.counts, self.has_edits = Counter[str](), False
+        self._holds, self.counts, self.has_edits = holds, Counter[str](), False
 
     def result(self) -> Counts:
         """Return the counts as the API does."""
@@ -84,12 +85,12 @@ class TablePass:
         if not (survey.listing.complete or (options.pulls and survey.table)):
             return self._report(notices.of_folder(survey))
         of_folder = [*notices.of_folder(survey)]
-        if survey.state and not survey.has_work:
+        if survey.state and not (survey.has_work or self._holds.request or {*survey.state.held} != {*self._holds.current}):
             self.counts["known"] = survey.state.known
             return self._report([*of_folder, *survey.state.notices])
 
         self._renew()
-        comparison = Comparison(survey, is_full=is_full)
+        comparison = Comparison(survey, self._holds, is_full=is_full)
         values, totals = Values(comparison), comparison.totals
         if comparison.sent and options.wait and request.store.runner.is_rolled_back(request.store.org):
             cause = "the lake was rolled back, and no round has recovered it yet"
@@ -101,6 +102,7 @@ class TablePass:
             self.counts.update(pulled=totals["sent_rows"], deleted=totals["sent_deletions"])
         else:
             self._commit(comparison, values, state)
+            self._holds.replace(comparison.held_rows)
         self.counts.update(
             pushed=totals["written"], expunged=totals["removed"], known=comparison.untouched_rows + totals["known"]
         )
@@ -151,6 +153,7 @@ class TablePass:
         manifest = Manifest(
             id=uuid.uuid4().hex, writer=survey.writer, previous=survey.previous, number=survey.number, versions=comparison.sent,
             key=survey.key, columns=survey.table.schema.jsonValue(), source=survey.source, commit=survey.table.commit,
+            approved=((survey.floor, survey.number),) if comparison.sends_approved else (),
         )  # fmt: skip
         self._reports.progress(0, manifest.versions)
         self._request.store.submit_rows(batches.posts(values.outgoing(), manifest))

@@ -1,0 +1,106 @@
+"""Inspect the syncs of a lake, and decide about the deletions that they hold."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from pfspark.errors import RefusedError, UsageError
+from pfspark.lake import Lake
+from pfspark.model.output_schemas import JsonRecord
+from pfspark.model.schemas import IMAP_MAPPING
+from pfspark.query import sync_health
+from pfspark.query.json_records import format_time
+from pfspark.query.sync_health import Health
+from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
+from pfspark.storage import presence
+from pfspark.storage.quoting import literal
+from pfspark.sync import holds, requests
+from pfspark.sync.records import digest
+from pfspark.sync.requests import Command
+
+
+class Syncs:
+    """The syncs that have run in a lake. No method needs access to their targets, and only `forget` needs them stopped."""
+
+    def __init__(self, lake: Lake, *, org: str | None = None) -> None:
+        """Select the syncs of one organization, or by default of all."""
+        context = lake._context
+        self._orgs = context.organizations if org is None else [context.resolve_org(org)]
+        self._tables, self._evaluator = context.tables, Evaluator(context.tables.session, context.runner.materializer)
+        self._snapshot = context.tables.recent_snapshot()  # no round pins the tables of syncs, so it stays current
+
+    def status(self) -> list[JsonRecord]:
+        """Return a `sync_status` record for each sync, with its ID and its problems."""
+        return [record for org in self._orgs for record in sync_health.records(self._snapshot, org)]
+
+    def held(self) -> Iterator[JsonRecord]:
+        """Yield a `held_deletion` record for each held deletion. Those of one sync share a `list` ID."""
+        for health in self._all():
+            rows = holds.stored(self._snapshot, self._evaluator, health)
+            if counts := self._counts_by_time(rows):
+                shared = {"kind": "held_deletion", "org": health.org, "store": health.store, "target": health.target}
+                shared["list"] = _list_id(health, max(counts))
+                for row in self._evaluator.records(rows, ["direction", "path", "name", "deletion"]):
+                    yield shared | {
+                        "direction": row["direction"], "folder": row["path"], "name": row["name"], "since": format_time(row["at"])
+                    }  # fmt: skip
+
+    def approve(self, list_id: str) -> int:
+        """Let the sync's next pass apply the deletions of a list. The other sites then apply them too.
+
+        Args:
+            list_id: The `list` of the records from `held`. Deletions that were held since then stay held.
+
+        Returns:
+            The number of approved deletions.
+
+        Raises:
+            UsageError: If the list is unknown or out of date.
+        """
+        return self._decide(list_id, Command.APPROVE)
+
+    def reject(self, list_id: str) -> int:
+        """Let the sync's next pass undo the deletions of a list. The argument, result and errors are those of `approve`."""
+        return self._decide(list_id, Command.REJECT)
+
+    def forget(self, sync: str) -> None:
+        """Stop reporting a retired sync. Its records of entries stay, so it can be started again.
+
+        Args:
+            sync: The `sync` of a record from `status`.
+
+        Raises:
+            UsageError: If the sync is unknown.
+            RefusedError: If it is watching.
+        """
+        health = next((each for each in self._all() if each.id == sync), None)
+        if health is None:
+            raise UsageError(f"Unknown sync {sync!r}. Use an ID that `pfspark syncs list` shows.")
+        if sync_health.is_watching(self._snapshot, health):
+            raise RefusedError(f"The sync of {health.target} is running (process {health.process}). Stop it first.")
+        requests.discard(self._snapshot, health)
+        self._tables.delete(IMAP_MAPPING, f"endpoint = {literal(health.scope['endpoint'])}")
+        presence.remove(self._tables, health.id)
+
+    def _all(self) -> list[Health]:
+        return [each for each in sync_health.read(self._snapshot) if each.org in self._orgs]
+
+    def _counts_by_time(self, rows: Relation) -> dict[datetime, int]:
+        return {row["at"]: row["count"] for row in self._evaluator.records(holds.by_time(rows.node), ["at"])}
+
+    def _decide(self, list_id: str, command: Command) -> int:
+        for health in (each for each in self._all() if list_id.startswith(each.id)):
+            counts = self._counts_by_time(holds.stored(self._snapshot, self._evaluator, health))
+            if listed_at := next((at for at in counts if _list_id(health, at) == list_id), None):
+                requests.submit(self._snapshot, health, command, listed_at)
+                return sum(count for at, count in counts.items() if at <= listed_at)
+        raise UsageError(
+            f"The list {list_id!r} is unknown or out of date. Run `pfspark syncs held`, and use the ID that it shows."
+        )
+
+
+def _list_id(health: Health, at: datetime) -> str:
+    """Use a hash, so that a mistyped ID cannot stand for a longer list."""
+    return f"{health.id}-{digest(at.timestamp())[:8]}"

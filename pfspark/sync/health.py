@@ -1,0 +1,98 @@
+"""Record how a sync is doing, for `query.sync_health`. Only a change is written, so an idle pass commits nothing."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from datetime import UTC, datetime
+
+from pfspark.errors import LakeError, PfsparkError
+from pfspark.model.constants import MIN_TIME, MappingKind
+from pfspark.model.schemas import IMAP_MAPPING
+from pfspark.model.units import TICK
+from pfspark.query.sync_health import Health
+from pfspark.spark.conversion import schema_of
+from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.relation import Relation
+from pfspark.storage import table_creation
+from pfspark.storage.failures import SPARK_ERRORS, short_cause
+from pfspark.storage.tables import Tables
+
+logger = logging.getLogger(__name__)
+
+MAX_FOLDERS = 100
+"""The number of folders for which the age of skipped entries is kept."""
+
+
+class HealthRecorder:
+    """Writes the health of one sync. The caller must keep other syncs of the target out.
+
+    Attributes:
+        health: What was last read or written.
+    """
+
+    def __init__(self, tables: Tables, health: Health, *, dry_run: bool = False) -> None:
+        self._tables, self.health, self._is_dry_run = tables, health, dry_run
+
+    def next_time(self) -> datetime:
+        """Return an `at` that follows those of all rows of this sync."""
+        return max(datetime.now(UTC), (self.health.row_at or MIN_TIME) + TICK)
+
+    def update(self, **changes: object) -> None:
+        """Change fields of the health."""
+        if (health := self.health.model_copy(update=changes)) != self.health or health.row_at is None:
+            self.commit(health, self.next_time())
+
+    def commit(self, health: Health, at: datetime, others: Relation | None = None) -> None:
+        """Append the health in one commit with other rows of the mapping."""
+        if self._is_dry_run:
+            return
+        tables, stamp = self._tables, health.model_dump_json(exclude={"row_at"})
+        row = {"kind": str(MappingKind.HEALTH), "id": health.id, "uid": 0, "stamp": stamp, "deleted": False, "at": at}
+        rows = Relation.of([health.scope | row], schema_of(IMAP_MAPPING))
+        if not table_creation.has_optional(tables, IMAP_MAPPING):
+            table_creation.add_tables(tables, [IMAP_MAPPING])
+        tables.append(IMAP_MAPPING, rows.rows if others is None else Evaluator(tables.session).writable(rows.union(others)))
+        self.health = health.model_copy(update={"row_at": at})
+
+    def record_pass(self, unkept: int, reasons: Mapping[str, str], **changes: object) -> None:
+        """Record a pass that has left out `unkept` entries other than held deletions, with a reason for each of their folders."""
+        now = datetime.now(UTC)
+        oldest = sorted((min(self.health.skipped_since.get(path, now), now), path) for path in reasons)[:MAX_FOLDERS]
+        self.update(
+            error=None, blocked_since=None, skipped=max(unkept, len(reasons)) if reasons else 0,
+            skipped_since={path: since for since, path in oldest},
+            skip_reason=next((storable(f"{path}: {reasons[path]}") for _, path in oldest), ""), **changes,
+        )  # fmt: skip
+
+    def record_failure(self, error: BaseException, **changes: object) -> None:
+        """Record why the sync cannot go on. One that has never worked, as after a typing error, leaves no trace."""
+        if self.health.row_at is None:
+            return
+        now = datetime.now(UTC)
+        with _keeping_first_error():
+            self.update(error=message_of(error), blocked_since=min(self.health.blocked_since or now, now), **changes)
+
+    def record_stop(self) -> None:
+        """Record when a watching sync was stopped. Its lease shows that only until the next maintenance."""
+        with _keeping_first_error():
+            self.commit(self.health, self.next_time())
+
+
+@contextmanager
+def _keeping_first_error() -> Iterator[None]:
+    try:
+        yield
+    except (LakeError, OSError, *SPARK_ERRORS) as error:
+        logger.warning("Cannot record the state of the sync for `pfspark status`: %s", short_cause(error))
+
+
+def message_of(error: BaseException) -> str:
+    """Return the text under which a failure is recorded."""
+    return storable(str(error) if isinstance(error, PfsparkError) else f"{type(error).__name__}: {short_cause(error)}")
+
+
+def storable(text: str) -> str:
+    """Escape the bytes of a file name that are not UTF-8."""
+    return text.encode(errors="backslashreplace").decode()

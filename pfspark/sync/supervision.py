@@ -1,0 +1,203 @@
+"""What surrounds the passes of any sync: its lock, the record of its health, and the requests of an administrator."""
+
+from __future__ import annotations
+
+import logging
+import time
+import uuid
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from typing import NoReturn, Protocol
+
+from pfspark.config.process import process_name
+from pfspark.errors import LakeError, OtherWriterError, PfsparkError, RefusedError
+from pfspark.query import sync_health
+from pfspark.query.sync_health import Health, Reset
+from pfspark.storage import presence
+from pfspark.storage.tables import Tables
+from pfspark.sync import activity, requests
+from pfspark.sync.exclusion import Renew, exclusive
+from pfspark.sync.health import HealthRecorder, message_of, storable
+from pfspark.sync.holds import REMEDY, Holds
+from pfspark.sync.options import Counts, Options, Reports
+from pfspark.sync.records import digest
+from pfspark.sync.requests import AdminRequest, Command
+from pfspark.sync.store import Store
+from pfspark.sync.summaries import Deferred
+from pfspark.sync.sync_pass import COUNTS
+from pfspark.sync.watch import Outcome, Watched, watch
+
+logger = logging.getLogger(__name__)
+
+
+class FinishedPass(Protocol):
+    """A pass that has run. `has_edits` is whether it has submitted any."""
+
+    has_edits: bool
+
+    def result(self) -> Counts:
+        """Return the counts as the API does."""
+
+
+RunPass = Callable[[Options, Reports, Renew, Holds, Deferred], FinishedPass]
+
+
+def _id(store: Store, target: str) -> str:
+    return digest(store.org, store.name, store.root_name, target)[:8]
+
+
+def _read(store: Store, target: str) -> Health | None:
+    return next(iter(sync_health.read(store.runner.last_snapshot(), id=_id(store, target))), None)
+
+
+def supervise(
+    store: Store, name: str, target: Watched, run_pass: RunPass, options: Options, reports: Reports, *, defers_lease: bool = False
+) -> Counts:
+    """Make one pass over the target that has this `name`, or watch it."""
+    scope = {"org": store.org, "store": store.name, "endpoint": target.lock_name}
+    with nullcontext(lambda: None) if options.dry_run else exclusive(store.tables, scope, is_deferred=defers_lease) as renew:
+        health = _read(store, name) or Health(
+            id=_id(store, name), org=store.org, store=store.name, folder=store.root_path, target=name, lock_name=target.lock_name
+        )
+        recorder = HealthRecorder(store.tables, health, dry_run=options.dry_run)
+        if options.watch:
+            _watch(store, target, recorder, run_pass, options, reports, renew)
+        if health.row_at:
+            recorder.update(folder=store.root_path, run=None, process=None)
+        passes = _RecordedPasses(store, recorder, run_pass, options, renew)
+        passes.check_requests()
+        counts = passes.run(reports, {}).counts
+    reports.on_pass(counts)
+    return counts
+
+
+def _watch(
+    store: Store, target: Watched, recorder: HealthRecorder, run_pass: RunPass, options: Options, reports: Reports, renew: Renew
+) -> NoReturn:
+    with presence.announced(store.tables, recorder.health.id) as give_sign:
+
+        def stay_alive() -> None:
+            renew()
+            give_sign()
+
+        stay_alive()
+        passes = _RecordedPasses(store, recorder, run_pass, options, stay_alive)
+        recorder.update(folder=store.root_path, run=uuid.uuid4().hex, process=process_name())
+        store.runner.exchange.reset()
+        try:
+            with store.runner.exchange.continuously():
+                watch(store, target, passes, reports, stay_alive, runs_rounds=options.rounds)
+        except KeyboardInterrupt:
+            recorder.record_stop()
+            raise
+
+
+class _RecordedPasses:
+    """See `watch.Passes`."""
+
+    def __init__(self, store: Store, recorder: HealthRecorder, run_pass: RunPass, options: Options, renew: Renew) -> None:
+        self._store, self._recorder, self._run_pass, self._options, self._renew = store, recorder, run_pass, options, renew
+        self._request: AdminRequest | None = None
+        self._is_new, self._has_warned = recorder.health.row_at is None, False
+
+    def check_requests(self) -> bool:
+        earlier, self._request = self._request, None
+        try:
+            self._request = requests.pending(self._store.runner.last_snapshot(), self._recorder.health)
+            self._has_warned = False
+        except LakeError as error:  # passes can go on without requests
+            logger.log(logging.INFO if self._has_warned else logging.WARNING, "The sync cannot receive requests. %s", error)
+            self._has_warned = True
+        return self._request not in (None, earlier)
+
+    def run(self, reports: Reports, deferred: Deferred) -> Outcome:
+        request, options, reset = self._request, self._options, None
+        if request and not options.dry_run:
+            subject = "a reset" if request.is_reset else f"the request to {request.command} the held deletions"
+            activity.logger.info("Carrying out %s.", subject)
+        if request and request.is_reset and options.watch:
+            options, reset = replace(options, reset=True, wait=request.command == Command.RESET, is_requested=True), request.id
+        first, must_repeat = self._run_once(options, reports, deferred, reset)
+        if not must_repeat:
+            return first
+        deferred.clear()
+        second, _ = self._run_once(options, reports, deferred, None)
+        for path, counts in first.counts.items():
+            for name in activity.COUNTED_AS.values():
+                second.counts.setdefault(path, dict.fromkeys(COUNTS, 0))[name] += counts[name]
+        return Outcome(second.counts, first.has_edits or second.has_edits)
+
+    def _run_once(self, options: Options, reports: Reports, deferred: Deferred, reset: str | None) -> tuple[Outcome, bool]:
+        """Make and record a pass. Also return whether another must follow. `reset` is the ID of the request for it."""
+        recorder, reasons = self._recorder, dict[str, str]()
+        holds = Holds(self._store, recorder, options, self._request, is_unknown=self._is_new)
+
+        def left_out(path: str, reason: str) -> None:
+            if not reason.endswith(REMEDY):
+                reasons[storable(path)] = min(reason, reasons.get(storable(path), reason))
+            reports.left_out(path, reason)
+
+        try:
+            finished = self._run_pass(options, reports._replace(left_out=left_out), self._renew, holds, deferred)
+        except OtherWriterError:  # the health is now that of the other sync
+            raise
+        except Exception as error:
+            recorder.record_failure(error, **({"reset": Reset(request=reset, error=message_of(error))} if reset else {}))
+            raise
+        counts, self._is_new = finished.result(), False
+        totals = sum(map(Counter, counts.values()), Counter[str]())
+        answer = {"reset": Reset(request=reset, totals={name: totals[name] for name in COUNTS})} if reset else {}
+        recorder.record_pass(totals["unkept"] - holds.count, reasons, **answer)
+        return Outcome(counts, finished.has_edits), holds.has_rejected and not options.dry_run
+
+
+def delegate_reset(store: Store, name: str, options: Options, reports: Reports) -> Counts | None:
+    """If this is a reset and the target is being watched, let that sync make it, and return its totals. Otherwise return None.
+
+    Raises:
+        RefusedError: If its pass fails, or it does not get to the request.
+    """
+    if options.dry_run or not options.reset:
+        return None
+    snapshot, health = store.runner.last_snapshot(), _read(store, name)
+    if not (health and sync_health.is_watching(snapshot, health)):
+        return None
+    request = requests.submit(snapshot, health, Command.RESET if options.wait else Command.RESET_AT_ONCE)
+    logger.warning("Asked the running sync (process %s) for the reset. Waiting for its pass.", health.process)
+    while True:
+        time.sleep(store.runner.poll_interval_s())
+        is_awaited = requests.pending(snapshot, health) == request and sync_health.is_watching(snapshot, health)
+        health = _read(store, name) or health
+        if health.reset and health.reset.request == request.id:
+            break
+        if not is_awaited:
+            raise RefusedError(
+                "The running sync has stopped or got another request before it finished the reset. Check `pfspark status`, and "
+                "repeat the command."
+            )
+    if health.reset.error:
+        raise RefusedError(f"The running sync could not make the reset. {health.reset.error}")
+    if health.reset.totals["unkept"]:
+        reports.left_out(store.root_path, health.skip_reason or "see the log of the running sync")
+    reports.on_pass(counts := {store.root_path: health.reset.totals})
+    return counts
+
+
+@contextmanager
+def starting(tables: Tables, org: str | None, store: str, folder: str, name: str, options: Options) -> Iterator[None]:
+    """Record a known sync as blocked if the block, which opens its folder or its target, fails."""
+    try:
+        yield
+    except PfsparkError as error:
+        try:
+            snapshot = tables.recent_snapshot()
+            for each in () if options.dry_run else sync_health.read(snapshot, store=store):
+                is_same = (each.org, each.folder, each.target) == (org or each.org, folder, name)
+                if is_same and not sync_health.is_watching(snapshot, each):
+                    with exclusive(tables, each.scope | {"endpoint": each.lock_name}, is_deferred=True):
+                        HealthRecorder(tables, each).record_failure(error)
+        except (LakeError, OtherWriterError) as failure:
+            logger.info("Cannot record that the sync of %s has failed: %r", name, failure)
+        raise
