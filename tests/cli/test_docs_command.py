@@ -82,7 +82,8 @@ def commands(group: typer.core.TyperGroup, *parents: str) -> dict[str, typer.cor
 
 COMMANDS = commands(typer.main.get_command(cli.app()))
 WITHOUT_RECORDS = {
-    "store add", "store set", "link set", "link remove", "org set", "suspend", "resume", "wait", "report", "cat"
+    "store add", "store set", "link set", "link remove", "org set", "suspend", "resume", "wait", "report", "cat",
+    "syncs approve", "syncs reject", "syncs forget",
 }  # fmt: skip
 """The commands that print no JSON records. They report on stderr or write other output, such as the page of `report`."""
 
