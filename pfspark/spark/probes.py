@@ -8,8 +8,8 @@ query, the *probe*, which tells whether they are empty.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import reduce
 from operator import and_
 from typing import NamedTuple, TypeAlias, cast
@@ -39,7 +39,8 @@ def plan_probes(outputs: Iterable[DataFrame]) -> dict[Node, Probe]:
         by_input[_unfiltered(step)].append(step)
     probes: dict[Node, Probe] = {}
     for rows, filters in by_input.items():
-        shared = replace(node(non_empty(cast(DataFrame, rows), filters=_Filters(tuple(filters)))), phase=filters[0].phase)
+        detached = _Filters(tuple(map(_detached, filters)), tuple(map(_key, filters)))
+        shared = replace(node(non_empty(cast(DataFrame, rows), filters=detached)), phase=filters[0].phase)
         probes |= {each: Probe(shared, position) for position, each in enumerate(filters)}
     return probes
 
@@ -85,9 +86,21 @@ def _condition(step: Node) -> Column:
 
 @dataclass(frozen=True)
 class _Filters:
-    """A wrapper for a probe's filters. In a plain tuple, the scheduler would treat them as inputs and compute them first."""
+    """A wrapper for a probe's filters. In a plain tuple, the scheduler would treat them as inputs and compute them first.
 
-    nodes: tuple[Node, ...]
+    It is part of the key of a prepared plan, so it must be equal in every graph with these filters, and hold no graph's rows.
+    """
+
+    nodes: tuple[Node, ...] = field(compare=False)
+    keys: tuple[Hashable, ...]
+
+
+def _detached(step: Node) -> Node:
+    return replace(step, bindings=step.arguments(_detached)) if _is_probed(step) else Node("rows")
+
+
+def _key(step: Node) -> Hashable:
+    return (step.rule.body, *step.arguments(_key).items()) if step.rule and step.rule.probed else None
 
 
 @rule("probe")
