@@ -163,8 +163,8 @@ class Lake(
             is_quick = not callable(tables.session) and tables.uses_delta_rs
             if is_quick and not any(map(context.hosts, context.organizations)) and scan(tables.snapshot(), "changes").is_cached:
                 return display.as_text(tables.where, tables.snapshot().row.round, list(status_records(context)))
-            if tables.ledger() is not None:
-                return f"Lake({tables.where!r}) after round {tables.last_round()}"
+            if last := tables.last_round_on_driver():
+                return f"Lake({tables.where!r}) after round {last}"
         except _STATUS_ERRORS as error:
             logger.info("Could not read the status of %r for display: %r", tables.where, error)
         return f"Lake({tables.where!r})"

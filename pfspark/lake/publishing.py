@@ -8,8 +8,6 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from pyspark.sql import functions as F
-
 from pfspark.errors import PfsparkError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext
 from pfspark.lake.snapshots import reader_of
@@ -22,10 +20,8 @@ from pfspark.query.json_records import format_time
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.polling import ledger_digests
 from pfspark.replication.loading import load_state
-from pfspark.spark.conversion import to_records
 from pfspark.spark.relation import Relation
 from pfspark.storage.failures import SPARK_ERRORS
-from pfspark.storage.ledger import LEDGER
 from pfspark.storage.publication import PublicationTarget
 
 if TYPE_CHECKING:
@@ -84,9 +80,8 @@ def _last_committed(context: LakeContext) -> Snapshot:
     """Return the last round as `as_of` reads it. The ledger may end with numbers that writers have only claimed."""
     snapshot = context.tables.snapshot()
     if snapshot.row.kind != RoundKind.OPENED:
-        return replace(snapshot, user_table_versions={name: snapshot.row.versions[name] for name in ("edits", *DIRECTORY)})
-    [last] = to_records(snapshot.read(LEDGER).where(F.col("kind") != RoundKind.OPENED).agg(F.max("round").alias("round")))
-    return replace(context.tables.snapshot(last["round"]), follows_compaction=snapshot.follows_compaction)
+        return snapshot.as_committed()
+    return replace(context.tables.snapshot(snapshot.summary.round), follows_compaction=snapshot.follows_compaction)
 
 
 def _reader(context: LakeContext, snapshot: Snapshot) -> SnapshotReader:

@@ -105,7 +105,7 @@ def reader_of(
             if org is not None:
                 raise
             del orgs[name]  # skip an invalid organization (see `config_errors`), so that the others can still be queried
-    last = last_round_times(snapshot, orgs)
+    last = last_round_times(snapshot)
     entries = directory(snapshot) if any(row["hosts"] for row in orgs.values()) else {}
     hosts = {name: each for name, each in topology.by_organization(entries).items() if name in orgs} if entries else {}
 

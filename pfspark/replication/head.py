@@ -56,7 +56,7 @@ class Head:
         """The receipts of all edits, if they are cached."""
         self._may_cache_ingested = True
         self._read_directory()
-        self.last_round_at = last_round_times(self.snapshot, self.directory["organizations"]["org"].to_pylist())
+        self.last_round_at = last_round_times(self.snapshot)
         self.reconfigured = reconfigured_since_last_round(self.snapshot, self.policies, self.directory)
         unchanged = self.policies.keys() - self.reconfigured.keys()
         self.state.merge_policies = {org: self.policies[org].policy.hierarchy_merge for org in unchanged}

@@ -219,7 +219,7 @@ def dataset(table_dir: Path, version: int | None = None, row_filter: pc.Expressi
 
 
 def scan(source: ds.Dataset, schema: pa.Schema, row_filter: pc.Expression | None = None) -> pa.Table | None:
-    """Read a dataset like `read`, skipping files by the statistics in the Delta log.
+    """Read a dataset like `read`, skipping files and row groups by their statistics.
 
     This avoids Arrow's dataset scanner and, for small files, Arrow's threads. The scanner submits every batch to a thread pool,
     and hung with a queued task and eight idle threads because glibc before 2.41 can lose a wake-up (bug 25847). Many files are
@@ -230,10 +230,21 @@ def scan(source: ds.Dataset, schema: pa.Schema, row_filter: pc.Expression | None
         fragments = [*source.get_fragments(filter=row_filter)]
 
         def read_one(fragment: ds.ParquetFileFragment) -> pa.Table:
-            return filtered(read_file(fragment.filesystem.base_path + fragment.path, needed), row_filter).select(schema.names)
+            path = fragment.filesystem.base_path + fragment.path
+            if row_filter is not None and os.path.getsize(path) > SMALL_SIZE:  # otherwise reading the footer costs more
+                groups = [each.id for each in candidate_row_groups(fragment, row_filter, source.schema)]
+                return filtered(read_file(path, needed, groups), row_filter).select(schema.names)
+            return filtered(read_file(path, needed), row_filter).select(schema.names)
 
         return _read(read_one, fragments, schema)
     return None
+
+
+def candidate_row_groups(
+    fragment: ds.ParquetFileFragment, row_filter: pc.Expression, columns: pa.Schema
+) -> list[ds.RowGroupInfo]:
+    """Return the row groups of a file whose statistics allow a match. `columns` are those of the filter."""
+    return [*(fragment.subset(row_filter, columns) if fragment.num_row_groups > 1 else fragment).row_groups]
 
 
 def _read(read_one: Callable[[T], pa.Table], files: Sequence[T], schema: pa.Schema) -> pa.Table:
@@ -261,8 +272,8 @@ def referenced(columns: pa.Schema, row_filter: pc.Expression | None) -> list[pa.
     return [field for field in columns if field.name in words]
 
 
-def read_file(path: Path | str, schema: pa.Schema, row_group: int | None = None) -> pa.Table:
-    """Read a Parquet file or a row group with the given schema. Missing columns are null, and Arrow's errors propagate."""
+def read_file(path: Path | str, schema: pa.Schema, row_groups: Sequence[int] | None = None) -> pa.Table:
+    """Read a Parquet file or some row groups with the given schema. Missing columns are null, and Arrow's errors propagate."""
     import pyarrow.fs as fs
     import pyarrow.parquet as pq
 
@@ -273,7 +284,7 @@ def read_file(path: Path | str, schema: pa.Schema, row_group: int | None = None)
     ):
         stored = file.schema_arrow.names
         present = [name for name in schema.names if name in stored]
-        read = file.read if row_group is None else partial(file.read_row_group, row_group)
+        read = file.read if row_groups is None else partial(file.read_row_groups, row_groups)
         return conform(read(present, use_threads=file.metadata.num_rows > PARALLEL_READ_ROWS), schema)
 
 

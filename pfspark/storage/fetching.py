@@ -39,10 +39,10 @@ def fetch(table_dir: Path, version: int | None, row_filter: pc.Expression, schem
         found: list[tuple[str, int]] = []
         for fragment in source.get_fragments(filter=row_filter):
             path = fragment.path
-            for group in _row_groups(fragment, row_filter, source.schema):
+            for group in delta_rs.candidate_row_groups(fragment, row_filter, source.schema):
                 if (searched := searched + group.num_rows) > MAX_SEARCHED_ROWS:
                     return Unfetched.NEEDS_SPARK
-                if count := delta_rs.filtered(delta_rs.read_file(path, source.schema, group.id), row_filter).num_rows:
+                if count := delta_rs.filtered(delta_rs.read_file(path, source.schema, [group.id]), row_filter).num_rows:
                     if (matches := matches + count) > limits.cache_rows():
                         return Unfetched.TOO_LARGE
                     decoded += _size(pq.read_metadata(path).row_group(group.id), schema)
@@ -65,14 +65,14 @@ def fetch_pages(table_dir: Path, version: int | None, row_filter: pc.Expression,
                     return
                 if (
                     _size(group.metadata, schema) <= MAX_DECODED_BYTES
-                    and delta_rs.filtered(delta_rs.read_file(fragment.path, source.schema, group.id), row_filter).num_rows
+                    and delta_rs.filtered(delta_rs.read_file(fragment.path, source.schema, [group.id]), row_filter).num_rows
                 ):
                     yield _matching_rows(fragment.path, group.id, row_filter, source.schema, schema)
 
 
 def _matching_rows(path: str, group: int, row_filter: pc.Expression, filtered: pa.Schema, schema: pa.Schema) -> pa.Table:
     needed = pa.schema([*schema, *(each for each in filtered if each.name not in schema.names)])
-    return delta_rs.filtered(delta_rs.read_file(path, needed, group), row_filter).select(schema.names)
+    return delta_rs.filtered(delta_rs.read_file(path, needed, [group]), row_filter).select(schema.names)
 
 
 def _files(table_dir: Path, version: int | None, row_filter: pc.Expression) -> ds.Dataset:
@@ -97,10 +97,6 @@ def _bounds(file: Mapping[str, Any], columns: pa.Schema) -> pc.Expression:
             for each in columns
         }
     )
-
-
-def _row_groups(fragment: ds.ParquetFileFragment, row_filter: pc.Expression, columns: pa.Schema) -> list[ds.RowGroupInfo]:
-    return [*(fragment.subset(row_filter, columns) if fragment.num_row_groups > 1 else fragment).row_groups]
 
 
 def _size(group: pq.RowGroupMetaData, schema: pa.Schema) -> int:

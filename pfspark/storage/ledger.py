@@ -4,24 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
 from datetime import datetime
-from functools import cached_property
-from pathlib import Path
 from typing import Any
 
-import pyarrow as pa
-import pyarrow.compute as pc
-
 from pfspark.aliases import WithAliases
-from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.rules.history_invariants import APPEND_ONLY_TABLES
-from pfspark.spark import limits
-from pfspark.spark.conversion import arrow_schema_of
-from pfspark.storage import delta_rs
-from pfspark.storage.fallback import attempt
 
 FORMAT = 7
 """Current storage format. A lake with a higher one was written by a newer pfspark.
@@ -32,8 +22,6 @@ undeletions, and format 6 no blocks (`model.blocks`). These three need no migrat
 next write, and the first committed round upgrades the lake.
 """
 LEDGER = "rounds"
-MAX_CACHED_ROUNDS = limits.MAX_ROWS
-"""Maximum number of ledger rows that the driver caches. A longer ledger is queried with Spark."""
 
 ROUND_TABLES = tuple(name for name, table in TABLES.items() if "round" in table.names and name != LEDGER)
 """The tables that rounds write. Users write all others, at any time."""
@@ -108,112 +96,6 @@ class LedgerRow(WithAliases):
         return replace(self, digest=hashlib.sha256(text.encode()).hexdigest())
 
 
-LOOKUP_COLUMNS = ("round", "kind", "turns", "ended", "restored", "format", "digest")
-"""Columns needed to find a row. The others grow with the number of tables and are read for one row only."""
-
-
-def resolve_as_of(ledger: pa.Table, as_of: AsOf, org: str | None = None) -> dict[str, Any]:
-    """Resolve `as_of` to a round and collect the ledger data that a snapshot needs.
-
-    A timestamp is compared with the round times of `org`, or of all organizations. The result is the last round before the first
-    one whose time is later. A round in which the organization did not run can change only its user tables, and is included if it
-    had ended by the timestamp in system time.
-
-    Returns:
-        A dictionary with the resolved `round`, the `last` round, the `uncommitted` rounds, the `restores`, the
-        latest round time of any organization (`latest_round_time`), the highest `format` and the last `copied` round.
-    """
-    round_times = _round_times(ledger)
-    restores = ledger.filter(pc.equal(ledger["kind"], RoundKind.RESTORED)).select(["round", "restored"])
-    return {
-        "round": _max(_rows_up_to(ledger, round_times, as_of, org)["round"]),
-        "last": _max(ledger["round"]),
-        "restores": restores.to_pylist(),
-        "uncommitted": ledger.filter(pc.equal(ledger["kind"], RoundKind.OPENED))["round"].to_pylist(),
-        "latest_round_time": _max(round_times["now"]),
-        "format": _max(ledger["format"]),
-        "copied": _max(ledger["round"].filter(pc.equal(ledger["kind"], RoundKind.COPIED))),
-    }
-
-
-def last_per_org(ledger: pa.Table, column: str) -> dict[str, Any]:
-    """Return the time (`now`) or number (`round`) of each organization's last round."""
-    round_times = _round_times(ledger.sort_by("round")).group_by("org", use_threads=False).aggregate([(column, "last")])
-    return dict(zip(round_times["org"].to_pylist(), round_times[f"{column}_last"].to_pylist(), strict=True))
-
-
-def _rows_up_to(ledger: pa.Table, round_times: pa.Table, as_of: AsOf, org: str | None) -> pa.Table:
-    """Return the ledger rows up to a round or a time."""
-    if as_of is None:
-        return ledger
-    if not isinstance(as_of, datetime):
-        return ledger.filter(pc.less_equal(ledger["round"], as_of))
-    org_times = round_times if org is None else round_times.filter(pc.equal(round_times["org"], org))
-    latest = org_times.group_by("round").aggregate([("now", "max")])
-    round_time = latest["now_max"].take(pc.index_in(ledger["round"], latest["round"].combine_chunks()))
-    times = pc.coalesce(round_time.combine_chunks(), ledger["ended"].combine_chunks())  # see `requirements.MIN_ARROW_VERSION`
-    candidates = ledger.filter(pc.less_equal(times, as_of))
-    first_later_round = pc.min(ledger["round"].filter(pc.greater(round_time, as_of)))
-    return candidates.filter(pc.less(candidates["round"], first_later_round)) if first_later_round.is_valid else candidates
-
-
-def _round_times(ledger: pa.Table) -> pa.Table:
-    """Explode the column `turns` into one row of `round`, `org` and `now` per round and organization."""
-    turns = ledger["turns"].combine_chunks()
-    flat = turns.flatten()
-    number = ledger["round"].take(pc.list_parent_indices(turns))
-    return pa.table({"round": number, "org": pc.struct_field(flat, "org"), "now": pc.struct_field(flat, "now")})
-
-
-def _max(numbers: pa.ChunkedArray) -> Any:
-    return pc.max(numbers).as_py()
-
-
 def parse_restored(rows: Iterable[Mapping[str, Any]] | None) -> tuple[RestoredStore, ...]:
     """Parse the `restored` column of a ledger row."""
     return tuple(RestoredStore(**row) for row in rows or ())
-
-
-@dataclass(frozen=True)
-class CachedLedger:
-    """The `LOOKUP_COLUMNS` of one version of a ledger, cached per data file. Full rows are read on demand."""
-
-    files: Mapping[Path, pa.Table]
-    read_file: Callable[[Path, pa.Schema], pa.Table]
-
-    @classmethod
-    def read(cls, table_dir: Path, version: int, previous: CachedLedger | None) -> CachedLedger | None:
-        """Read the files that `previous` lacks. Return None if the ledger is unreadable or too large to cache."""
-        if not delta_rs.is_within(table_dir, version, MAX_CACHED_ROUNDS, limits.MAX_BYTES):
-            return None
-        cached, schema = previous.files if previous else {}, arrow_schema_of(LEDGER, LOOKUP_COLUMNS)
-        with attempt("read the ledger", table_dir):
-            if paths := delta_rs.paths(table_dir, version):
-                return cls(
-                    {
-                        path: cached[path] if path in cached and path.exists() else delta_rs.read_file(path, schema)
-                        for path in paths
-                    },
-                    delta_rs.read_file,
-                )
-        return None
-
-    @property
-    def files_exist(self) -> bool:
-        """Whether all cached files still exist."""
-        return all(path.exists() for path in self.files)
-
-    @cached_property
-    def rows(self) -> pa.Table:
-        """The cached rows of all files."""
-        return pa.concat_tables(self.files.values())
-
-    def row(self, round: int) -> dict[str, Any] | None:
-        """Read all columns of a round's row, or return None if it cannot be read."""
-        for path, rows in self.files.items():
-            if pc.index(rows["round"], round).as_py() >= 0:
-                with attempt("read the ledger file", path):
-                    full = self.read_file(path, arrow_schema_of(LEDGER))
-                    matches: list[dict[str, Any]] = full.filter(pc.equal(full["round"], round)).to_pylist()
-                    return matches[0] if matches else None
-        return None

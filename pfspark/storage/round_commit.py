@@ -8,17 +8,19 @@ import socket
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, BinaryIO
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.model.constants import RoundKind
 from pfspark.spark.conversion import rows_of, to_records
-from pfspark.storage import damage, durability
+from pfspark.storage import abandoned_rounds, damage, durability
 from pfspark.storage.delta_log import commit_name
 from pfspark.storage.failures import damage_error
 from pfspark.storage.fallback import DeltaRsUnsupportedError
 from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES, LedgerRow
+from pfspark.storage.ledger_summary import LedgerSummary
 from pfspark.storage.locks import lock, open_lock_file, parse_ledger_version, unlock
 from pfspark.storage.sidecar_files import WRITER_LOCK
 from pfspark.storage.table_io import TXN_APP_ID, TableIO
@@ -43,6 +45,8 @@ class LedgerWriter:
         self.name = f"{socket.gethostname()[:40]}:{os.getpid()}:{uuid.uuid4().hex[:12]}"
         self.last: LedgerRow | None = None
         """The last ledger row, or None if it is unknown."""
+        self._snapshot: Snapshot | None = None
+        """The snapshot of `last`, from `open` on."""
         if tables.local_dir is not None:
             self._lock = open_lock_file(tables.local_dir / WRITER_LOCK)
             try:
@@ -90,7 +94,7 @@ class LedgerWriter:
         if previous.kind == RoundKind.COPIED:
             self.undo_interrupted_backup(previous)
         self._require_intact(previous)
-        self.last = previous
+        self.last, self._snapshot = previous, snapshot
         now = datetime.now(UTC)
         row = LedgerRow(
             round=previous.round + 1, kind=RoundKind.OPENED, writer=self.name, began=now, ended=now,
@@ -129,7 +133,7 @@ class LedgerWriter:
         """
         tables, last = self._tables, self.last
         self.check_lock()
-        sealed = row.sealed(last.digest if last else "")
+        sealed = self._with_summary(row).sealed(last.digest if last else "")
         data = rows_of(LEDGER, [sealed.to_dict()])
         self.last = None
         if tables.local_dir is not None:  # a pinned version may be that of a killed process or of an external writer
@@ -137,8 +141,17 @@ class LedgerWriter:
                 durability.sync_if_behind(tables.local_dir / name)
         if not (tables.uses_delta_rs and self._record_with_delta_rs(row, tables.conform(LEDGER, data, None))):
             self._record_with_spark(row.round, data)
-        self.last = sealed
+        self.last, self._snapshot = sealed, self._snapshot and self._snapshot.after(sealed)
         return sealed
+
+    def _with_summary(self, row: LedgerRow) -> LedgerRow:
+        previous = self._snapshot
+        if row.round == 1:
+            return LedgerSummary(round=1, abandoned=frozenset()).added_to(row)
+        if previous is None or row.kind == RoundKind.OPENED:
+            return row
+        lake = previous.summary.lake or "".join(previous.ledger_rows([1], ["digest"])["digest"].drop_null().to_pylist()[:1])
+        return replace(previous.summary.after(row), lake=lake, abandoned=abandoned_rounds.pinned_by(previous, row)).added_to(row)
 
     def _record_with_delta_rs(self, row: LedgerRow, data: pa.Table) -> bool:
         """Append a ledger row with delta-rs. Return False if Spark must write it instead."""

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from functools import reduce
+from functools import partial, reduce
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -18,30 +18,27 @@ from pyspark.sql import functions as F
 
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
-from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark import connect, limits
 from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow_together
 from pfspark.spark.relation import Relation, conformed
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import delta_log, delta_rs, fetching, table_creation
+from pfspark.storage import delta_log, delta_rs, fetching, ledger_queries, ledger_scans, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error, short_cause
-from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, ROUND_TABLES, USER_TABLES, AsOf, LedgerRow, RestoredStore
+from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow, RestoredStore
+from pfspark.storage.ledger_summary import LedgerSummary
 from pfspark.storage.table_io import TableIO
 
 logger = logging.getLogger(__name__)
 
 COMPRESSION = 4
 """Assumed ratio of a table's size in memory to the size of its files."""
-MAX_UNCOMMITTED = 10_000
-"""Maximum number of uncommitted round numbers that a snapshot holds. Above that, readers join with the ledger."""
 LEDGER_PAGE = 5_000
 """Ledger rows that `Snapshot.rounds` reads at a time."""
 MAX_IN_LIST = 200
 """Maximum number of uncommitted rounds in a `NOT IN` list. Above that, an anti join is used.
 
-Running one command every five minutes leaves 100,000 such numbers a year. Spark takes 18 s to parse a list of that size, and half
-a second to join it.
+Spark takes 18 s to parse a list of 100,000 numbers, and half a second to join it.
 """
 INITIAL_VERSION = 0
 """The version of a table that has never been written to."""
@@ -56,27 +53,48 @@ class Snapshot(WithAliases):
 
     tables: TableIO
     row: LedgerRow
-    uncommitted_rounds: frozenset[int] | None
-    """The numbers of uncommitted rounds, or None if there are more than `MAX_UNCOMMITTED`. See `uncommitted`."""
-    restores: Mapping[int, tuple[RestoredStore, ...]] = field(default_factory=dict)
-    """The rounds in which stores were restored."""
+    summary: LedgerSummary
     user_table_versions: Mapping[str, int] = field(default_factory=dict)
     """The pinned versions of user and optional tables. A table without an entry is read at its latest version."""
     reads_latest: bool = False
     """Whether round tables are read at their latest version too, including changes by external writers."""
-    latest_round_time: datetime | None = None
-    """The latest round time of any organization, or None if no round has run."""
     follows_compaction: bool = False
     """Whether a round table is read at the latest version that has the same rows as the pinned one.
 
     After an external OPTIMIZE and VACUUM, the files of the pinned version may be gone.
     """
-    first_round: int = 1
-    """The first round whose table versions are those of this lake. It is later than 1 in a backup that Spark wrote."""
     is_past: bool = False
     """Whether the round was selected by `as_of`. No round pins an optional table, so its rows are then selected by time."""
     defers_reads: bool = False
     """Whether `read` uses `TableIO.read_deferred`. After a failure, the caller must read again without it to learn the cause."""
+
+    @property
+    def restores(self) -> Mapping[int, tuple[RestoredStore, ...]]:
+        """The rounds in which stores were restored."""
+        return self.summary.restores
+
+    @property
+    def latest_round_time(self) -> datetime | None:
+        """The latest round time of any organization, or None if no round has run."""
+        return self.summary.latest_round_time
+
+    @property
+    def first_round(self) -> int:
+        """See `LedgerSummary`."""
+        return self.summary.first_round
+
+    @property
+    def uncommitted_rounds(self) -> frozenset[int] | None:
+        """The rounds whose rows a read must exclude, or None if that takes a join with the ledger."""
+        if self.summary.abandoned is not None and not self.reads_latest:
+            return self.summary.abandoned
+        with ledger_queries.reporting_errors(self.tables):
+            scan = partial(ledger_scans.list_opened_rounds, self.tables)
+            return self.tables.cached(LEDGER, "opened rounds", self.row.digest, scan)
+
+    def as_committed(self) -> Snapshot:
+        """Return the snapshot without the edits and directory changes since its round, so that no version is looked up."""
+        return replace(self, user_table_versions={name: self.row.versions[name] for name in USER_TABLES if name != "content"})
 
     def arrow(self, name: str, keep: pc.Expression | None = None, columns: Sequence[str] = ()) -> pa.Table | None:
         """Read the committed rows that match the filter `keep` with delta-rs, or return None if Spark is required."""
@@ -86,12 +104,7 @@ class Snapshot(WithAliases):
             return None
         filters = [*([] if keep is None else [keep]), *self._commit_filters(name)]
         if name in ROUND_TABLES and self.uncommitted_rounds is None:
-            return self._committed_rows(name, reduce(operator.and_, filters), columns or TABLES[name].names)
-        if name == LEDGER:
-            if (ledger := self.tables.ledger()) is None:
-                return None
-            if columns and {*columns} <= {*LOOKUP_COLUMNS}:
-                return ledger.rows.filter(reduce(operator.and_, filters)).select(list(columns))
+            return None
         return self.tables.arrow(name, self.version(name), reduce(operator.and_, filters) if filters else None, columns)
 
     def collect(self, names: Iterable[str]) -> dict[str, pa.Table]:
@@ -160,20 +173,6 @@ class Snapshot(WithAliases):
             for page in fetching.fetch_pages(table_dir, self.version("content"), wanted, schema):
                 yield from page["body"].drop_null().to_pylist()
 
-    def _committed_rows(self, name: str, keep: pc.Expression, columns: Sequence[str]) -> pa.Table | None:
-        """Read the committed rows with delta-rs when there are too many uncommitted rounds to list.
-
-        Only the rounds that occur in the rows are looked up in the ledger, so a small table can still be cached.
-        """
-        rows = self.tables.arrow(name, self.version(name), keep, [*dict.fromkeys((*columns, "round"))])
-        if rows is None:
-            return None
-        is_opened = (pc.field("kind") == str(RoundKind.OPENED)) & pc.field("round").isin(rows["round"].unique())
-        opened = self.tables.arrow(LEDGER, keep=is_opened, columns=["round"])
-        if opened is None:
-            return None
-        return rows.filter(pc.invert(pc.is_in(rows["round"], opened["round"].combine_chunks()))).select(list(columns))
-
     def read_if_small(self, name: str) -> pa.Table | None:
         """Read the committed rows of a small table, or return None if it is large or Spark is required."""
         is_small = self._is_within(name, min(delta_rs.SMALL_ROWS, limits.cache_rows()), delta_rs.SMALL_SIZE)
@@ -219,22 +218,12 @@ class Snapshot(WithAliases):
 
     def after(self, row: LedgerRow) -> Snapshot:
         """Return the snapshot of the ledger row that follows this one, without reading the ledger."""
-        return replace(
-            self,
-            row=row,
-            uncommitted_rounds=cap_uncommitted(self.uncommitted_rounds | {row.round})
-            if row.kind == RoundKind.OPENED and self.uncommitted_rounds is not None
-            else self.uncommitted_rounds,
-            restores={**self.restores, row.round: row.restored} if row.restored else self.restores,
-            latest_round_time=max(filter(None, (self.latest_round_time, *row.turns.values())), default=None),
-        )
+        return replace(self, row=row, summary=self.summary.after(row))
 
-    def uncommitted(self) -> DataFrame:
-        """Return the numbers of the uncommitted rounds up to this one, in the column `round`."""
-        if self.uncommitted_rounds is None:
-            return self.read(LEDGER).where(F.col("kind") == RoundKind.OPENED).select("round")
-        numbers = pa.array(sorted(number for number in self.uncommitted_rounds if number <= self.row.round), pa.int64())
-        return F.broadcast(local_frame(self.tables.spark, pa.table({"round": numbers}), struct("round bigint")))
+    def ledger_rows(self, rounds: Collection[int], columns: Sequence[str] = ()) -> pa.Table:
+        """Return the ledger rows of those of the rounds that this snapshot has, with some or all columns."""
+        with ledger_queries.reporting_errors(self.tables):
+            return ledger_queries.rows_of_rounds(self.tables, [each for each in rounds if 1 <= each <= self.row.round], columns)
 
     def rounds(self) -> Iterator[LedgerRow]:
         """Yield the ledger rows up to this one in order, holding one page at a time.
@@ -255,10 +244,8 @@ class Snapshot(WithAliases):
     def _ledger_page(self, after: int | None) -> pa.Table:
         """Return the next rows in order. A damaged ledger may skip or repeat numbers, so pages end at a stored number."""
         is_later = pc.scalar(True) if after is None else pc.field("round") > after
-        if numbers := self.arrow(LEDGER, is_later, ["round"]):
-            last = pc.max(numbers["round"].sort()[:LEDGER_PAGE])
-            if (page := self.arrow(LEDGER, is_later & (pc.field("round") <= last))) is not None:
-                return page.sort_by("round")
+        if page := self.arrow(LEDGER, is_later & (pc.field("round") <= (after or 0) + LEDGER_PAGE)):
+            return page.sort_by("round")
         rows = self.read(LEDGER).where("true" if after is None else f"round > {after}")
         page_rounds = rows.select("round").orderBy("round").limit(LEDGER_PAGE)
         return rows.join(F.broadcast(page_rounds), "round", "left_semi").toArrow().sort_by("round")
@@ -338,47 +325,22 @@ class Snapshot(WithAliases):
                 else self.tables.last_equivalent_version(name, version)
             )
             logger.info("Reading version %d of %s, because version %d is past its retention", later_version, name, version)
-            return self.tables.read_raw(name, later_version)
+            rows = self.tables.read_raw(name, later_version)
+            # The summary does not know what a superseded writer has appended after the pinned version.
+            return replace(self, reads_latest=True)._exclude_uncommitted(rows) if name in ROUND_TABLES else rows
 
     def _exclude_uncommitted(self, rows: DataFrame) -> DataFrame:
         """Exclude the rows of uncommitted rounds."""
-        if self.uncommitted_rounds is None or len(self.uncommitted_rounds) > MAX_IN_LIST:
-            return rows.join(self.uncommitted(), "round", "left_anti").select(*rows.columns)
-        return (
-            rows.where(f"round NOT IN ({', '.join(map(str, sorted(self.uncommitted_rounds)))})")
-            if self.uncommitted_rounds
-            else rows
-        )
+        numbers = self.uncommitted_rounds
+        if numbers is None or len(numbers) > ledger_scans.MAX_OPENED:
+            excluded = ledger_scans.opened_rounds(self.tables)
+        elif len(numbers) > MAX_IN_LIST:
+            excluded = F.broadcast(local_frame(self.tables.spark, pa.table({"round": sorted(numbers)}), struct("round bigint")))
+        else:
+            return rows.where(f"round NOT IN ({', '.join(map(str, sorted(numbers)))})") if numbers else rows
+        return rows.join(excluded, "round", "left_anti").select(*rows.columns)
 
 
 def _is_unavailable_version(error: PySparkException) -> bool:
     # Delta 4.0 has no error condition for this case.
     return "VERSION_NOT_FOUND" in (error.getCondition() or "") or "Cannot time travel" in str(error)
-
-
-def cap_uncommitted(uncommitted: Collection[int]) -> frozenset[int] | None:
-    """Return the round numbers as a set, or None if there are more than `MAX_UNCOMMITTED`."""
-    return frozenset(uncommitted) if len(uncommitted) <= MAX_UNCOMMITTED else None
-
-
-def resolve_as_of_with_spark(ledger: DataFrame, as_of: AsOf, org: str | None = None) -> DataFrame:
-    """Return one row with the result of `ledger.resolve_as_of`, computed by Spark, and the full ledger `row`."""
-    number = F.col("round")
-    if isinstance(as_of, datetime):
-        org_times = F.filter("turns", lambda turn: turn["org"] == org) if org is not None else F.col("turns")
-        round_time = F.array_max(F.transform(org_times, lambda turn: turn["now"]))
-        first_later_round = ledger.agg(F.min(F.when(round_time > F.lit(as_of), number)).alias("first_later_round"))
-        ledger = ledger.crossJoin(first_later_round)
-        is_candidate = (F.coalesce(round_time, "ended") <= F.lit(as_of)) & (
-            F.col("first_later_round").isNull() | (number < F.col("first_later_round"))
-        )
-    else:
-        is_candidate = number <= as_of if as_of is not None else F.lit(True)
-    opened = F.when(F.col("kind") == RoundKind.OPENED, number)
-    resolved_row = F.max_by(F.struct(*TABLES[LEDGER].names), F.when(is_candidate, number))
-    restores = F.when(F.col("kind") == RoundKind.RESTORED, F.struct("round", "restored"))
-    uncommitted = F.slice(F.collect_list(opened), 1, MAX_UNCOMMITTED + 1)  # one more shows that the list is incomplete
-    aggregates = [resolved_row.alias("row"), uncommitted.alias("uncommitted"), F.max("round").alias("last")]
-    aggregates += [F.collect_list(restores).alias("restores"), F.max(F.array_max("turns.now")).alias("latest_round_time")]
-    copied = F.max(F.when(F.col("kind") == RoundKind.COPIED, number))
-    return ledger.agg(*aggregates, F.max("format").alias("format"), copied.alias("copied"))

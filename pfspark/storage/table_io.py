@@ -58,7 +58,7 @@ from pfspark.storage.failures import (
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.history import Commit, HistoryReader, is_append_only, is_maintenance, overwrites
 from pfspark.storage.known_commits import KnownCommits
-from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, CachedLedger
+from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES
 from pfspark.storage.locks import UNKNOWN_VERSION, append_lock
 from pfspark.storage.remote.files import HadoopFiles
 from pfspark.storage.remote.log import FollowedLog
@@ -121,8 +121,6 @@ class TableIO(WithAliases):
         require_arrow()
         require_pyspark()
         self._spark = spark if callable(spark) else prepare_session(spark)
-        self._cached_ledger: tuple[tuple[int, delta_rs_cache.Fingerprint | None], CachedLedger] | None = None
-        """The cached ledger, with its version and the fingerprint of that commit."""
         self._updated_tables: set[str] = set()
         self._history = HistoryReader(self.name)
         self._last_commits: dict[str, Commit] = {}
@@ -191,6 +189,9 @@ class TableIO(WithAliases):
 
     def change_marker(self, name: str) -> object:
         """Return a value that changes with each commit to a table that is polled, or None if that takes a query."""
+        if table_dir := self.local_path(name):
+            number = delta_log.latest_version(table_dir)
+            return None if number is None else (number, delta_rs_cache.fingerprint(table_dir, number))
         if self.url_files is None or name not in POLLED_TABLES:
             return None
         try:
@@ -203,8 +204,11 @@ class TableIO(WithAliases):
 
     def unless_changed(self, name: str, subject: str, query: Callable[[], T]) -> T:
         """Run a query on a table, or return the last result for this `subject` if the table is known to be unchanged."""
-        if (marker := self.change_marker(name)) is None:
-            return query()
+        marker = self.change_marker(name)
+        return query() if marker is None else self.cached(name, subject, marker, query)
+
+    def cached(self, name: str, subject: str, marker: object, query: Callable[[], T]) -> T:
+        """Run a query on a table, or return the last result for this `subject` if it had an equal `marker`."""
         if (known := self._results.get((name, subject))) is None or known[0] != marker:
             known = self._results[name, subject] = marker, query()
         return cast(T, known[1])
@@ -359,6 +363,10 @@ class TableIO(WithAliases):
             version += 1
         return version
 
+    def maintenance_commits(self, name: str, after: int, last: int) -> int:
+        """Count the commits after one version, up to another, that the history shows to leave the rows unchanged."""
+        return sum(commit["version"] <= last and is_maintenance(commit) for commit in self._commits(name, after, last))
+
     def check_ledger_rollback(self) -> None:
         """Raise `LakeError` if the ledger's log records a later round than its rows, as after an external rollback."""
         committed = delta_rs.last_transaction(table_dir, TXN_APP_ID) if (table_dir := self.local_path(LEDGER)) else 0
@@ -388,22 +396,23 @@ class TableIO(WithAliases):
             count = 2 * needed
         return []
 
-    def ledger(self) -> CachedLedger | None:
-        """Return the cached ledger, brought up to date, or None if only Spark can read it or it is too large to cache."""
-        if (table_dir := self.local_path(LEDGER)) is None or (version := delta_log.latest_version(table_dir)) is None:
-            return None
-        newest = version, delta_rs_cache.fingerprint(table_dir, version)
-        if (cached := self._cached_ledger) is None or cached[0] != newest or not cached[1].files_exist:
-            ledger = CachedLedger.read(table_dir, version, cached and cached[1])
-            self._cached_ledger = None if ledger is None else (newest, ledger)
-            return ledger
-        return cached[1]
-
     def last_round(self) -> int:
         """Return the highest round number in the ledger, whatever the kind of its row."""
-        ledger = self.ledger()
-        numbers = self.read_raw(LEDGER).agg(F.max("round").alias("round")).toArrow() if ledger is None else ledger.rows
-        return int(pc.max(numbers["round"]).as_py())
+        return self.last_round_on_driver() or int(self.read_raw(LEDGER).agg(F.max("round")).toArrow()[0][0].as_py())
+
+    def last_round_on_driver(self) -> int | None:
+        """Return `last_round`, or None if Spark is required. The log has it twice, because the numbers have no gaps."""
+        count, highest = self._ledger_statistics()
+        if count and count == highest:
+            return count
+        numbers = self.arrow(LEDGER, columns=["round"])
+        return None if numbers is None else cast(int | None, pc.max(numbers["round"]).as_py())
+
+    def _ledger_statistics(self) -> tuple[int | None, int | None]:
+        """Return the ledger's number of rows and its highest round, as far as the driver finds them in its log."""
+        if (table_dir := self.local_path(LEDGER)) is None:
+            return None, None
+        return delta_rs.count(table_dir), delta_rs.maximum(table_dir, None, "round")
 
     def arrow(
         self,

@@ -10,30 +10,39 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
-from pyspark.errors import AnalysisException
 from pyspark.sql import DataFrame
 
 from pfspark.errors import BeforeFirstRoundError, LakeError, NewerFormatError, NoLakeError, NoPlaceError, UsageError
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.round_tokens import TEMPLATE, RoundToken
 from pfspark.model.schemas import OPTIONAL_TABLES, STATE_TABLES, TABLES
-from pfspark.spark.conversion import Session, to_arrow
+from pfspark.spark.conversion import Session
 from pfspark.spark.lazy_session import Check, LazySession
-from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import backup_files, certificates, damage, delta_log, locations, locks, table_creation, torn_commits
-from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_error
+from pfspark.storage import (
+    backup_files,
+    certificates,
+    damage,
+    delta_log,
+    ledger_queries,
+    ledger_scans,
+    locations,
+    locks,
+    table_creation,
+    torn_commits,
+)
 from pfspark.storage.known_commits import KnownCommits
-from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow, parse_restored, resolve_as_of
+from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow
+from pfspark.storage.ledger_summary import LedgerSummary
 from pfspark.storage.locks import UNKNOWN_VERSION, recorded_ledger_version
 from pfspark.storage.round_commit import LedgerWriter
 from pfspark.storage.session_checks import storage_risk
-from pfspark.storage.snapshot import INITIAL_VERSION, Snapshot, cap_uncommitted, resolve_as_of_with_spark
+from pfspark.storage.snapshot import INITIAL_VERSION, Snapshot
 from pfspark.storage.table_io import Hook, TableIO
 
 logger = logging.getLogger(__name__)
@@ -184,112 +193,67 @@ class Tables(TableIO):
         """Return the snapshot of the latest round, of a round number, or of the last round at or before a time.
 
         A time is compared with the round times of `org`, or of all organizations, so a lake that runs ahead of or behind the
-        system time is queried by its own clock (`ledger.resolve_as_of`).
+        system time is queried by its own clock (`ledger_scans.round_at`).
 
         Raises:
             UsageError: If `as_of` is a `RoundToken` of another history.
         """
-        if isinstance(as_of, datetime):
-            as_of = as_of if as_of.tzinfo else as_of.replace(tzinfo=UTC)
-        target = min(int(as_of), BIGINT_LIMIT - 1) if isinstance(as_of, int) else as_of
-
-        def resolve() -> dict[str, Any]:
-            return self._resolve_from_cache(target, org) or self._resolve_with_spark(target, org)
-
-        resolved = self.unless_changed(LEDGER, "last round", resolve) if as_of is None else resolve()
-        if resolved["last"] is None:
-            raise NoLakeError(f"Initialization of the lake at {self.where} did not finish. Run `pfspark init` again.")
-        if resolved["format"] > FORMAT:
-            raise NewerFormatError(
-                f"The lake at {self.where} was created by a newer pfspark (format {resolved['format']}; this version supports "
-                f"{FORMAT}). Upgrade pfspark."
-            )
-        if isinstance(as_of, RoundToken) and not (resolved["row"] and resolved["row"]["digest"].startswith(as_of.digest)):
-            raise UsageError(
-                f"The lake at {self.where} has no round {TEMPLATE % (as_of, as_of.digest)}: it was restored from a backup, or "
-                "the token is that of another lake. Empty the copy that you keep current, and load it again with since=0."
-            )
-        if resolved["row"] is None and isinstance(as_of, datetime):
-            raise BeforeFirstRoundError(
-                f"The lake at {self.where} has no round at or before {as_of:%Y-%m-%dT%H:%M:%SZ}. Choose a later time."
-            )
-        if resolved["row"] is None or (isinstance(as_of, int) and not 1 <= as_of <= resolved["last"]):
-            raise LakeError(f"The lake at {self.where} has no round {as_of}. Choose a round from 1 to {resolved['last']}.")
-        row = LedgerRow.read(resolved["row"])
-        if row.round < (copied := resolved["copied"] or 0):
-            if row.round == copied - 1:  # the same rows, at the table versions of this lake
-                return self.snapshot(copied)
-            raise LakeError(
-                f"Round {row.round} of {self.where} cannot be read: the lake is a backup that has no history before round "
-                f"{copied - 1}. Choose a later round."
-            )
-        restores = {
-            each["round"]: parse_restored(each["restored"]) for each in resolved["restores"] if each["round"] <= row.round
-        }
-        user_versions = {} if as_of is None else {name: row.versions[name] for name in USER_TABLES}
-        follows_maintenance = as_of is None and (
-            self.lists_versions_cheaply or datetime.now(UTC) - row.ended > MIN_FILE_RETENTION
-        )
-        snapshot = Snapshot(
-            self,
-            row,
-            self._listed(resolved["uncommitted"]),
-            restores,
-            user_versions,
-            latest_round_time=resolved["latest_round_time"],
-            follows_compaction=follows_maintenance,
-            first_round=copied or 1,
-            is_past=as_of is not None,
-        )
-        if as_of is None and not self.lists_versions_cheaply:
+        with ledger_queries.reporting_errors(self):
+            row, summary = self.unless_changed(LEDGER, "last round", self._read_last_round)
+            if as_of is not None:
+                return self._past_snapshot(self._row_as_of(as_of, org, row), summary)
+        follows_maintenance = self.lists_versions_cheaply or datetime.now(UTC) - row.ended > MIN_FILE_RETENTION
+        snapshot = Snapshot(self, row, summary, follows_compaction=follows_maintenance)
+        if not self.lists_versions_cheaply:
             if self._last_snapshot and self._last_snapshot.row.digest != row.digest:
                 # The lake may have been replaced by one that has other rows under the same table versions.
                 self.known_commits, self.whole_tables = KnownCommits(), {}
             self._last_snapshot = snapshot
         return snapshot
 
-    def _listed(self, uncommitted: Collection[int]) -> frozenset[int] | None:
-        """Return the `uncommitted_rounds` of a snapshot."""
-        return cap_uncommitted(uncommitted)
+    def _read_last_round(self) -> tuple[LedgerRow, LedgerSummary]:
+        known = self._last_snapshot
+        if (row := ledger_queries.last_row(self, known.row.round if known else None)) is None:
+            raise NoLakeError(f"Initialization of the lake at {self.where} did not finish. Run `pfspark init` again.")
+        if row.format > FORMAT:
+            raise NewerFormatError(
+                f"The lake at {self.where} was created by a newer pfspark (format {row.format}; this version supports "
+                f"{FORMAT}). Upgrade pfspark."
+            )
+        return row, known.summary if known and known.row == row else ledger_queries.summary_at(self, row)
+
+    def _row_as_of(self, as_of: int | datetime, org: str | None, last: LedgerRow) -> LedgerRow:
+        if isinstance(as_of, datetime):
+            if (number := ledger_scans.round_at(self, as_of if as_of.tzinfo else as_of.replace(tzinfo=UTC), org)) is None:
+                raise BeforeFirstRoundError(
+                    f"The lake at {self.where} has no round at or before {as_of:%Y-%m-%dT%H:%M:%SZ}. Choose a later time."
+                )
+        else:
+            number = int(as_of)
+        row = last if number == last.round else ledger_queries.row_of(self, number) if 1 <= number < BIGINT_LIMIT else None
+        if isinstance(as_of, RoundToken) and not (row and row.digest.startswith(as_of.digest)):
+            raise UsageError(
+                f"The lake at {self.where} has no round {TEMPLATE % (as_of, as_of.digest)}: it was restored from a backup, or "
+                "the token is that of another lake. Empty the copy that you keep current, and load it again with since=0."
+            )
+        if row is None:
+            raise LakeError(f"The lake at {self.where} has no round {as_of}. Choose a round from 1 to {last.round}.")
+        return row
+
+    def _past_snapshot(self, row: LedgerRow, latest: LedgerSummary) -> Snapshot:
+        if row.round == latest.first_round - 1:  # the same rows, at the table versions of this lake
+            return self.snapshot(latest.first_round)
+        if row.round < latest.first_round:
+            raise LakeError(
+                f"Round {row.round} of {self.where} cannot be read: the lake is a backup that has no history before round "
+                f"{latest.first_round - 1}. Choose a later round."
+            )
+        summary = latest if row.round == latest.round else ledger_queries.summary_at(self, row)
+        return Snapshot(self, row, summary, {name: row.versions[name] for name in USER_TABLES}, is_past=True)
 
     def recent_snapshot(self) -> Snapshot:
         """Return the last result of `snapshot()` if a new one would take a query. Rounds may have been committed since."""
         return self._last_snapshot or self.snapshot()
-
-    def _resolve_from_cache(self, as_of: AsOf, org: str | None) -> dict[str, Any] | None:
-        """Resolve `as_of` from the cached ledger, or return None if Spark is required."""
-        if (ledger := self.ledger()) is None:
-            return None
-        resolved = resolve_as_of(ledger.rows, as_of, org)
-        if resolved["round"] is None:
-            return {**resolved, "row": None}
-        row = ledger.row(resolved["round"])
-        return None if row is None else {**resolved, "row": row}
-
-    def _resolve_with_spark(self, as_of: AsOf, org: str | None) -> dict[str, Any]:
-        """Resolve `as_of` with Spark. See `ledger.resolve_as_of`."""
-
-        def resolve(ledger: DataFrame) -> dict[str, Any]:
-            [resolved] = to_arrow(resolve_as_of_with_spark(ledger, as_of, org)).to_pylist()
-            return cast(dict[str, Any], resolved)
-
-        try:
-            try:
-                with suppress_error_logs():
-                    return resolve(self.read_ledger())
-            except AnalysisException as error:
-                if not (error.getCondition() or "").startswith("UNRESOLVED_COLUMN"):
-                    raise
-                logger.info("Reading the ledger again, because one of an older format lacks a column: %r", error)
-                return resolve(self.read_raw(LEDGER))
-        except LakeError:
-            raise
-        except SPARK_ERRORS as error:
-            if converted := as_damage_error(error, LEDGER):
-                raise converted from error
-            if self.local_dir is None and not is_missing(error):
-                raise read_error(self.where, LEDGER, error) from error
-            raise NoLakeError(f"{self.where} is not a lake: it has no ledger. Create a lake with `pfspark init`.") from error
 
     def damaged_log_files(self, name: str) -> list[str]:
         """Return the missing or corrupt log files of a table. A state table is not expected until the ledger pins it."""

@@ -25,6 +25,7 @@ from pfspark.spark.conversion import rows_of
 from pfspark.storage import cursors, locations, quoting, scratch, table_creation
 from pfspark.storage import tables as delta_tables
 from pfspark.storage.ledger import HISTORY_TABLES, LedgerRow
+from pfspark.storage.ledger_summary import LedgerSummary
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from tests.support import mail_generator
@@ -240,7 +241,7 @@ def test_failed_time_travel_reports_its_cause(schema: str, spark: SparkSession) 
     tables = Tables(spark, schema)
     table_creation.create(tables, "stores", timedelta(days=30))
     row = LedgerRow(round=3, kind=RoundKind.PLAYED, writer="w", began=START, ended=START, versions={}, cursors={})
-    past = Snapshot(tables, row, frozenset(), user_table_versions={"stores": 7})
+    past = Snapshot(tables, row, LedgerSummary(), user_table_versions={"stores": 7})
     with pytest.raises(DamageError, match=r"`stores` in .* cannot be read: its file _delta_log/0+7\.json is missing"):
         past.read("stores")
     name = tables.name("stores")

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from itertools import cycle, product
+from dataclasses import replace
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from pyspark.sql import SparkSession
 from pfspark.lake import Lake
 from pfspark.replication import advance
 from pfspark.spark import limits
+from pfspark.storage import delta_rs, ledger_scans
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, LakeCopier, assert_same_state, failed_checks, history_rows, stored_state
 
@@ -57,26 +59,24 @@ def test_uncached_tables_are_delta_scans_with_the_same_rows(
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("every_pair", [False, True])
-def test_ledger_lookup_agrees_between_arrow_and_spark(every_pair: bool, copy_busy_lake: LakeCopier, spark: SparkSession) -> None:
-    """Only a time is resolved by the clock of an organization, so a round number need not be paired with each of them."""
+def test_ledger_lookup_agrees_between_arrow_and_spark(copy_busy_lake: LakeCopier, spark: SparkSession, monkeypatch) -> None:
     path = copy_busy_lake("lake")
     with Lake.open(path, spark) as lake:
         lake.restore("PFS1", 5, now=f"{DAY}00:16:00Z")
     tables = Tables.open(spark, path)
     last = tables.snapshot().row.round
-    orgs, numbers = (None, "main", "nobody"), [None, 1, 3, last, last + 1, 0]
     times = [Lake.open(path, spark).answers(number).at["main"] for number in (last, last - 3)]
-    for moment, org in (*product(times, orgs), *(product(numbers, orgs) if every_pair else zip(numbers, cycle(orgs)))):
-        from_arrow, from_spark = tables._resolve_from_cache(moment, org), tables._resolve_with_spark(moment, org)
-        assert from_arrow is not None and from_arrow.pop("round") == (from_spark["row"] or {}).get("round")
-        restores = sorted((row["round"], row["restored"]) for row in from_spark["restores"])
-        assert {**from_arrow, "uncommitted": sorted(from_arrow["uncommitted"])} == {
-            **from_spark,
-            "uncommitted": sorted(from_spark["uncommitted"]),
-            "restores": from_arrow["restores"],
-        }
-        assert [(row["round"], row["restored"]) for row in from_arrow["restores"]] == restores
+
+    def lookups():
+        snapshots = [*map(tables.snapshot, (None, 1, 2, 3, last))]
+        for each in snapshots:
+            assert ledger_scans.summarize(tables, each.row.round) == replace(each.summary, lake="", abandoned=None)
+        by_time = [ledger_scans.round_at(tables, *each) for each in product(times, (None, "main", "nobody"))]
+        return [(each.row, each.summary) for each in snapshots], by_time, ledger_scans.list_opened_rounds(tables)
+
+    from_arrow = lookups()
+    monkeypatch.setattr(delta_rs, "IS_INSTALLED", False)
+    assert lookups() == from_arrow and tables.snapshot().restores
 
 
 @pytest.mark.exhaustive

@@ -16,7 +16,7 @@ from pfspark.lake import Lake
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.runtime.requirements import MIN_ARROW_VERSION, require_arrow
 from pfspark.spark.session import open_session
-from pfspark.storage.ledger import resolve_as_of
+from pfspark.storage.ledger_scans import resolve_time
 from pfspark.storage.tables import Tables
 from tests.support.processes import ROOT
 
@@ -58,4 +58,4 @@ def test_ledger_lookup_does_not_depend_on_chunks(chunk_rows: int) -> None:
         for number, time in times.items()
     ]
     ledger = pa.Table.from_batches(rows_of("rounds", rows).to_batches(chunk_rows))
-    assert [resolve_as_of(ledger, time)["round"] for time in times.values()] == [*times]
+    assert [resolve_time(ledger, time) for time in times.values()] == [*times]

@@ -21,14 +21,13 @@ from pfspark.replication.round_times import last_round_times
 from pfspark.spark import limits
 from pfspark.spark.conversion import local_frame, rows_of, schema_of
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
-from pfspark.storage import delta_rs, quoting, snapshot, table_creation
-from pfspark.storage import ledger as ledger_module
+from pfspark.storage import delta_rs, ledger_scans, quoting, snapshot, table_creation
 from pfspark.storage import tables as delta
 from pfspark.storage.delta_log import Log
 from pfspark.storage.failures import RewrittenError, is_blocked_by_catalog
-from pfspark.storage.ledger import FORMAT, HISTORY_TABLES, AsOf, LedgerRow, resolve_as_of
+from pfspark.storage.ledger import FORMAT, HISTORY_TABLES, AsOf, LedgerRow
 from pfspark.storage.round_commit import LedgerWriter
-from pfspark.storage.snapshot import Snapshot, resolve_as_of_with_spark
+from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
 pytestmark = pytest.mark.integration
@@ -99,18 +98,14 @@ def test_long_ledger_stays_off_the_driver(lake: Tables, spark: SparkSession, mon
     expected = list(lake.snapshot().rounds())
     monkeypatch.setattr(snapshot, "LEDGER_PAGE", 3)
     assert list(lake.snapshot().rounds()) == expected and len(expected) == 5
-    monkeypatch.setattr(snapshot, "MAX_UNCOMMITTED", 2)
-    assert lake.snapshot().uncommitted_rounds == {2, 4}
-    assert lake.snapshot().after(replace(expected[-1], round=6, kind="opened")).uncommitted_rounds is None
+    assert lake.snapshot().uncommitted_rounds == {4}
+    assert replace(lake.snapshot(), reads_latest=True).uncommitted_rounds == {2, 4}
 
-    monkeypatch.setattr(snapshot, "MAX_UNCOMMITTED", 1)
-    monkeypatch.setattr(ledger_module, "MAX_CACHED_ROUNDS", 4)
-    monkeypatch.setattr(delta_rs, "SMALL_ROWS", 0)
-    tables = Tables(spark, lake.where)
-    latest = tables.snapshot()
-    assert (tables.ledger(), latest.uncommitted_rounds, latest.arrow("rounds")) == (None, None, None)
-    for rows in (latest.read("replicas").toArrow(), latest.arrow("replicas", columns=["store"])):
-        assert sorted(rows["store"].to_pylist()) == ["PFS1", "PFS3"]
+    monkeypatch.setattr(ledger_scans, "MAX_OPENED", 1)
+    monkeypatch.setattr(delta_rs, "IN_MEMORY_ROWS", 4)
+    latest = replace(Tables(spark, lake.where).snapshot(), reads_latest=True)
+    assert (latest.uncommitted_rounds, latest.arrow("replicas")) == (None, None)
+    assert sorted(latest.read("replicas").toArrow()["store"].to_pylist()) == ["PFS1", "PFS3"]
     assert list(latest.rounds()) == expected
     assert last_round_times(latest) == {"main": MONDAY + timedelta(hours=1)}
 
@@ -154,6 +149,7 @@ def test_pinned_version_that_log_cleanup_deleted_is_read_from_the_next(spark: Sp
         writer.open()
         pinned = commit_round(writer, tables, "PFS1", MONDAY).versions["replicas"]
     tables.append("replicas", replica_row("PFS2"), 4)
+    tables.append("replicas", replica_row("superseded"), 2)
     for file in Log(tmp_path / "lake" / "replicas").paths(range(pinned + 1)):
         file.unlink()
     assert stores(Tables.open(spark, tmp_path / "lake")) == {"PFS1"}
@@ -293,9 +289,8 @@ def test_as_of_timestamp_uses_organization_clock(
 ) -> None:
     """The result ignores the system time and other organizations, and is the same with and without Spark."""
     ledger = local_frame(spark, skewed_ledger, schema_of("rounds"))
-    [by_spark] = resolve_as_of_with_spark(ledger, as_of, org).toArrow().to_pylist()
-    assert resolve_as_of(skewed_ledger, as_of, org)["round"] == round
-    assert (by_spark["row"] or {"round": None})["round"] == round
+    assert ledger_scans.resolve_time(skewed_ledger, as_of, org) == round
+    assert ledger_scans.resolve_time_with_spark(ledger, as_of, org) == round
 
 
 def test_ledger_rows_are_chained_by_digest(lake: Tables) -> None:
@@ -425,6 +420,7 @@ def test_overtaken_writer_in_catalog_cannot_commit(spark: SparkSession) -> None:
         with pytest.raises(OtherWriterError, match="has claimed round 3"):
             slow.record(replace(slow.last, round=3, kind="played", writer=slow.name, began=MONDAY, ended=MONDAY))
         commit_round(other, tables, "PFS2", MONDAY)
+    assert tables.snapshot().summary.abandoned == {3}
     assert stores(Tables.open(spark, "spark_catalog.a_lake")) == {"PFS2"}
     assert [row["kind"] for row in tables.read("rounds").orderBy("round").collect()] == ["created", "opened", "opened", "played"]
 

@@ -17,9 +17,9 @@ def remember_decoded_files(monkeypatch):
     """Reuse the results of `delta_rs.read_file` until the patch is undone."""
     decode, known = delta_rs.read_file, {}
 
-    def read_file(path, schema, row_group=None):
-        if row_group is not None:
-            return decode(path, schema, row_group)
+    def read_file(path, schema, row_groups=None):
+        if row_groups is not None:
+            return decode(path, schema, row_groups)
         if (digest := _digest(path)) is None:
             return decode(path, schema)
         key = digest, schema.serialize().to_pybytes()

@@ -9,7 +9,6 @@ from functools import partial
 from pyspark.sql import functions as F
 
 from pfspark.replication import state_rebuild
-from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.loading import load_state, scan
 from pfspark.replication.state import SCHEMAS, ReplicationState
@@ -25,8 +24,7 @@ logger = logging.getLogger(__name__)
 
 def committed_state(snapshot: Snapshot, materializer: Materializer) -> ReplicationState:
     """Return a peer's state without the edits and directory changes since its last round, so that no version is looked up."""
-    pinned = {name: snapshot.row.versions[name] for name in ("edits", *DIRECTORY)}
-    return load_state(replace(snapshot, user_table_versions=pinned), materializer)
+    return load_state(snapshot.as_committed(), materializer)
 
 
 def latest_state(snapshot: Snapshot, materializer: Materializer) -> ReplicationState:

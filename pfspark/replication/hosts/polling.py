@@ -5,18 +5,15 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
 
 import pyarrow as pa
-import pyarrow.compute as pc
-from pyspark.sql import functions as F
 
 from pfspark.errors import LakeError
-from pfspark.model.schemas import TABLES
 from pfspark.model.units import parse_duration
 from pfspark.replication.directory import DIRECTORY, directory
 from pfspark.spark.arrow_keys import TablesByName
@@ -178,15 +175,18 @@ class KnownDigests:
 
 def ledger_digests(snapshot: Snapshot, rounds: Collection[int]) -> dict[int, str]:
     """Return the digests of those of the given rounds that the ledger has."""
-    return {row["round"]: row["digest"] for row in _ledger_rows(snapshot, rounds, ["round", "digest"]).to_pylist()}
+    known = {1: snapshot.summary.lake, snapshot.row.round: snapshot.row.digest}
+    digests = {number: known[number] for number in rounds if known.get(number)}
+    others = snapshot.ledger_rows({*rounds} - digests.keys(), ["round", "digest"])
+    return digests | {row["round"]: row["digest"] for row in others.to_pylist()}
 
 
 def sealed_rounds(snapshot: Snapshot, rounds: Collection[int]) -> list[LedgerRow]:
     """Return the ledger rows of these rounds that match their own digest."""
     if not rounds:
         return []
-    sealed, rows = [], _ledger_rows(snapshot, rounds, TABLES[LEDGER].names)
-    previous = _ledger_rows(snapshot, {number - 1 for number in rounds}, ["round", "digest"])
+    sealed, rows = [], snapshot.ledger_rows(rounds)
+    previous = snapshot.ledger_rows({number - 1 for number in rounds}, ["round", "digest"])
     digests = dict(zip(previous["round"].to_pylist(), previous["digest"], strict=True))
     for index in range(rows.num_rows):
         with suppress(*INVALID_VALUE_ERRORS):
@@ -205,9 +205,3 @@ def require_sealed(snapshot: Snapshot, rounds: Collection[int]) -> None:
 def _ledger_damage(snapshot: Snapshot, number: int) -> LakeError:
     forget(snapshot.tables, LEDGER)
     return LakeError(f"its ledger is damaged at round {number}. {REMEDY}")
-
-
-def _ledger_rows(snapshot: Snapshot, rounds: Collection[int], columns: Sequence[str]) -> pa.Table:
-    numbers = sorted(rounds)
-    rows = snapshot.arrow(LEDGER, pc.field("round").isin(numbers), columns)
-    return snapshot.read(LEDGER).where(F.col("round").isin(numbers)).select(*columns).toArrow() if rows is None else rows

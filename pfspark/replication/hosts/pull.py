@@ -52,6 +52,8 @@ logger = logging.getLogger(__name__)
 MESSAGES = schema_of("messages", ("round",))
 CHANGE_ROUNDS = struct("org string, folder string, origin string, cn bigint, round bigint")
 ROUND_TIMES = struct("round bigint, kind string, turns array<struct<org:string,now:timestamp>>, began timestamp, ended timestamp")
+EARLIER_ROUNDS = 1_000
+"""How far back a peer's ledger is read to date its bodies. Those that this misses are searched by hash alone."""
 
 
 @dataclass(frozen=True)
@@ -283,7 +285,10 @@ class Puller:
             yield cursors.from_micros(offer.peer.record.read_at), MAX_TIME
         changes = narrowed(source.relation("changes").select(CHANGE_ROUNDS), ranges, BY_RANGES).fetched()
         pulled = self._evaluator.view(in_ranges(changes.node, ranges.node))
-        period = transfer.ingestion_period(pulled.node, ledger=source.relation(LEDGER).select(ROUND_TIMES).fetched().node)
+        known = rounds_of(self._evaluator, changes) if changes.is_cached else None
+        first, last, _ = known or Rounds(offer.peer.unread_after, source.row.round)
+        ledger = source.relation(LEDGER).where(Rounds(first - EARLIER_ROUNDS, last).condition).select(ROUND_TIMES).fetched()
+        period = transfer.ingestion_period(pulled.node, ledger=ledger.node)
         [bounds] = self._evaluator.collect(period).to_pylist()
         yield bounds["first"], bounds["last"]
 

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from itertools import takewhile
-from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame, SparkSession
 
-from pfspark.errors import NoLakeError
+from pfspark.errors import DamageError, NoLakeError
 from pfspark.model.constants import RoundKind
 from pfspark.spark.conversion import Session, arrow_schema_of
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.file_systems import executors_are_local
 from pfspark.spark.watchdog import awaiting_response
-from pfspark.storage import delta_rs, locations
+from pfspark.storage import ledger_queries, locations
 from pfspark.storage.delta_log import LOG
 from pfspark.storage.history import MAINTENANCE_OPERATIONS
-from pfspark.storage.ledger import LEDGER, LOOKUP_COLUMNS, AsOf, CachedLedger
+from pfspark.storage.ledger import LEDGER, AsOf, LedgerRow
+from pfspark.storage.ledger_summary import LedgerSummary
 from pfspark.storage.locks import UNKNOWN_VERSION
 from pfspark.storage.remote.files import LakeFiles, MountedFiles, concurrently
 from pfspark.storage.remote.log import DataFile, FollowedLog, IncompleteViewError, TableVersion
@@ -32,7 +32,8 @@ from pfspark.storage.table_io import POLLED_TABLES, TableIO
 from pfspark.storage.tables import Tables
 
 REREAD_INTERVAL_S = 60.0
-"""The shortest time between two reads of a table that stays damaged. A whole ledger is too much for every poll."""
+"""The shortest time between two reads of a table that stays damaged."""
+ORDINARY = {RoundKind.OPENED, RoundKind.PLAYED}
 
 
 def open_peer(spark: Session, where: str) -> Tables:
@@ -69,7 +70,8 @@ class RemoteTables(Tables):
         self._logs: dict[str, FollowedLog] = {}
         self._reader, self._lasting_reader = ParquetReader(files), ParquetReader(files)
         self._ledger_version = TableVersion()
-        self._ledger: CachedLedger | None = None
+        self._followed_round: int | None = None
+        """The last round that was found in the ledger's present history."""
         self.suspects: frozenset[str] = frozenset()
         """See `forget`."""
         self._next_reread = -math.inf
@@ -108,28 +110,25 @@ class RemoteTables(Tables):
         log = self._log(LEDGER)
         if (version := log.latest()).number == UNKNOWN_VERSION:
             raise NoLakeError(f"{self.where} is not a lake: it has no ledger. Create a lake with `pfspark init`.")
-        if version == self._ledger_version:
-            return
-        is_continued = version.history is self._ledger_version.history
-        previous = self._ledger if is_continued else None
-        ledger = self._read_ledger(version, previous)
-        # A repair can replace commits in the middle of a log, so only ordinary rounds keep what is known of the other tables.
-        if ledger is None or previous is None or _irregular_rounds(ledger) != _irregular_rounds(previous):
-            self._logs = {LEDGER: log}
-        self._ledger, self._ledger_version = ledger, version
+        if version.history is not self._ledger_version.history:
+            self._followed_round = None
+        self._ledger_version = version
 
-    def _read_ledger(self, version: TableVersion, previous: CachedLedger | None) -> CachedLedger | None:
-        """Read the files that `previous` lacks. Return None if Spark is required."""
-        files = {Path(each.path): each for each in version.files.values()}
-        if not (files and version.is_plain and _row_count([*files.values()]) <= delta_rs.IN_MEMORY_ROWS):
-            return None
-        reader, known, columns = self._lasting_reader, previous.files if previous else {}, arrow_schema_of(LEDGER, LOOKUP_COLUMNS)
-        rows = concurrently(lambda path: known[path] if path in known else reader.read(files[path], columns), files)
-        return CachedLedger(dict(zip(files, rows, strict=True)), lambda path, schema: reader.read(files[path], schema))
+    def _read_last_round(self) -> tuple[LedgerRow, LedgerSummary]:
+        try:
+            previous, last = self._followed_round, self.last_round_on_driver()
+            # A repair can replace commits in the middle of a log, so only ordinary rounds keep what is known of the other tables.
+            if not (previous and last and previous <= last and ledger_queries.kinds_between(self, previous, last) <= ORDINARY):
+                self._logs = {LEDGER: self._log(LEDGER)}
+            self._followed_round = last
+            return super()._read_last_round()
+        except DamageError:
+            forget(self, LEDGER)
+            raise
 
-    def ledger(self) -> CachedLedger | None:
-        """Return the ledger as the last `snapshot` found it."""
-        return self._ledger
+    def _ledger_statistics(self) -> tuple[int | None, int | None]:
+        files = self._data_files(LEDGER, None) or []
+        return _row_count(files), max(((each.stats.get("maxValues") or {}).get("round") or 0 for each in files), default=None)
 
     def last_round(self) -> int:
         """See `TableIO`."""
@@ -154,10 +153,6 @@ class RemoteTables(Tables):
         if (number := self._log(table).latest().number) == UNKNOWN_VERSION:
             raise IncompleteViewError(f"{table}/{LOG}")
         return number
-
-    def _listed(self, uncommitted: Collection[int]) -> frozenset[int] | None:
-        """Without the numbers, Spark would have to join each table with the ledger across the link."""
-        return frozenset(uncommitted) if self._ledger else super()._listed(uncommitted)
 
     def last_equivalent_version(self, name: str, version: int) -> int:
         """See `TableIO`."""
@@ -202,8 +197,3 @@ class RemoteTables(Tables):
 
 def _row_count(files: Sequence[DataFile]) -> int:
     return sum(each.stats.get("numRecords") or 0 for each in files)
-
-
-def _irregular_rounds(ledger: CachedLedger) -> int:
-    is_ordinary = pc.is_in(ledger.rows["kind"], pa.array([str(RoundKind.OPENED), str(RoundKind.PLAYED)]))
-    return int(pc.sum(pc.invert(is_ordinary), min_count=0).as_py())
