@@ -87,7 +87,7 @@ class Maintenance:
         """Remove uncommitted and superseded rows, merge ranges and compact files.
 
         No store's folders, items, CNSets or gaps change. `trace` and `report` then show less detail about earlier rounds, unless
-        `as_of` selects a round before the maintenance.
+        `as_of` selects a round before the maintenance. Other processes can run rounds and submit edits meanwhile.
 
         Args:
             now: Time of the round. Defaults to the system time.
@@ -97,14 +97,11 @@ class Maintenance:
             The number of rows removed per table.
 
         Raises:
-            OtherWriterError: If another writer holds the lake.
+            OtherWriterError: If another writer holds the lake for ten minutes, or takes it over during the rewrite.
         """
-        from pfspark.maintenance import compaction
+        from pfspark.maintenance import steps
 
-        context = self._context
-        return run_maintenance_round(
-            context.runner, partial(compaction.maintain, now=context.checked_time(now), progress=progress)
-        )
+        return steps.maintain(self._context.runner, self._context.checked_time(now), progress)
 
 
 def _compare_peers(context: LakeContext) -> Iterator[JsonRecord]:

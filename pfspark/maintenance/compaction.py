@@ -1,45 +1,37 @@
-"""Maintenance: remove and compact data without changing any store's folders, items, CNSets or gaps.
+"""Rewrite the tables of rounds with fewer rows, without changing any store's folders, items, CNSets or gaps.
 
-Each step leaves a valid lake, so maintenance may be killed at any point. The history tables lose detail that traces and reports
-show, but earlier rounds are still read from the Delta versions that they pin. Item expiry and replica erasure are decided by
-rounds (`rules.aging`, `rules.removal`).
+The history tables lose detail that traces and reports show, but earlier rounds are still read from the Delta versions that they
+pin. Item expiry and replica erasure are decided by rounds (`rules.aging`, `rules.removal`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Mapping
+from datetime import timedelta
 from functools import partial
-from itertools import groupby
-from operator import itemgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark import aliases, cnset
-from pfspark.errors import LakeError
-from pfspark.maintenance import mapping_rows
-from pfspark.maintenance.integrity import stored_rounds
-from pfspark.maintenance.purging import purge_bodies
 from pfspark.model.constants import Outcome, RoundKind
 from pfspark.model.keys import CNSET_KEY, FOLDER_KEY, PEER_KEY, REPLICA_KEY, STORE_KEY
-from pfspark.model.schemas import IMAP_MAPPING, STATE_TABLES, TABLES
+from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.directory import newest
-from pfspark.replication.head import Head
+from pfspark.replication.hosts.polling import ledger_digests
 from pfspark.replication.loading import scan
 from pfspark.replication.restore_history import last_restores
 from pfspark.replication.state_rebuild import backfill_array, creation_rounds, pending_tasks, per_store_rows
 from pfspark.rules import transitions
+from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import cleanup, scratch, table_creation
+from pfspark.storage import ledger_queries
 from pfspark.storage.digests import table_digests
-from pfspark.storage.failures import is_write_conflict
-from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import MAX_ROWS_PER_FILE, TableIO
+from pfspark.storage.table_io import MAX_ROWS_PER_FILE
 
 BODY_GRACE = timedelta(days=1)
 """The minimum age of a body to delete. A body is written before its edit, so a newer one may not be referenced yet."""
@@ -52,26 +44,37 @@ MIN_SUPERSEDED_SHARE = 0.2
 Progress = Callable[[str], object]
 
 
-def maintain(head: Head, now: datetime | None, progress: Progress) -> tuple[dict[str, int], dict[str, str]]:
-    """Run all steps. Return the number of rows removed per table, and the digest of each rewritten table."""
-    tables, evaluator, started = head.snapshot.tables, head.state.evaluator, datetime.now(UTC)
-    snapshot, row_counts = head.snapshot, {name: tables.count(name) for name in ROUND_TABLES}
-    _remove_uncommitted(snapshot, evaluator, progress)
-    compacted = _compacted_history(snapshot, evaluator) | _compacted_state(snapshot, evaluator, row_counts)
-    digests = rewrite(snapshot, evaluator, compacted, progress)
-    progress("bodies")
-    bodies = purge_bodies(head, now or started, started - BODY_GRACE, progress)
-    optional = table_creation.optional_tables(tables)
-    mapped = _compact_mapping(snapshot, evaluator, progress) if IMAP_MAPPING in optional else 0
-    if snapshot.first_round > 1:  # a former backup, which no longer needs the versions that its `copied` row pins
-        for name in USER_TABLES:
-            table_creation.reset_retention(tables, name)
-    _compact_files(tables, [*TABLES, *optional], digests, progress)
-    cleanup.clean_logs(snapshot, optional)
-    cleanup.remove_old_snapshots(tables)
-    scratch.sweep(tables)
-    removed = {name: rows - tables.count(name) for name, rows in row_counts.items()} | {"content": bodies, IMAP_MAPPING: mapped}
-    return {name: rows for name, rows in removed.items() if rows}, digests
+class Compacted(NamedTuple):
+    """The `rows` that can replace those of some tables at a `snapshot`, and how many rows that `removed` from each."""
+
+    snapshot: Snapshot
+    rows: Mapping[str, Relation]
+    removed: Mapping[str, int]
+
+
+def compact(snapshot: Snapshot, evaluator: Evaluator) -> Compacted:
+    """Compute the new rows of the tables that are worth rewriting. This writes nothing, so it needs no writer role."""
+    stored = {name: scan(snapshot, name) for name in ("state", "agenda", "backfill", *STATE_TABLES)}
+    sizes = {name: rows.frame(evaluator.spark).count() if rows.count is None else rows.count for name, rows in stored.items()}
+    compacted = _compacted_history(snapshot, evaluator) | _compacted_state(snapshot, evaluator, sizes)
+    return Compacted(snapshot, compacted, {name: sizes[name] - rows.estimated_rows for name, rows in compacted.items()})
+
+
+def with_later_rounds(compacted: Compacted, snapshot: Snapshot, evaluator: Evaluator) -> Compacted:
+    """Add the rows that rounds have appended up to a later snapshot. If anything else has happened, compact again."""
+    earlier = compacted.snapshot.row
+    if snapshot.row.sealed(earlier.digest) == snapshot.row and snapshot.row.kind == RoundKind.OPENED:
+        return compacted
+    is_continued = ledger_digests(snapshot, [earlier.round]) == {earlier.round: earlier.digest}
+    kinds = ledger_queries.kinds_between(snapshot.tables, earlier.round, snapshot.row.round)
+    if not (is_continued and kinds <= {RoundKind.OPENED, RoundKind.PLAYED}):
+        return compact(snapshot, evaluator)
+
+    def appended(name: str) -> DataFrame:
+        return snapshot.relation(name).where(lambda column: column("round") > earlier.round).fetched().node
+
+    extended = evaluator.run_all({name: union_all(rows.node, appended(name)) for name, rows in compacted.rows.items()})
+    return Compacted(snapshot, extended, compacted.removed)
 
 
 def rewrite(
@@ -126,20 +129,6 @@ def needed_backfill_events(
     return backfill_events.join(gaps.select(*REPLICA_KEY), list(REPLICA_KEY), "left_semi").unionByName(contacts).distinct()
 
 
-@rule(like="rounds")
-def _uncommitted(rounds: DataFrame, *, ledger: DataFrame) -> DataFrame:
-    return rounds.join(ledger.where(F.col("kind") == RoundKind.OPENED).select("round"), "round", "left_semi")
-
-
-def _remove_uncommitted(snapshot: Snapshot, evaluator: Evaluator, progress: Progress) -> None:
-    """Delete the rows of killed and superseded writers. Only the round numbers that still have rows reach the driver."""
-    rounds = stored_rounds(snapshot.tables, evaluator, ROUND_TABLES)
-    for page in evaluator.pages(_uncommitted(rounds.node, ledger=scan(snapshot, LEDGER).node), ["table", "round"]):
-        for name, rows in groupby(page.to_pylist(), itemgetter("table")):
-            progress(f"removing uncommitted rows from {name}")
-            snapshot.tables.delete(name, f"round IN ({', '.join(str(row['round']) for row in rows)})")
-
-
 def _compacted_history(snapshot: Snapshot, evaluator: Evaluator) -> dict[str, Relation]:
     store_rows = per_store_rows(lambda name: scan(snapshot, name).node, last_restores(snapshot).node)
     backfill_events = needed_backfill_events(
@@ -168,26 +157,6 @@ def _compacted_state(snapshot: Snapshot, evaluator: Evaluator, sizes: Mapping[st
         if rows.estimated_rows > MAX_ROWS_PER_FILE
         or sizes[name] - rows.estimated_rows >= max(MIN_SUPERSEDED, sizes[name] * MIN_SUPERSEDED_SHARE)
     }
-
-
-def _compact_mapping(snapshot: Snapshot, evaluator: Evaluator, progress: Progress) -> int:
-    """Delete the obsolete rows of the IMAP mapping, and return their number."""
-    progress(f"removing obsolete rows from {IMAP_MAPPING}")
-    try:
-        return mapping_rows.remove_obsolete(snapshot, evaluator)
-    except LakeError as error:  # without the lock of a local lake, a busy sync can win every attempt
-        if error.__cause__ is None or not is_write_conflict(error.__cause__):
-            raise
-        progress(f"skipped the obsolete rows of {IMAP_MAPPING}: a sync keeps writing to it, so the next run removes them")
-        return 0
-
-
-def _compact_files(tables: TableIO, names: Collection[str], rewritten: Collection[str], progress: Progress) -> None:
-    for name in names:
-        progress(f"compacting {name}")
-        # OPTIMIZE would merge the sorted files of a rewritten table.
-        if not tables.optimize_and_vacuum(name, optimize=name not in rewritten):
-            progress(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
 
 
 if not TYPE_CHECKING:

@@ -3,12 +3,13 @@
 Writers skip the bodies that a lake already has, and most lakes have no lock that keeps them out. So a purge has four steps:
 
 1. Record the rows in `pending_purges`. From then on, writers treat them as absent (`bodies.lacking_hashes`).
-2. Look for writers that may have missed the record. Each has first committed something: a round writer its claim in the ledger,
-   which ends the purge, and any other writer a block list.
+2. Look for writers that may have missed the record. A claim in the ledger separates the rounds that may have from those that see
+   it (`rounds.fence_writers`). Any other writer has first committed a block list.
 3. Append a new copy of each recorded body that is needed after all.
 4. Delete the recorded rows, and then the record.
 
-No step needs to be undone, so the process may stall or be killed anywhere. The next purge completes the work.
+Rounds continue meanwhile. No step needs to be undone, so the process may stall or be killed anywhere. The next purge
+completes the work.
 """
 
 from __future__ import annotations
@@ -19,7 +20,6 @@ from datetime import UTC, datetime, timedelta
 
 from pyspark.sql import DataFrame
 
-from pfspark.errors import OtherWriterError
 from pfspark.maintenance import retention
 from pfspark.maintenance.hosts.outbox import unpulled_bodies
 from pfspark.maintenance.retention import hashes_except
@@ -32,9 +32,8 @@ from pfspark.replication.stored_blocks import LISTS
 from pfspark.rules import blocks, purges
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.relation import Relation
-from pfspark.storage import table_creation
+from pfspark.storage import content_batches, table_creation
 from pfspark.storage.ledger import LEDGER
-from pfspark.storage.snapshot import Snapshot
 
 SECOND = timedelta(seconds=1)
 
@@ -74,27 +73,44 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
     )
 
 
-def purge_bodies(head: Head, now: datetime, written_before: datetime, progress: Callable[[str], object]) -> int:
-    """Delete the rows of `content` that are no longer needed, including those of an interrupted purge. Return their number.
+class Purge:
+    """One purge. Call `record`, then `rounds.fence_writers`, and then `complete` with its result."""
 
-    Raises:
-        OtherWriterError: If another writer has taken over.
-    """
-    evaluator, snapshot, tables = head.state.evaluator, head.snapshot, head.snapshot.tables
-    unreferenced = evaluator.run(hashes_except(content_of(snapshot).select(LISTS).node, others=needed_bodies(head, now)))
-    try:
-        _record(head, _expired(head, unreferenced, written_before), written_before)
-        if (purged := pending_purges(evaluator, snapshot)).is_empty:
+    def __init__(self, now: datetime, written_before: datetime, progress: Callable[[str], object]) -> None:
+        """Retention is counted up to `now`. Only rows that were `written_before` a system time are deleted."""
+        self._now, self._written_before, self._progress = now, written_before, progress
+        self._recorded = Relation.empty(LOCATIONS)
+        self._unreferenced: dict[int, Relation] = {}
+        """The hashes that no version needs, by the last committed round."""
+
+    def record(self, head: Head) -> None:
+        """Record the rows of `content` that are no longer needed, and take over those of an interrupted purge."""
+        if (expired := self._expired_at(head)) is not None:
+            _record(head, expired, self._written_before)
+            self._recorded = pending_purges(head.state.evaluator, head.snapshot)
+
+    def complete(self, head: Head) -> int:
+        """Delete the recorded rows, and return their number."""
+        if self._recorded.is_empty or (expired := self._expired_at(head)) is None:
             return 0
-        _require_writer_role(snapshot)
-        still_expired = _expired(head, unreferenced, written_before)
-    except _DamagedListError:
-        progress("skipped the deletion of bodies: a block list is damaged, so run `pfspark audit --repair`")
-        return 0
-    renew_bodies(evaluator, snapshot, evaluator.run(hashes_except(purged.node, others=(still_expired.node,))))
-    deleted = tables.delete_matching("content", purged.frame(evaluator.spark), "true")
-    tables.delete(PENDING_PURGES, f"after_round <= {snapshot.row.round}")  # later records are those of a successor
-    return deleted
+        evaluator, tables = head.state.evaluator, head.snapshot.tables
+        renew_bodies(evaluator, head.snapshot, evaluator.run(hashes_except(self._recorded.node, others=(expired.node,))))
+        rows, deleted = self._recorded.frame(evaluator.spark), 0
+        for batch in content_batches.conditions(tables, rows):
+            self._progress("deleting expired bodies")
+            deleted += tables.delete_matching("content", rows, batch)
+        tables.delete_matching(PENDING_PURGES, rows.withColumnRenamed("at", "stored_at"), "true")  # not those of another purge
+        return deleted
+
+    def _expired_at(self, head: Head) -> Relation | None:
+        if (last_round := head.snapshot.summary.round) not in self._unreferenced:
+            unreferenced = hashes_except(content_of(head.snapshot).select(LISTS).node, others=needed_bodies(head, self._now))
+            self._unreferenced = {last_round: head.state.evaluator.run(unreferenced)}
+        try:
+            return _expired(head, self._unreferenced[last_round], self._written_before)
+        except _DamagedListError:
+            self._progress("skipped the deletion of bodies: a block list is damaged, so run `pfspark audit --repair`")
+            return None
 
 
 def _expired(head: Head, unreferenced: Relation, written_before: datetime) -> Relation:
@@ -122,11 +138,3 @@ def _record(head: Head, expired: Relation, written_before: datetime) -> None:
     if not (records := evaluator.run(purges.new_purges(content.node, hashes=expired.node, request=request.node))).is_empty:
         table_creation.add_tables(snapshot.tables, [PENDING_PURGES])
         snapshot.tables.append(PENDING_PURGES, evaluator.writable(records))
-
-
-def _require_writer_role(snapshot: Snapshot) -> None:
-    if snapshot.tables.last_round() != snapshot.row.round:
-        raise OtherWriterError(
-            f"Another writer has claimed round {snapshot.row.round + 1} of {snapshot.tables.where}. No body was deleted. "
-            "Run `pfspark maintain` again."
-        )

@@ -14,6 +14,7 @@ from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
 from pfspark.replication.state import ReplicationState
 from pfspark.storage.ledger import ROUND_TABLES, LedgerRow, RestoredStore
+from pfspark.storage.round_commit import Purpose
 
 T = TypeVar("T")
 
@@ -49,10 +50,18 @@ def run_restore_round(
         return runner.record(head, writer, {org: at}, outputs, started, (RestoredStore(org, store, to),))
 
 
-def run_maintenance_round(runner: Runner, work: Callable[[Head], tuple[T, Mapping[str, str]]]) -> T:
+def fence_writers(runner: Runner) -> Head:
+    """Take the writer role for a moment, which also checks and migrates the lake. Later rounds start after the returned head."""
+    with runner.exclusive(Purpose.MAINTENANCE) as (head, _):
+        return head
+
+
+def run_maintenance_round(
+    runner: Runner, work: Callable[[Head], tuple[T, Mapping[str, str]]], purpose: Purpose = Purpose.ROUNDS
+) -> T:
     """Run `work` in a round of its own. It returns a result and the digest of each table that it rewrote."""
     started = datetime.now(UTC)
-    with runner.exclusive() as (head, writer):
+    with runner.exclusive(purpose) as (head, writer):
         runner.invalidate()  # the tables may be rewritten, and the scratch data removed
         result, digests = work(head)
         row, tables = head.snapshot.row, runner.tables

@@ -29,7 +29,7 @@ from pfspark.spark.runtime.requirements import validate_session
 from pfspark.storage import cursors
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.ledger import ROUND_TABLES, LedgerRow, RestoredStore
-from pfspark.storage.round_commit import LedgerWriter
+from pfspark.storage.round_commit import LedgerWriter, Purpose, YieldedToMaintenanceError
 from pfspark.storage.round_writer import append_round
 from pfspark.storage.scratch import Scratch
 from pfspark.storage.snapshot import Snapshot
@@ -132,6 +132,8 @@ class Runner:
             checked_at = datetime.now(UTC)
             with self.exchange.continuously():
                 result = self._run_round(checked_at)
+            if self.tables.maintenance_needs_lock():
+                self.release_writer()
             if result.turns:
                 yield result
                 continue
@@ -165,10 +167,17 @@ class Runner:
         return self.tables.poll_interval_s(each.lakes[peer] for each in hosts for peer in each.peers)
 
     @contextmanager
-    def exclusive(self) -> Iterator[tuple[Head, LedgerWriter]]:
-        """Take the writer role, and yield the current head and the writer for a restore or a maintenance round."""
-        with self._scratch, self._writing() as writer:
+    def exclusive(self, purpose: Purpose = Purpose.ROUNDS) -> Iterator[tuple[Head, LedgerWriter]]:
+        """Take the writer role, and yield the current head and the writer for a restore or a maintenance round.
+
+        A role for any other purpose than rounds begins and ends with the block.
+        """
+        if is_temporary := purpose != Purpose.ROUNDS:
+            self.release_writer()
+        with self._scratch, self._writing(purpose) as writer:
             yield self._take_over(self._refresh(), writer), writer
+        if is_temporary:
+            self.release_writer()
 
     def invalidate(self) -> None:
         """Drop the cached head, so that the next call loads it from the tables."""
@@ -310,10 +319,10 @@ class Runner:
         return execute(partial(round_times_at, now=at, advance_clock=advance_clock), prefetched)
 
     @contextmanager
-    def _writing(self) -> Iterator[LedgerWriter]:
+    def _writing(self, purpose: Purpose = Purpose.ROUNDS) -> Iterator[LedgerWriter]:
         """Yield the lake's writer. It is kept for later rounds, and closed on failure."""
         if self._writer is None:
-            self._writer = LedgerWriter(self.tables, self.tables.snapshot)
+            self._writer = LedgerWriter(self.tables, self.tables.snapshot, purpose)
         try:
             self._writer.check_lock()
             yield self._writer
@@ -334,6 +343,16 @@ class Runner:
 
         `now` is the time that `select` uses. Set `is_refreshed` if the caller has just brought the cached head up to date.
         """
+        while True:
+            try:
+                return self._attempt(select, prefetched, flush=flush, now=now, is_refreshed=is_refreshed)
+            except YieldedToMaintenanceError as error:
+                logger.info("Repeating the round, because maintenance has taken its number: %s", error)
+                prefetched, is_refreshed = None, False
+
+    def _attempt(
+        self, select: RoundSelector, prefetched: LakeVersions | None, *, flush: bool, now: datetime | None, is_refreshed: bool
+    ) -> RoundResult:
         began = datetime.now(UTC)
         now = min(now or began, began)
         select = reporting_failures()(select)  # scheduling runs on Spark too

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -25,6 +26,7 @@ from pfspark.storage import bloom_filters
 from pfspark.storage.delta_rs_cache import open_plain, open_table
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.hard_links import require_hard_links
+from pfspark.storage.ledger import LEDGER
 
 if TYPE_CHECKING:
     import pyarrow.dataset as ds
@@ -43,8 +45,14 @@ PARALLEL_READ_ROWS = 100_000
 """Row count above which the columns of a file are read by several threads."""
 PARALLEL_READ_FILES, THREADS = 16, min(os.cpu_count() or 2, 8)
 """File count from which files are read concurrently, and the number of threads used."""
-TARGET_FILE_SIZE = 2**22
-"""Target file size of `compact`. Larger files are left alone, so each row is rewritten only a few times."""
+TARGET_FILE_SIZE = 2**20
+"""Target file size of `compact`. Larger files are left alone, because every replaced file stays for the retained history."""
+MAINTAINED_FILE_SIZE = 2**24
+"""The same for `optimize_and_vacuum`, which runs far less often."""
+LARGE_FILE_SIZE = 2**22
+"""The size from which maintenance leaves a file of bodies alone, and Spark any file."""
+LEDGER_ROW_GROUP_ROWS = 2_000
+"""Rows per row group of a compacted ledger. A lookup of one round transfers and decodes a whole row group."""
 OWN_ROW_GROUP_BYTES = 2**20
 """The average size from which each body gets a row group, so that a peer can read one block without its neighbours."""
 FILTERED_ROW_GROUP_ROWS = 1 << 17
@@ -131,12 +139,14 @@ def _append_properties(table_dir: Path, rows: pa.Table) -> WriterProperties | No
     return WriterProperties(max_row_group_size=group_rows, compression="SNAPPY", column_properties=columns)
 
 
-def _compaction_properties(table_dir: Path, table: DeltaTable, target_size: int | None = None) -> WriterProperties | None:
+def _compaction_properties(table_dir: Path, table: DeltaTable, target_size: int) -> WriterProperties | None:
     """Return the properties that give compacted files Bloom filters, sized for the rows of the files below `target_size`."""
     from deltalake import WriterProperties
 
+    if table_dir.name == LEDGER:
+        return WriterProperties(max_row_group_size=LEDGER_ROW_GROUP_ROWS, compression="ZSTD", compression_level=4)
     files = pa.table(table.get_add_actions(flatten=True))
-    merged = files if target_size is None else files.filter(pc.less(files["size_bytes"], target_size))
+    merged = files.filter(pc.less(files["size_bytes"], target_size))
     group_rows = min(pc.sum(merged["num_records"]).as_py() or 0, FILTERED_ROW_GROUP_ROWS)
     if (columns := bloom_filters.column_properties(table_dir.name, group_rows)) is None:
         return None
@@ -294,11 +304,6 @@ def is_within(table_dir: Path, version: int | None, max_rows: int, max_bytes: in
     return measured is not None and measured[0] <= max_rows and measured[1] <= max_bytes
 
 
-def fits_in_memory(table_dir: Path, version: int | None = None) -> bool:
-    """Return whether a table is small enough to hold some of its columns in memory and to rewrite it quickly."""
-    return is_within(table_dir, version, IN_MEMORY_ROWS, IN_MEMORY_SIZE)
-
-
 def measure(table_dir: Path, version: int | None) -> tuple[int, int] | None:
     """Return a table's row count and size in bytes from its log, or None if the log cannot be read."""
     with attempt("measure", table_dir), open_table(table_dir, version) as table:
@@ -319,10 +324,10 @@ def maximum(table_dir: Path, version: int | None, column: str) -> int | None:
     return None
 
 
-def file_count(table_dir: Path) -> int:
-    """Return the number of data files of a table, or 0 if its log cannot be read."""
+def file_count(table_dir: Path, max_bytes: int = sys.maxsize) -> int:
+    """Return the number of a table's data files up to a size, or 0 if its log cannot be read."""
     with attempt("count the files of", table_dir), open_table(table_dir) as table:
-        return len(table.file_uris())
+        return sum(size <= max_bytes for size in pa.table(table.get_add_actions(flatten=True))["size_bytes"].to_pylist())
     return 0
 
 
@@ -330,9 +335,13 @@ def compact(table_dir: Path) -> None:
     """Compact the small files of a table. A storage error leaves them unchanged."""
     with attempt("compact", table_dir), open_plain(table_dir) as table:
         _require_writable(table, table_dir)
-        properties = _compaction_properties(table_dir, table, TARGET_FILE_SIZE)
-        table.optimize.compact(target_size=TARGET_FILE_SIZE, writer_properties=properties, post_commithook_properties=_no_hooks())
-        _after_commit(table_dir, table)
+        _compact(table_dir, table, TARGET_FILE_SIZE)
+
+
+def _compact(table_dir: Path, table: DeltaTable, target_size: int) -> None:
+    properties = _compaction_properties(table_dir, table, target_size)
+    table.optimize.compact(target_size=target_size, writer_properties=properties, post_commithook_properties=_no_hooks())
+    _after_commit(table_dir, table)
 
 
 def optimize_and_vacuum(table_dir: Path, *, optimize: bool = True, before_vacuum: Callable[[], None] = lambda: None) -> bool:
@@ -346,10 +355,7 @@ def optimize_and_vacuum(table_dir: Path, *, optimize: bool = True, before_vacuum
             return False
         _require_writable(table, table_dir)
         if optimize:
-            table.optimize.compact(
-                writer_properties=_compaction_properties(table_dir, table), post_commithook_properties=_no_hooks()
-            )
-            _after_commit(table_dir, table)
+            _compact(table_dir, table, LARGE_FILE_SIZE if table_dir.name == "content" else MAINTAINED_FILE_SIZE)
         if table.vacuum(full=True):
             _vacuum(table_dir, before_vacuum)
         return True

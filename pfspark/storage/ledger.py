@@ -89,7 +89,7 @@ class LedgerRow(WithAliases):
 
     def sealed(self, before: str) -> LedgerRow:
         """Return a copy whose digest covers this row and the previous row's digest, `before`."""
-        content = {**asdict(self), "digest": before}
+        content = {**vars(self), "restored": [*map(asdict, self.restored)], "digest": before}
         if not self.facts:
             del content["facts"]  # as in rows of format 1
         text = json.dumps(content, sort_keys=True, default=lambda each: each.isoformat())

@@ -5,16 +5,24 @@ from __future__ import annotations
 import errno
 import fcntl
 import hashlib
+import logging
 import os
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, cast
 
 from pfspark.errors import LakeError, NoLakeError
-from pfspark.storage.sidecar_files import APPEND_LOCK, SYNC_LOCKS, WRITER_LOCK
+from pfspark.storage.sidecar_files import APPEND_LOCK, MAINTENANCE_LOCK, SYNC_LOCKS, WRITER_LOCK
+
+logger = logging.getLogger(__name__)
 
 UNKNOWN_VERSION = -1
+LONG_WAIT_S = 30.0
+MAINTENANCE_PAUSE_S = 10.0
+"""How long `maintain` leaves the locks to a writer that has waited: enough for a pass of a sync and the start of its round."""
 
 LOCK_HELD_ERRNOS = (errno.EWOULDBLOCK, errno.EAGAIN, errno.EACCES)
 """Error codes for a lock that another process holds. Any other code means that locks are unsupported."""
@@ -57,11 +65,70 @@ def unlock(file: BinaryIO) -> None:
 def append_lock(lake_dir: Path) -> Iterator[None]:
     """Wait for the lock that serializes writes to the user tables, and hold it for the duration of the block."""
     with open_lock_file(lake_dir / APPEND_LOCK) as file:
-        lock(file, lake_dir, fcntl.LOCK_EX)
+        if not try_lock(file, lake_dir):
+            ask_maintenance_to_pause(lake_dir)
+            with reporting_long_wait(f"another process that is writing to {lake_dir}"):
+                lock(file, lake_dir, fcntl.LOCK_EX)
         try:
             yield
         finally:
             unlock(file)
+
+
+def try_lock(file: BinaryIO, lake_dir: Path) -> bool:
+    """Lock a file exclusively unless it is locked, and return whether that succeeded."""
+    try:
+        lock(file, lake_dir, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+@contextmanager
+def reporting_long_wait(subject: str) -> Iterator[None]:
+    """Log a warning once the block has taken `LONG_WAIT_S`, and another when it ends."""
+    started = time.monotonic()
+    timer = threading.Timer(LONG_WAIT_S, logger.warning, ["Still waiting for %s after %d s.", subject, LONG_WAIT_S])
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+    if (seconds := time.monotonic() - started) > LONG_WAIT_S:
+        logger.warning("Waited %d s for %s.", seconds, subject)
+
+
+@contextmanager
+def announcing_maintenance(lake_dir: Path) -> Iterator[Callable[[], None]]:
+    """Show other processes that `maintain` is running. Yield a function that pauses if one has waited since the last call."""
+    with open_lock_file(lake_dir / MAINTENANCE_LOCK) as file:
+        lock(file, lake_dir, fcntl.LOCK_SH)
+        last_request = os.fstat(file.fileno()).st_mtime_ns
+
+        def give_way() -> None:
+            nonlocal last_request
+            if os.fstat(file.fileno()).st_mtime_ns != last_request:
+                time.sleep(MAINTENANCE_PAUSE_S)
+                last_request = os.fstat(file.fileno()).st_mtime_ns
+
+        try:
+            yield give_way
+        finally:
+            unlock(file)
+
+
+def is_maintenance_announced(lake_dir: Path) -> bool:
+    """Return whether a process is inside `announcing_maintenance`."""
+    if not os.access(lake_dir / MAINTENANCE_LOCK, os.W_OK):
+        return False
+    with _lock_if_free(lake_dir, MAINTENANCE_LOCK) as is_free:
+        return not is_free
+
+
+def ask_maintenance_to_pause(lake_dir: Path) -> None:
+    """Make a running `maintain` pause after its current step. A save needs the locks several times, and they have no queue."""
+    with suppress(FileNotFoundError, PermissionError):
+        os.utime(lake_dir / MAINTENANCE_LOCK)
 
 
 def writer_lock_if_free(lake_dir: Path) -> AbstractContextManager[bool]:
@@ -83,12 +150,7 @@ def sync_lock_if_free(lake_dir: Path, account: str) -> AbstractContextManager[bo
 @contextmanager
 def _lock_if_free(lake_dir: Path, name: str) -> Iterator[bool]:
     with open_lock_file(lake_dir / name) as file:
-        try:
-            lock(file, lake_dir, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            is_held = False
-        else:
-            is_held = True
+        is_held = try_lock(file, lake_dir)
         try:
             yield is_held
         finally:

@@ -2,47 +2,69 @@
 
 from __future__ import annotations
 
-import fcntl
+import logging
 import os
 import socket
+import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.model.constants import RoundKind
 from pfspark.spark.conversion import rows_of, to_records
-from pfspark.storage import abandoned_rounds, damage, durability
+from pfspark.storage import abandoned_rounds, damage, durability, locks
 from pfspark.storage.delta_log import commit_name
 from pfspark.storage.failures import damage_error
 from pfspark.storage.fallback import DeltaRsUnsupportedError
 from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES, LedgerRow
 from pfspark.storage.ledger_summary import LedgerSummary
-from pfspark.storage.locks import lock, open_lock_file, parse_ledger_version, unlock
+from pfspark.storage.locks import open_lock_file, parse_ledger_version, try_lock, unlock
 from pfspark.storage.sidecar_files import WRITER_LOCK
-from pfspark.storage.table_io import TXN_APP_ID, TableIO
+from pfspark.storage.table_io import MAX_ATTEMPTS, TXN_APP_ID, TableIO
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
     from pfspark.storage.snapshot import Snapshot
 
+logger = logging.getLogger(__name__)
+
+MAX_WAIT = timedelta(minutes=10)
+"""How long maintenance and other writers wait for each other. Without locks, this also ends the claim of a killed rewrite."""
+LOCK_POLL_S, LEDGER_POLL_S = 0.1, 3.0
+
+
+class Purpose(StrEnum):
+    """Why a process takes the writer role. The value ends its name in the ledger, where other writers see it."""
+
+    ROUNDS = ""
+    MAINTENANCE = "/maintain"
+    REWRITE = "/rewrite"
+    """Maintenance that commits a round. Other writers wait for that round instead of taking over."""
+
+
+class YieldedToMaintenanceError(OtherWriterError):
+    """Maintenance has claimed the number of this writer's round. It will not keep the writer role, so the round can run again."""
+
 
 class LedgerWriter:
     """The single writer that runs rounds on a lake."""
 
-    def __init__(self, tables: TableIO, load_snapshot: Callable[[], Snapshot]) -> None:
+    def __init__(self, tables: TableIO, load_snapshot: Callable[[], Snapshot], purpose: Purpose = Purpose.ROUNDS) -> None:
         """Take the writer lock if the lake is local. `load_snapshot` returns the lake's latest snapshot.
 
         Raises:
-            OtherWriterError: Immediately, if another writer holds the lock.
+            OtherWriterError: If another writer holds the lock: immediately, or after `MAX_WAIT` while `maintain` is running.
         """
-        self._tables, self._load_snapshot = tables, load_snapshot
+        self._tables, self._load_snapshot, self._purpose = tables, load_snapshot, purpose
         self._lock: BinaryIO | None = None
-        self.name = f"{socket.gethostname()[:40]}:{os.getpid()}:{uuid.uuid4().hex[:12]}"
+        self.name = f"{socket.gethostname()[:40]}:{os.getpid()}:{uuid.uuid4().hex[:12]}{purpose}"
         self.last: LedgerRow | None = None
         """The last ledger row, or None if it is unknown."""
         self._snapshot: Snapshot | None = None
@@ -50,16 +72,31 @@ class LedgerWriter:
         if tables.local_dir is not None:
             self._lock = open_lock_file(tables.local_dir / WRITER_LOCK)
             try:
-                lock(self._lock, tables.local_dir, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError as error:
-                holder = self._lock.read(200).decode("utf-8", "replace").partition("\n")[0] or "unknown"
+                self._acquire(self._lock, tables.local_dir)
+            except BaseException:
                 self._lock.close()
-                raise OtherWriterError(
-                    f"Another writer is running rounds in {tables.where} (host and process: {holder}). Wait for it to finish, "
-                    "or stop it. You can still query the lake and submit edits."
-                ) from error
+                raise
             self.check_lock()
             self._update_lock_file(parse_ledger_version(self._lock.read(200)))
+
+    def _acquire(self, file: BinaryIO, lake_dir: Path) -> None:
+        if try_lock(file, lake_dir):
+            return
+        deadline, runs_rounds = time.monotonic() + MAX_WAIT.total_seconds(), self._purpose == Purpose.ROUNDS
+        holder = os.pread(file.fileno(), 200, 0).decode("utf-8", "replace").partition("\n")[0] or "unknown"
+        with locks.reporting_long_wait(f"{'maintenance' if runs_rounds else 'rounds'} in {lake_dir} (process {holder})"):
+            while True:
+                may_wait = locks.is_maintenance_announced(lake_dir) and time.monotonic() < deadline
+                if try_lock(file, lake_dir):
+                    return
+                if not may_wait:
+                    raise OtherWriterError(
+                        f"Another writer is running rounds in {lake_dir} (host and process: {holder}). Wait for it to finish, "
+                        "or stop it. You can still query the lake and submit edits."
+                    )
+                if runs_rounds:
+                    locks.ask_maintenance_to_pause(lake_dir)
+                time.sleep(LOCK_POLL_S)
 
     def check_lock(self) -> None:
         """Raise `OtherWriterError` if the locked file was deleted or replaced.
@@ -86,7 +123,26 @@ class LedgerWriter:
         Raises:
             DamageError: If a file under the last round is missing or incomplete. Change numbers could otherwise be used again.
         """
+        if self._purpose == Purpose.ROUNDS:
+            return self._claim_after(self._snapshot_after_rewrite())
+        for _ in range(MAX_ATTEMPTS - 1):
+            try:
+                return self._claim_after(self._load_snapshot())
+            except OtherWriterError as error:
+                logger.info("Maintenance claims the next number instead: %s", error)
+        return self._claim_after(self._load_snapshot())
+
+    def _snapshot_after_rewrite(self) -> Snapshot:
+        """Return the latest snapshot. In a lake without a writer lock, first wait for maintenance that is rewriting tables."""
         snapshot = self._load_snapshot()
+        if self._lock is None and _is_rewriting(snapshot.row):
+            with locks.reporting_long_wait(f"maintenance in {self._tables.where} (writer {snapshot.row.writer})"):
+                while _is_rewriting(snapshot.row):
+                    time.sleep(LEDGER_POLL_S)
+                    snapshot = self._load_snapshot()
+        return snapshot
+
+    def _claim_after(self, snapshot: Snapshot) -> Snapshot:
         previous = snapshot.row
         if damaged_files := self._tables.damaged_log_files(LEDGER):  # otherwise the lost round numbers would be reused
             raise damage_error(LEDGER, self._tables.where, damaged_files[0])
@@ -177,11 +233,13 @@ class LedgerWriter:
             tables.save(LEDGER, tables.to_dataframe(LEDGER, data, None), "append", options)
         except LakeError as error:
             if "Concurrent" in str(error.__cause__):
-                raise self._conflict_error(round) from error
+                raise self._conflict_error(round, self._writers_of(round)) from error
             raise
-        rows = to_records(tables.read_ledger().where(f"round = {round}").select("writer"))
-        if [each["writer"] for each in rows] != [self.name]:
-            raise self._conflict_error(round)
+        if (writers := self._writers_of(round)) != [self.name]:
+            raise self._conflict_error(round, writers)
+
+    def _writers_of(self, round: int) -> list[str]:
+        return [row["writer"] for row in to_records(self._tables.read_ledger().where(f"round = {round}").select("writer"))]
 
     def forget_rounds(self, ledger_version: int) -> None:
         """Record in the lock file that a repair has ended the ledger at this version."""
@@ -198,8 +256,9 @@ class LedgerWriter:
                 self._lock.write(f"{self.name.rsplit(':', 1)[0]}\n{ledger_version}\n".encode())
                 self._lock.flush()
 
-    def _conflict_error(self, round: int) -> OtherWriterError:
-        return OtherWriterError(
+    def _conflict_error(self, round: int, winners: Iterable[str] = ()) -> OtherWriterError:
+        is_maintenance = any(each.endswith((Purpose.MAINTENANCE, Purpose.REWRITE)) for each in winners)
+        return (YieldedToMaintenanceError if is_maintenance else OtherWriterError)(
             f"Another writer has claimed round {round} of {self._tables.where}. This writer's rows for that round were not "
             "committed. Try again."
         )
@@ -211,3 +270,8 @@ class LedgerWriter:
         if lock_file is not None:
             with suppress(OSError), lock_file:
                 unlock(lock_file)
+
+
+def _is_rewriting(row: LedgerRow) -> bool:
+    is_recent = abs(datetime.now(UTC) - row.ended) < MAX_WAIT  # the other writer's clock may be ahead
+    return row.kind == RoundKind.OPENED and row.writer.endswith(Purpose.REWRITE) and is_recent

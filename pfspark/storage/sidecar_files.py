@@ -5,6 +5,8 @@ from __future__ import annotations
 WRITER_LOCK = "_writer.lock"
 """The round writer's lock. Its first line holds the host and process, and its second the last ledger version."""
 APPEND_LOCK = "_append.lock"
+MAINTENANCE_LOCK = "_maintenance.lock"
+"""The file that `maintain` locks while it runs. A writer that has to wait updates its modification time."""
 SYNC_LOCKS = "_sync"
 """The directory that has a lock file for each IMAP account."""
 BASE = "_base.zip"
@@ -22,5 +24,5 @@ BACKUP = "_backup.json"
 BACKUP_STAGED, BACKUP_READY = "_backup.staged", "_backup.ready"
 """The new log files of a backup while they are copied, and from its commit until they are in place."""
 
-NAMES = {WRITER_LOCK, APPEND_LOCK, SYNC_LOCKS, BASE, BASE_FILES, SCRATCH, CERTIFICATE, DAMAGED}
+NAMES = {WRITER_LOCK, APPEND_LOCK, MAINTENANCE_LOCK, SYNC_LOCKS, BASE, BASE_FILES, SCRATCH, CERTIFICATE, DAMAGED}
 """The sidecar names that do not keep `init` from using a directory."""

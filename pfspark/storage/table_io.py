@@ -9,9 +9,10 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from threading import Lock
 from typing import Any, TypeVar, cast
@@ -39,7 +40,7 @@ from pfspark.spark.runtime.requirements import (
     require_arrow,
     validate_session,
 )
-from pfspark.spark.runtime.tuning import limiting_tasks, max_tasks
+from pfspark.spark.runtime.tuning import limiting_tasks, max_tasks, optimizing_small_files
 from pfspark.spark.spill import to_frame
 from pfspark.spark.threads import inheriting_thread_pool
 from pfspark.storage import bloom_filters, damage, delta_log, delta_rs, delta_rs_cache, durability, fetching, locations, quoting
@@ -70,8 +71,10 @@ TXN_APP_ID = "pfspark"
 MAX_ROWS_PER_FILE = 500_000
 """Maximum number of rows in one file of a round table. A larger file would be read by a single task."""
 MAX_LEDGER_FILES = 50
-"""Ledger file count that triggers compaction. Reading this many takes 50 ms, and compacting all tables half a second."""
+"""Count of small ledger files that triggers compaction. Compacting all tables takes half a second."""
 REMOTE_COMPACTION_ROUNDS = 100
+OPTIMIZED_FILE_SIZE = 64 << 20
+"""The largest file that Spark's compaction writes. The deletion of one body rewrites its whole file."""
 MAX_ATTEMPTS = 6
 """Attempts for a statement that conflicts with concurrent appends."""
 THREADS = 4
@@ -514,7 +517,14 @@ class TableIO(WithAliases):
         }  # an optimized write would shuffle the rows
         options = {"replaceWhere": f"round <= {round}", **transaction, **layout}
         self._add_missing_properties(name)
-        self.save(name, rows.select(*TABLES[name].names), "overwrite", options)
+        save = partial(self.save, name, rows.select(*TABLES[name].names), "overwrite", options)
+        try:
+            save()
+        except LakeError as error:
+            if not (error.__cause__ and is_write_conflict(error.__cause__) and self.last_round() == round):
+                raise
+            logger.info("Rewriting %s again, because a superseded writer has appended to it: %s", name, error)
+            save()
 
     def restore_version(self, name: str, version: int) -> None:
         """Restore a table to an earlier version. The versions in between remain in its history."""
@@ -551,29 +561,35 @@ class TableIO(WithAliases):
         """Compact and vacuum a table. Return False if a step was skipped because only the table's catalog may run it."""
         self._add_missing_properties(name)
         with self._append_lock(name), self._durable(name):
-            if (
-                (table_dir := self.local_path(name))
-                and delta_rs.fits_in_memory(table_dir)
-                and self._fits_in_one_row_group(name)
-                and delta_rs.optimize_and_vacuum(table_dir, optimize=optimize, before_vacuum=lambda: self.sync(name))
-            ):
+            table_dir, with_delta_rs = (
+                self.local_path(name),
+                partial(delta_rs.optimize_and_vacuum, before_vacuum=lambda: self.sync(name)),
+            )
+            if optimize and table_dir and self._fits_in_one_row_group(name) and with_delta_rs(table_dir):
                 return True
-            complete = True
-            for statement in ("OPTIMIZE", "VACUUM") if optimize else ("VACUUM",):
-                try:
-                    self._modify(name, self.spark, f"{statement} {self.name(name)}")
-                except LakeError as error:
-                    if not is_blocked_by_catalog(error.__cause__):
-                        raise
-                    logger.info("Skipping %s of the catalog-managed table %s: %r", statement, name, error.__cause__)
-                    complete = False
-            return complete
+            is_optimized = not optimize or self._optimize(name)
+            is_vacuumed = (table_dir and with_delta_rs(table_dir, optimize=False)) or self._run_unless_managed("VACUUM", name)
+            return is_optimized and is_vacuumed
+
+    def _optimize(self, name: str) -> bool:
+        with optimizing_small_files(self.spark, delta_rs.LARGE_FILE_SIZE, OPTIMIZED_FILE_SIZE):
+            return self._run_unless_managed("OPTIMIZE", name)
+
+    def _run_unless_managed(self, statement: str, name: str) -> bool:
+        try:
+            self._modify(name, self.spark, f"{statement} {self.name(name)}")
+        except LakeError as error:
+            if not is_blocked_by_catalog(error.__cause__):
+                raise
+            logger.info("Skipping %s of the catalog-managed table %s: %r", statement, name, error.__cause__)
+            return False
+        return True
 
     def _fits_in_one_row_group(self, name: str) -> bool:
         """Return whether Spark could still read the table if delta-rs compacted it, which merges row groups of any size."""
         if not _has_bodies(name):
             return True
-        sizes = self.arrow(name, columns=["size"])
+        sizes = self.arrow(name, columns=["size"]) if self.is_within(name, None, sys.maxsize, 2 * limits.MAX_BYTES) else None
         return sizes is not None and pc.sum(sizes["size"], min_count=0).as_py() <= limits.MAX_BYTES
 
     def _modify(self, name: str, spark: SparkSession, statement: str) -> Any:
@@ -604,17 +620,17 @@ class TableIO(WithAliases):
         Each round adds one file to the ledger and to most other tables, so the ledger's file count represents them all. A lookup
         across 2,000 files takes seconds, and every pull reads the bodies of a small lake.
         """
-        if (table_dir := self.local_path(LEDGER)) and delta_rs.file_count(table_dir) > MAX_LEDGER_FILES:
+        if (table_dir := self.local_path(LEDGER)) and delta_rs.file_count(table_dir, delta_rs.SMALL_SIZE) > MAX_LEDGER_FILES:
             with self.threads() as threads:
                 folders = [table_dir.parent / name for name in (LEDGER, *ROUND_TABLES, "content")]
                 list(threads.map(self._compact, filter(Path.is_dir, folders)))  # older formats have fewer tables
 
     def compact_remote_ledger(self, round: int) -> None:
-        """Compact a ledger that is not local every so many rounds. A peer reads all its files at least once."""
+        """Compact a ledger that is not local every so many rounds. Each round adds a file to it."""
         is_due = round >= REMOTE_COMPACTION_ROUNDS and round % REMOTE_COMPACTION_ROUNDS < 2  # a new writer skips one number
         if self.local_dir is None and is_due:
             try:
-                self._modify(LEDGER, self.spark, f"OPTIMIZE {self.name(LEDGER)}")
+                self._optimize(LEDGER)
             except LakeError as error:
                 logger.info("Leaving the compaction of the ledger to maintenance: %s", error)
 

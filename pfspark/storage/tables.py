@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from pathlib import Path
@@ -40,7 +40,7 @@ from pfspark.storage.known_commits import KnownCommits
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow
 from pfspark.storage.ledger_summary import LedgerSummary
 from pfspark.storage.locks import UNKNOWN_VERSION, recorded_ledger_version
-from pfspark.storage.round_commit import LedgerWriter
+from pfspark.storage.round_commit import LedgerWriter, Purpose
 from pfspark.storage.session_checks import storage_risk
 from pfspark.storage.snapshot import INITIAL_VERSION, Snapshot
 from pfspark.storage.table_io import Hook, TableIO
@@ -147,6 +147,14 @@ class Tables(TableIO):
     def sync_lock(self, account: str) -> contextlib.AbstractContextManager[bool] | None:
         """Return the lock that admits one sync of an IMAP account (`locks.sync_lock_if_free`), or None if there are no locks."""
         return None if self.local_dir is None else locks.sync_lock_if_free(self.local_dir, account)
+
+    def announcing_maintenance(self) -> contextlib.AbstractContextManager[Callable[[], None]]:
+        """See `locks.announcing_maintenance`. Without locks, no writer waits for the steps of maintenance."""
+        return contextlib.nullcontext(lambda: None) if self.local_dir is None else locks.announcing_maintenance(self.local_dir)
+
+    def maintenance_needs_lock(self) -> bool:
+        """Return whether `maintain` is running, and cannot proceed while another process keeps the writer role."""
+        return self.local_dir is not None and locks.is_maintenance_announced(self.local_dir)
 
     def save_certificate(self, certificate: Mapping[str, Any], at: datetime) -> None:
         """Keep the result of an audit, if the lake can store files beside its tables."""
@@ -270,9 +278,9 @@ class Tables(TableIO):
         return self.snapshot(as_of, org).read(name)
 
     @contextlib.contextmanager
-    def writing(self) -> Iterator[LedgerWriter]:
+    def writing(self, purpose: Purpose = Purpose.ROUNDS) -> Iterator[LedgerWriter]:
         """Hold the lake's writer role for the duration of the block."""
-        writer = LedgerWriter(self, self.snapshot)
+        writer = LedgerWriter(self, self.snapshot, purpose)
         try:
             yield writer
         finally:

@@ -30,4 +30,4 @@ def test_maintenance_commands_json_output(run: Callable[..., str], partitioned_l
     assert counts.pop("kind") == "maintain" and sum(counts.values()) > 0
     *checks, certificate = run_json("audit", stderr="round")
     assert {line["kind"] for line in checks} == {"check"} and certificate["kind"] == "certificate"
-    assert [line["what"] for line in run_json("log", "rounds", stderr="")][-3:] == ["restored", "opened", "maintained"]
+    assert [line["what"] for line in run_json("log", "rounds", stderr="")][-4:] == ["restored", "opened", "opened", "maintained"]

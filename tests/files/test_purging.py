@@ -7,10 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from pfspark.errors import OtherWriterError
 from pfspark.lake import Lake
 from pfspark.maintenance import purging
-from pfspark.maintenance.rounds import run_maintenance_round
+from pfspark.maintenance.rounds import fence_writers
 from pfspark.model.schemas import PENDING_PURGES
 from pfspark.replication.hosts import bodies, pull
 from pfspark.storage import round_commit
@@ -28,7 +27,7 @@ PULLED = {"remake": noise("abx"), "same note": noise("n")}
 IMPORTED = {"clip": noise("cyz")}
 
 RECORD, COPY = ("append", PENDING_PURGES), ("append", "content")
-DELETE, CLEAR = ("delete_matching", "content"), ("delete", PENDING_PURGES)
+DELETE, CLEAR = ("delete_matching", "content"), ("delete_matching", PENDING_PURGES)
 """The commits of a purge, in order."""
 
 
@@ -56,7 +55,7 @@ def template(spark, tmp_path_factory):
 @pytest.fixture
 def paris(request, template, spark, tmp_path, monkeypatch):
     """A copy of Paris: in a catalog if that is requested, or else on a file system whose locks have no effect."""
-    monkeypatch.setattr(round_commit, "lock", lambda *_: None)
+    monkeypatch.setattr(round_commit, "try_lock", lambda *_: True)
     with template.sites.copy(tmp_path) as sites:
         path, in_catalog = sites.path("paris"), getattr(request, "param", None) == "catalog"
     location = registered(spark, path, "spark_catalog.purged") if in_catalog else nullcontext(path)
@@ -78,10 +77,13 @@ def purge(lake, before=None):
         setattr(tables, method, call)
 
     with Lake.open(lake.where, lake._context.tables.spark) as other:
-        for method in ("append", "delete_matching", "delete"):
+        for method in ("append", "delete_matching"):
             intercept(other._context.tables, method)
         now = datetime.now(UTC)
-        run_maintenance_round(other._context.runner, lambda head: (purging.purge_bodies(head, now, now, print), {}))
+        attempt = purging.Purge(now, now, print)
+        attempt.record(other._context.runner.head())
+        attempt.complete(fence_writers(other._context.runner))
+    assert not actions
 
 
 def kill():
@@ -122,10 +124,7 @@ def test_writer_that_takes_over_keeps_its_bodies(paris, commit, is_bulk, templat
             paris.run(flush=True)
         paris.close()
 
-    with pytest.raises(OtherWriterError, match="has claimed round"):
-        purge(paris, {commit: take_over})
-    assert {*letters(paris)} >= {*"abcnxyz"}
-    purge(paris)
+    purge(paris, {commit: take_over})
     assert letters(paris) == "abcnxyz"
     assert_readable(paris, "/Shared", PULLED | IMPORTED)
 
@@ -156,6 +155,5 @@ def test_items_that_return_during_a_purge_keep_their_bodies(paris, way, template
         else:
             paris.restore("PFS2", template.before_deletion)
 
-    with pytest.raises(OtherWriterError):
-        purge(paris, {DELETE: bring_back})
+    purge(paris, {DELETE: bring_back})
     assert_readable(paris, "/Own", EXPIRED)

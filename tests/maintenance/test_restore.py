@@ -388,7 +388,8 @@ def maintain_between_and_during_rounds(lake: Lake, reference: Lake, spark: Spark
     }
     for clock, (between, within) in script.items():
         between()
-        lake._context.tables.hook = run_at(("before rounds", 1), within)
+        # After `maintain`, the first row of the ledger is a new claim.
+        lake._context.tables.hook = run_at(("before rounds", 2 if clock == "00:25" else 1), within)
         lake.round(at(clock))
         lake._context.tables.hook = lambda point: None
         past[last_round(lake)] = results = replication_results(lake)

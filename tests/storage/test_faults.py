@@ -144,7 +144,7 @@ def overtaking(other: Lake, at: str) -> Callable[[], None]:
 
     def overtake() -> None:
         with pytest.MonkeyPatch.context() as patch, other:
-            patch.setattr(round_commit, "lock", lambda *_: None)
+            patch.setattr(round_commit, "try_lock", lambda *_: True)
             assert other.round(at).round
 
     return overtake

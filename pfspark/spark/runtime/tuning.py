@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -85,6 +86,22 @@ def max_tasks(spark: SparkSession, largest_body: int) -> int | None:
 def limiting_tasks(spark: SparkSession, tasks: int | None) -> contextlib.AbstractContextManager[None]:
     """Limit the concurrent tasks of the Delta statements in the block, and restore the session's settings afterwards."""
     return _with_settings(spark, {} if tasks is None else dict.fromkeys(TASK_SETTINGS, str(tasks)))
+
+
+@contextlib.contextmanager
+def optimizing_small_files(spark: SparkSession, below: int, target: int) -> Iterator[None]:
+    """Make an OPTIMIZE in the block merge only the files `below` a size. By default, it rewrites all files under 1 GB."""
+    from pyspark.errors import PySparkException
+
+    prefix = "spark.databricks.delta.optimize"
+    with contextlib.ExitStack() as stack:
+        try:
+            stack.enter_context(
+                _with_settings(spark, {f"{prefix}.minFileSize": str(below), f"{prefix}.maxFileSize": str(target)})
+            )
+        except PySparkException as error:
+            logging.getLogger(__name__).info("OPTIMIZE chooses its file sizes, because the session refuses them: %r", error)
+        yield
 
 
 def without_char_padding(spark: SparkSession) -> contextlib.AbstractContextManager[None]:

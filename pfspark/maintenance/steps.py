@@ -1,0 +1,108 @@
+"""The order of the steps of `maintain`, which lets rounds and edits continue between them.
+
+Each step leaves a valid lake, so maintenance may be killed at any point. It takes the writer role twice: for a moment before it
+deletes anything, and to rewrite the tables that it has compacted in advance. Other writers wait for it (`storage.round_commit`).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, nullcontext
+from datetime import UTC, datetime
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
+
+from pfspark.errors import LakeError
+from pfspark.maintenance import compaction, mapping_rows
+from pfspark.maintenance.compaction import Compacted, Progress
+from pfspark.maintenance.purging import Purge
+from pfspark.maintenance.rounds import fence_writers, run_maintenance_round
+from pfspark.model.schemas import IMAP_MAPPING, TABLES
+from pfspark.replication.head import Head
+from pfspark.replication.runner import Runner
+from pfspark.storage import abandoned_rounds, cleanup, scratch, table_creation
+from pfspark.storage.failures import is_write_conflict
+from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES
+from pfspark.storage.round_commit import Purpose
+from pfspark.storage.snapshot import Snapshot
+from pfspark.storage.tables import Tables
+
+
+def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[str, int]:
+    """Run all steps, and return the number of rows removed per table."""
+    tables, started = runner.tables, datetime.now(UTC)
+    runner.release_writer()
+    with tables.announcing_maintenance() as give_way:
+
+        def begin(step: str) -> None:
+            give_way()
+            progress(step)
+
+        begin("bodies")
+        purge = Purge(now or started, started - compaction.BODY_GRACE, begin)
+        purge.record(runner.head())
+        head = fence_writers(runner)
+        removed = Counter({"content": purge.complete(head)})
+        removed += _remove_uncommitted(tables, head.snapshot, begin)
+        if IMAP_MAPPING in (optional := table_creation.optional_tables(tables)):
+            removed[IMAP_MAPPING] = _compact_mapping(head, begin)
+        compacted = compaction.compact(head.snapshot, head.state.evaluator)
+        if head.snapshot.first_round > 1:  # a former backup, which no longer needs the versions that its `copied` row pins
+            for name in USER_TABLES:
+                table_creation.reset_retention(tables, name)
+        _compact_files(tables, [*TABLES, *optional], compacted.rows, begin)
+        cleanup.clean_logs(head.snapshot, optional)
+        cleanup.remove_old_snapshots(tables)
+        give_way()
+        return dict(removed + run_maintenance_round(runner, partial(_rewrite, compacted, progress), Purpose.REWRITE))
+
+
+@contextmanager
+def _without_rounds(tables: Tables, name: str) -> Iterator[None]:
+    """Keep rounds from committing to one of their tables in a local lake, where Delta can lose one of two concurrent commits."""
+    with tables.writing(Purpose.MAINTENANCE) if name in (*ROUND_TABLES, LEDGER) else nullcontext():
+        yield
+
+
+def _remove_uncommitted(tables: Tables, snapshot: Snapshot, begin: Progress) -> Counter[str]:
+    """Delete the rows of killed and superseded writers, and return their numbers."""
+    removed = Counter[str]()
+    for name, found in groupby(abandoned_rounds.find(snapshot, tables.versions(ROUND_TABLES)), attrgetter("table")):
+        begin(f"removing uncommitted rows from {name}")
+        rows_by_round = {each.round: each.rows for each in found}
+        with _without_rounds(tables, name):
+            tables.delete(name, f"round IN ({', '.join(map(str, rows_by_round))})")
+        removed[name] = sum(rows_by_round.values())
+    return removed
+
+
+def _compact_mapping(head: Head, begin: Progress) -> int:
+    """Delete the obsolete rows of the sync records, and return their number."""
+    begin(f"removing obsolete rows from {IMAP_MAPPING}")
+    try:
+        return mapping_rows.remove_obsolete(head.snapshot, head.state.evaluator)
+    except LakeError as error:  # without the lock of a local lake, a busy sync can win every attempt
+        if error.__cause__ is None or not is_write_conflict(error.__cause__):
+            raise
+        begin(f"skipped the obsolete rows of {IMAP_MAPPING}: a sync keeps writing to it, so the next run removes them")
+        return 0
+
+
+def _compact_files(tables: Tables, names: Collection[str], to_rewrite: Collection[str], begin: Progress) -> None:
+    for name in names:
+        begin(f"compacting {name}")
+        with _without_rounds(tables, name):
+            is_complete = tables.optimize_and_vacuum(name, optimize=name not in to_rewrite)
+        if not is_complete:
+            begin(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
+
+
+def _rewrite(compacted: Compacted, progress: Progress, head: Head) -> tuple[Counter[str], dict[str, str]]:
+    """Return the number of rows that the rewrite removes from each table, and the tables' new digests."""
+    snapshot, evaluator = head.snapshot, head.state.evaluator
+    current = compaction.with_later_rounds(compacted, snapshot, evaluator)
+    digests = compaction.rewrite(snapshot, evaluator, current.rows, progress)
+    scratch.sweep(snapshot.tables)
+    return Counter(current.removed), digests
