@@ -10,9 +10,8 @@ from __future__ import annotations
 import shutil
 import statistics
 import sys
-from collections.abc import Mapping
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -27,7 +26,6 @@ from pfspark.storage.tables import Tables
 from tests.bench.test_bench import report, scenario
 from tests.bench.test_commands import MAIN, time_process
 from tests.bench.test_queries import QUARTER, START, create_lake, timed
-from tests.support.lakes import DAY, GOLDEN_LAKES
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -36,7 +34,6 @@ REPEATS = 3
 """The number of measurements of which the median is reported."""
 ROUNDS = 300
 """The number of rounds in a long-running lake."""
-LEDGERS = (20, 2_000)
 
 
 def post(tables: Tables, now: datetime, count: int = 20, nth: int = 0) -> None:
@@ -121,45 +118,6 @@ def test_simulation_among_many_folders(spark: SparkSession) -> None:
 
     per_round(10)  # prepares the plans
     report_ratio("a simulated round with 30,000 folders", per_round(30_000), per_round(10), "with 10")
-
-
-def test_long_ledger(spark: SparkSession, tmp_path: Path) -> None:
-    """Time commands that need no Spark, on a lake of two stores in which most rounds are empty."""
-    commands: Mapping[str, tuple[str, ...]] = {
-        "round, nothing due": ("round", "--now", "{}"),
-        "post": ("post", "--store", "PFS1", "--folder", "/Sales", "--text", "hello", "--now", "{}"),
-    }
-    short: dict[str, float] = {}
-    shutil.unpack_archive(GOLDEN_LAKES[2], tmp_path / "quiet")
-    with Lake.open(tmp_path / "quiet", spark) as lake:
-        lake.run(until_quiet=True)
-    for rows in LEDGERS:
-        path = Path(shutil.copytree(tmp_path / "quiet", tmp_path / f"of {rows}"))
-        last = extend_ledger(spark, path, rows)
-        with Lake.open(path, spark) as lake:
-            assert list(lake.lines("state"))
-        for name, template in commands.items():
-            args = [word.format((last + timedelta(seconds=1)).isoformat()) for word in template]
-            time_command(path, *args)
-            median = statistics.median(time_command(path, *args) for _ in range(REPEATS))
-            short.setdefault(name, median)
-            report_ratio(f"`{name}` with {rows:,} rows in the ledger", median, short[name], f"with {LEDGERS[0]}")
-
-
-def extend_ledger(spark: SparkSession, path: Path, rows: int) -> datetime:
-    """Add empty rounds until the ledger has `rows` rows, and return the time of the last one."""
-    tables = Tables.open(spark, path)
-    with tables.writing() as writer:
-        writer.open()
-        assert writer.last is not None
-        row, [org] = writer.last, Lake.open(path, spark).answers().at
-        now = datetime.fromisoformat(f"{DAY}00:00:00Z") + timedelta(days=90)
-        while row.round < rows:
-            now += QUARTER
-            row = writer.record(
-                replace(row, round=row.round + 1, kind="played", turns={org: now}, next_due={}, counts={}, facts={}, restored=())
-            )
-    return now
 
 
 def test_small_busy_round_on_a_lake(spark: SparkSession, tmp_path: Path) -> None:

@@ -10,6 +10,9 @@ from statistics import median
 import pytest
 
 from tests.bench.test_queries import timed
+from tests.hosts.test_long_ledgers import jobs_of_one_mail
+from tests.support.aged_lakes import lengthen_ledger
+from tests.support.hosts import TWO
 
 CYCLE = timedelta(minutes=15)
 ROUNDS, MEASURED_ROUNDS, WARM_UP = 300, 30, 3
@@ -45,7 +48,14 @@ def test_one_more_mail_in_full_lakes(two_hosts, compare_with_new_lakes, spark, p
     compare_with_new_lakes(f"{mails:,} mails", two_hosts, 11)
 
 
-def test_one_more_mail_after_many_rounds(two_hosts, compare_with_new_lakes):
+def test_one_more_mail_after_many_rounds(two_hosts, compare_with_new_lakes, two_hosts_template, tmp_path):
+    """This also checks that a generated ledger of the same length can stand in for one that has really aged."""
     for _ in range(ROUNDS - MEASURED_ROUNDS):
         one_more_mail(two_hosts)
     compare_with_new_lakes(f"{ROUNDS} rounds", two_hosts, MEASURED_ROUNDS)
+    with two_hosts_template.copy(tmp_path / "generated") as generated:
+        generated.step()
+        for host in TWO:
+            lengthen_ledger(generated[host], two_hosts[host]._context.tables.last_round())
+        real_jobs, generated_jobs = ([jobs_of_one_mail(sites, name) for name in "ab"][-1] for sites in (two_hosts, generated))
+    assert real_jobs == generated_jobs

@@ -61,6 +61,7 @@ def test_consecutive_abandoned_rounds_share_an_entry():
     assert LedgerSummary.stored_in(replace(one, cursors={**one.cursors, "summary/abandoned/2": 2**60})).abandoned is None
 
 
+@pytest.mark.integration
 @pytest.mark.data_loss
 def test_uncommitted_rows_stay_invisible_whenever_they_are_written(tables):
     """Writers are killed, wake up long after they were superseded, or are of a release that copies the summary unchanged."""
@@ -74,7 +75,8 @@ def test_uncommitted_rows_stay_invisible_whenever_they_are_written(tables):
                 if rng.random() < 0.3:
                     append(tables, rng.choice(opened))
                 if rng.random() < 0.3:
-                    delta_rs.compact(tables.local_dir / "replicas")
+                    for name in ("replicas", LEDGER):
+                        delta_rs.compact(tables.local_dir / name)
                 org, at = rng.choice("ab"), MONDAY + timedelta(hours=rng.randrange(99))
                 restore = {"kind": "restored", "restored": (RestoredStore(org, "PFS1", 1),)} if rng.random() < 0.2 else {}
                 committed.append(commit(tables, writer, turns={org: at}, **restore))
