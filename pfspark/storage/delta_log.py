@@ -239,9 +239,28 @@ def is_ignorable(file: Path) -> bool:
     return not file.is_symlink() and (file.suffix in (".tmp", ".crc") or file.stat().st_size == 0)
 
 
-def list_entries(table: Path) -> set[str]:
-    """Return the entries of a table's directory, and the temporary files that failed commits left in its log."""
-    return {*os.listdir(table), *(f"{LOG}/{name}" for name in os.listdir(table / LOG) if ".tmp" in name)}
+def last_modified(table: Path) -> int:
+    """Return when a file was last added to a table or its log, in nanoseconds by the clock of the file system."""
+    return max(each.stat().st_mtime_ns for each in (table, table / LOG))
+
+
+def uncommitted_files(table: Path, after: int) -> list[Path]:
+    """Return the data files and temporary log files that a failed commit has written since `last_modified` returned `after`.
+
+    Time alone does not decide, because the clock may have been set back: a file that any commit adds or removes is excluded.
+    """
+    names = [name for name in os.listdir(table) if ".parquet" in name]
+    names += (f"{LOG}/{name}" for name in os.listdir(table / LOG) if ".tmp" in name)
+    new = []
+    for name in names:
+        with contextlib.suppress(FileNotFoundError):  # VACUUM may be running
+            if os.stat(path := f"{table}/{name}").st_mtime_ns >= after and os.path.isfile(path):
+                new.append(name)
+    if not new or (log := Log(table)).damaged_log_files(log.expected):
+        return []
+    used = {*log.data_files(log.latest)}
+    used.update(name for commit in map(log.commit, log.commits) if commit for name in (*commit.added, *commit.removed))
+    return [table / name for name in new if name.removeprefix(".").removesuffix(".crc") not in used]
 
 
 def parse_commit(text: bytes) -> dict[str, list[Any]] | None:

@@ -22,7 +22,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pfspark.spark import limits
-from pfspark.storage import bloom_filters
+from pfspark.storage import bloom_filters, delta_log
 from pfspark.storage.delta_rs_cache import open_plain, open_table
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.hard_links import require_hard_links
@@ -69,7 +69,7 @@ _RETENTION = re.compile(r"interval \d+ (?:hour|day|week)s?")
 """Retention intervals that delta-rs can parse. It silently treats any other value as one week."""
 
 _COMMIT_KEYS = {"version", "operation", "operationParameters"}
-"""Required keys of a history entry. If delta-rs omits one, the history is read with Spark."""
+"""Required keys of a history entry. If a commit omits one, the history is read with Spark."""
 
 
 def can_access(folder: Path) -> bool:
@@ -428,8 +428,10 @@ def commits(table_dir: Path, limit: int) -> list[dict[str, Any]] | None:
 
     Each has at least the keys `version`, `operation` and `operationParameters`.
     """
-    with attempt("read the history of", table_dir), open_table(table_dir) as table:
-        history = list(table.history(limit))
+    with attempt("read the history of", table_dir):
+        last = delta_log.latest_version(table_dir) or 0  # delta-rs would list the whole log
+        found = ((version, delta_log.read_commit(table_dir, version)) for version in range(last, last - limit, -1))
+        history = [{**commit.info, "version": version} for version, commit in found if commit]
         return history if len(history) == limit and all(commit.keys() >= _COMMIT_KEYS for commit in history) else None
     return None
 

@@ -762,7 +762,7 @@ class TableIO(WithAliases):
 
     def damaged_log_files(self, name: str) -> list[str]:
         """Return the missing or corrupt log files of a local table. See `damage.damaged_log_files`."""
-        return [] if self.local_dir is None else damage.damaged_log_files(delta_log.Log(self.local_dir / name))
+        return [] if self.local_dir is None else damage.damaged_log_files(delta_log.Log.tail(self.local_dir / name))
 
     def _append_lock(self, name: str) -> contextlib.AbstractContextManager[None]:
         """Serialize writes to user tables in a local directory, where Delta can lose one of two concurrent commits.
@@ -778,13 +778,13 @@ class TableIO(WithAliases):
             yield
             return
         table_dir, version = self.local_dir / name, self.version(name)
-        before = delta_log.list_entries(table_dir)
+        before = delta_log.last_modified(table_dir)
         try:
             yield
         except LakeError as error:
             if self.version(name) != version:  # committed, and failed afterwards
                 raise
-            orphans = [table_dir / file for file in delta_log.list_entries(table_dir) - before if (table_dir / file).is_file()]
+            orphans = delta_log.uncommitted_files(table_dir, before)
             size = sum(file.stat().st_size for file in orphans)
             for file in orphans:
                 with contextlib.suppress(OSError):

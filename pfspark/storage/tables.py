@@ -169,7 +169,9 @@ class Tables(TableIO):
         torn_commits.discard(lake, OPTIONAL_TABLES)
         # A writer starts a ledger commit only after the previous one is on disk.
         ledger = lake / LEDGER
-        torn_commits.discard(lake, [LEDGER], lambda _: max(recorded_ledger_version(lake), delta_log.Log(ledger).latest - 1, 0))
+        torn_commits.discard(
+            lake, [LEDGER], lambda _: max(recorded_ledger_version(lake), delta_log.Log.tail(ledger).latest - 1, 0)
+        )
         if not self.damaged_log_files(LEDGER):  # otherwise it is unknown which versions are pinned
             names = (name for name in TABLES if name != LEDGER)
             torn_commits.discard(lake, names, lambda name: self.snapshot().row.versions.get(name, UNKNOWN_VERSION))

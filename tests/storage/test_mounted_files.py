@@ -6,10 +6,15 @@ import shutil
 
 import pytest
 
+from pfspark.errors import LakeError
+from pfspark.replication.hosts.peers import Peer, unreachable
+from pfspark.storage.cursors import PeerRecord
 from pfspark.storage.remote import files
 from pfspark.storage.remote.descriptors import SharedDescriptors
 from pfspark.storage.remote.files import PIECE_BYTES, MountedFiles, concurrently
 from pfspark.storage.remote.parquet import PART_BYTES
+from pfspark.storage.remote.tables import open_peer
+from tests.support.golden_lakes import golden_lake
 from tests.support.slow_link import Link
 
 SFTP_READ_BYTES = 32 << 10
@@ -55,3 +60,15 @@ def test_concurrent_parts_cross_the_link_once(tmp_path):
         parts = concurrently(lambda start: mount.read("file", start, start + PART_BYTES), range(4, len(content), PART_BYTES))
         assert b"".join(parts) == content[4:]
     assert link.requests < 1.15 * len(content) / SFTP_READ_BYTES
+
+
+@pytest.mark.exhaustive
+@pytest.mark.skipif(not shutil.which("sshfs"), reason="Install Debian's sshfs and openssh-sftp-server.")
+def test_mount_that_has_ended_is_not_reported_as_a_missing_lake(tmp_path):
+    (link := Link(tmp_path / "link")).set(0)
+    with link.mounted(golden_lake(7, tmp_path), tmp_path / "mount") as point:
+        (tables := open_peer(pytest.fail, f"file:{point}")).snapshot()
+    for read in (tables.snapshot, lambda: open_peer(pytest.fail, f"file:{point}")):
+        with pytest.raises(LakeError) as raised:
+            read()
+        assert "the directory is not mounted" in unreachable(Peer("main", "paris", str(point), PeerRecord()), raised.value).error

@@ -20,8 +20,8 @@ from pfspark.spark.watchdog import Watched
 from pfspark.storage.delta_log import commit_name, parse_commit
 from pfspark.storage.remote import log as remote_log
 from pfspark.storage.remote import parquet, scan
-from pfspark.storage.remote.files import HadoopFiles, MountedFiles
-from pfspark.storage.remote.log import DataFile, FollowedLog, IncompleteViewError
+from pfspark.storage.remote.files import DataFile, HadoopFiles, IncompleteViewError, MountedFiles
+from pfspark.storage.remote.log import FollowedLog
 from tests.support.peers import hidden, opened_paths
 
 deltalake = pytest.importorskip("deltalake")

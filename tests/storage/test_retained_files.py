@@ -63,6 +63,28 @@ def test_reads_of_an_unchanged_table_list_no_directory(lake):
     assert not any(path.is_dir() for path in opened)
 
 
+def test_only_delta_rs_lists_a_long_log_for_a_write(lake, monkeypatch):
+    listed, listdir = set(), os.listdir
+    monkeypatch.setattr(os, "listdir", lambda path: listed.add(path) or listdir(path))
+    with (tables := without_spark(lake)).writing() as writer:
+        writer.open()
+        tables.append("content", body("new"))
+    assert not any(path.is_relative_to(lake / name) for path in listed for name in AGED)
+
+
+@pytest.mark.data_loss
+def test_failed_append_removes_only_its_own_files_after_the_clock_was_set_back(lake):
+    def fail():
+        (lake / "content" / "partial.parquet#1").touch()
+        raise LakeError("failed")
+
+    for path in (before := {*(lake / "content").iterdir()}) - {lake / "content" / LOG}:
+        os.utime(path, (2**32, 2**32))
+    with pytest.raises(LakeError, match="failed"):
+        without_spark(lake).append("content", body("new"), precondition=fail)
+    assert {*(lake / "content").iterdir()} == before
+
+
 @pytest.mark.data_loss
 @pytest.mark.parametrize("synced", [None, 5, 299, 305, LAST])
 def test_tail_shows_the_same_damage_as_a_listing(lake, synced):

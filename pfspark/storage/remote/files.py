@@ -6,7 +6,7 @@ import os
 import time
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from contextvars import copy_context
@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 from py4j.protocol import Py4JJavaError
 from pyspark.sql import SparkSession
 
+from pfspark.errors import LakeError
 from pfspark.spark.runtime import file_systems
 from pfspark.spark.watchdog import awaiting_response, report_progress
 from pfspark.storage.remote.descriptors import SharedDescriptors, open_without_read_ahead
@@ -28,6 +29,21 @@ PIECE_BYTES = 64 << 10
 """The bytes between two reports of progress on a slow link."""
 QUICK_RESPONSE_S = 0.5
 """After a quicker response, a mount is asked for twice as much. It serves few requests at once, so their size limits the rate."""
+
+
+class IncompleteViewError(LakeError):
+    """A file that a commit refers to is not visible in full. A mount may show an outdated directory, or a copy be under way."""
+
+    def __init__(self, file: str) -> None:
+        super().__init__(f"its file {file} is missing or incomplete. If that lasts, run `pfspark audit --repair` there")
+
+
+class DataFile(NamedTuple):
+    """A Parquet file, with its path in the lake and Delta's statistics."""
+
+    path: str
+    size: int
+    stats: Mapping[str, Any]
 
 
 class Status(NamedTuple):

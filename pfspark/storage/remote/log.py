@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 import pyarrow as pa
 
-from pfspark.errors import LakeError
+from pfspark.errors import DamageError
 from pfspark.storage.delta_log import (
     CHECKPOINT_INTERVAL,
     LAST_CHECKPOINT,
@@ -31,7 +31,8 @@ from pfspark.storage.delta_log import (
 )
 from pfspark.storage.fallback import attempt
 from pfspark.storage.locks import UNKNOWN_VERSION
-from pfspark.storage.remote.files import CONCURRENT_REQUESTS, LakeFiles, Status, concurrently
+from pfspark.storage.remote.files import CONCURRENT_REQUESTS, DataFile, IncompleteViewError, LakeFiles, Status, concurrently
+from pfspark.storage.remote.parquet import ParquetReader
 
 logger = logging.getLogger(__name__)
 
@@ -44,21 +45,6 @@ _CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\.(?:[\w.-]+\.)?(?:parquet|json)"
 _CHECKPOINT_COLUMNS = [
     "add.path", "add.size", "add.stats", "protocol.minReaderVersion", "metaData.partitionColumns",
 ]  # fmt: skip
-
-
-class IncompleteViewError(LakeError):
-    """A file that a commit refers to is not visible in full. A mount may show an outdated directory, or a copy be under way."""
-
-    def __init__(self, file: str) -> None:
-        super().__init__(f"its file {file} is missing or incomplete. If that lasts, run `pfspark audit --repair` there")
-
-
-class DataFile(NamedTuple):
-    """A Parquet file, with its path in the lake and Delta's statistics."""
-
-    path: str
-    size: int
-    stats: Mapping[str, Any]
 
 
 @dataclass(frozen=True)
@@ -222,12 +208,17 @@ class FollowedLog:
         return TableVersion()
 
     def _read_checkpoint(self, number: int) -> TableVersion | None:
-        import pyarrow.parquet as pq
-
+        """Transfer only the needed columns. Most of a busy table's checkpoint lists the files that it has removed."""
         status, path = self._files.status(self._commit_path(number)), f"{self._table}/{checkpoint_name(number)}"
-        _, content = self._read(path)
-        with attempt("read the checkpoint", path), pq.ParquetFile(pa.BufferReader(content), pre_buffer=False) as file:
-            rows = file.read(_CHECKPOINT_COLUMNS, use_threads=False)
+        if (file := self._files.status(path)) is None:
+            return None
+        try:
+            groups = ParquetReader(self._files).stored_columns(DataFile(path, file.size, {}), _CHECKPOINT_COLUMNS)
+        except (DamageError, IncompleteViewError) as error:
+            logger.info("Ignoring the checkpoint %s: %r", path, error)
+            return None
+        with attempt("read the checkpoint", path):
+            rows = pa.concat_tables(groups)
             actions: dict[str, list[Any]] = {"add": [], "remove": []}
             actions |= {name: rows[name].drop_null().to_pylist() for name in rows.column_names}
             for added in actions["add"]:

@@ -19,8 +19,7 @@ from pfspark.errors import LakeError
 from pfspark.spark import limits
 from pfspark.storage import delta_rs, statistics
 from pfspark.storage.failures import damage_error
-from pfspark.storage.remote.files import CONCURRENT_REQUESTS, LakeFiles, concurrently
-from pfspark.storage.remote.log import DataFile, IncompleteViewError
+from pfspark.storage.remote.files import CONCURRENT_REQUESTS, DataFile, IncompleteViewError, LakeFiles, concurrently
 
 if TYPE_CHECKING:
     import pyarrow.parquet as pq
@@ -92,6 +91,10 @@ class ParquetReader:
         """Return all rows of a file."""
         return pa.concat_tables([schema.empty_table(), *(self._decode(each, schema) for each in self._row_groups(file))])
 
+    def stored_columns(self, file: DataFile, paths: Sequence[str]) -> list[pa.Table]:
+        """Return some columns or nested fields of each row group, with the types that the file has."""
+        return [self._read_group(each, paths) for each in self._row_groups(file)]
+
     def _row_groups(self, file: DataFile) -> list[RowGroup]:
         import pyarrow.parquet as pq
 
@@ -105,6 +108,11 @@ class ParquetReader:
         return [RowGroup(file, footer, number) for number in range(footer.num_row_groups)]
 
     def _decode(self, group: RowGroup, schema: pa.Schema) -> pa.Table:
+        rows = self._read_group(group, schema.names)
+        with self._parsing(group.file):
+            return delta_rs.conform(rows, schema)
+
+    def _read_group(self, group: RowGroup, paths: Sequence[str]) -> pa.Table:
         """Arrow gets a sparse copy in memory. It must not call Python to read, because that can abort a process that exits."""
         import pyarrow.parquet as pq
 
@@ -113,7 +121,7 @@ class ParquetReader:
         if file.size <= TAIL_BYTES:
             copy = self._range(file, 0, file.size)
         else:
-            ranges, copy = _ranges(group.chunks(schema.names)), _zeros(file.size)
+            ranges, copy = _ranges(group.chunks([each.partition(".")[0] for each in paths])), _zeros(file.size)
             if not all(0 <= start <= end <= file.size for start, end in ranges):
                 raise self._damage(file)
             for (start, end), content in zip(ranges, concurrently(lambda each: self._range(file, *each), ranges), strict=True):
@@ -123,7 +131,7 @@ class ParquetReader:
                 pa.BufferReader(copy), metadata=group.footer, coerce_int96_timestamp_unit="us", pre_buffer=False,
                 page_checksum_verification=file.path.partition("/")[0] not in VERIFIED_BY_CONTENT,
             )  # fmt: skip
-            return delta_rs.conform(source.read_row_group(group.number, schema.names, use_threads=False), schema)
+            return source.read_row_group(group.number, paths, use_threads=False)
 
     def _range(self, file: DataFile, start: int, end: int) -> bytes:
         key = file.path, start, end

@@ -16,7 +16,7 @@ from pfspark.spark.conversion import arrow_schema_of
 from pfspark.spark.relation import Condition, Fetched, Relation, Unfetched
 from pfspark.spark.runtime.tuning import max_tasks
 from pfspark.storage import delta_rs
-from pfspark.storage.remote.log import DataFile
+from pfspark.storage.remote.files import DataFile
 from pfspark.storage.remote.parquet import ParquetReader, RowGroup
 
 BATCH_BYTES = 256 << 20

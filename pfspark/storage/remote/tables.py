@@ -23,8 +23,8 @@ from pfspark.storage.history import MAINTENANCE_OPERATIONS
 from pfspark.storage.ledger import LEDGER, AsOf, LedgerRow
 from pfspark.storage.ledger_summary import LedgerSummary
 from pfspark.storage.locks import UNKNOWN_VERSION
-from pfspark.storage.remote.files import LakeFiles, MountedFiles, concurrently
-from pfspark.storage.remote.log import DataFile, FollowedLog, IncompleteViewError, TableVersion
+from pfspark.storage.remote.files import DataFile, IncompleteViewError, LakeFiles, MountedFiles, concurrently
+from pfspark.storage.remote.log import FollowedLog, TableVersion
 from pfspark.storage.remote.parquet import ParquetReader
 from pfspark.storage.remote.scan import RemoteScan, Selection
 from pfspark.storage.snapshot import Snapshot
@@ -190,7 +190,10 @@ class RemoteTables(Tables):
     def read_raw(self, name: str, version: int | None = None) -> DataFrame:
         """See `TableIO`. Mounted files are opened here first, so that a dead mount blocks this thread and not a local task."""
         if self._is_staged(self.spark):
-            paths = (f"{name}/{each}" for each in self._files.names(name) if each.endswith(".parquet"))
+            if (files := self._data_files(name, version)) is not None:
+                paths = [each.path for each in files]
+            else:
+                paths = [f"{name}/{each}" for each in self._files.names(name) if each.endswith(".parquet")]
             list(concurrently(lambda path: self._files.read(path, 0, 0), paths))
         return super().read_raw(name, version)
 
