@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -83,7 +83,9 @@ class Maintenance:
         source = self._context.tables
         return back_up(source, Tables(source.session, target), self._context.runner.materializer, verify=verify)
 
-    def maintain(self, now: When = None, progress: Callable[[str], object] = lambda step: None) -> dict[str, int]:
+    def maintain(
+        self, now: When = None, progress: Callable[[str], object] = lambda step: None, *, history: timedelta | None = None
+    ) -> dict[str, int]:
         """Remove uncommitted and superseded rows, merge ranges and compact files.
 
         No store's folders, items, CNSets or gaps change. `trace` and `report` then show less detail about earlier rounds, unless
@@ -92,16 +94,21 @@ class Maintenance:
         Args:
             now: Time of the round. Defaults to the system time.
             progress: Called with a description of each step.
+            history: First change how long the lake retains past rounds, to at least two days. Older files are then deleted.
 
         Returns:
             The number of rows removed per table.
 
         Raises:
+            UsageError: If `history` is out of range.
             OtherWriterError: If another writer holds the lake for ten minutes, or takes it over during the rewrite.
         """
         from pfspark.maintenance import steps
 
-        return steps.maintain(self._context.runner, self._context.checked_time(now), progress)
+        runner, at = self._context.runner, self._context.checked_time(now)
+        if history is not None:
+            steps.set_history(runner, history)
+        return steps.maintain(runner, at, progress)
 
 
 def _compare_peers(context: LakeContext) -> Iterator[JsonRecord]:

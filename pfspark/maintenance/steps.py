@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, nullcontext
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
@@ -57,6 +57,18 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
         cleanup.remove_old_snapshots(tables)
         give_way()
         return dict(removed + run_maintenance_round(runner, partial(_rewrite, compacted, progress), Purpose.REWRITE))
+
+
+def set_history(runner: Runner, history: timedelta) -> None:
+    """Change the retained history in a round of its own, because a change of table properties makes concurrent commits fail."""
+
+    def alter(head: Head) -> tuple[None, dict[str, str]]:
+        table_creation.set_history(head.snapshot.tables, history)
+        return None, {}
+
+    table_creation.validate_history(history)  # before other writers start to wait
+    with runner.tables.announcing_maintenance():
+        run_maintenance_round(runner, alter, Purpose.REWRITE)
 
 
 @contextmanager

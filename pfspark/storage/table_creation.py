@@ -57,11 +57,7 @@ def set_history(tables: TableIO, history: timedelta) -> None:
         UsageError: If the history is out of range, in which case nothing is changed.
         LakeError: If a table cannot be altered.
     """
-    if not MIN_HISTORY <= history <= MAX_HISTORY:
-        raise UsageError(
-            f"The history must be between {MIN_HISTORY.days} and {MAX_HISTORY.days:,} days. With less, maintenance could delete "
-            "files that a peer, a query or a running import still needs. Choose a value in that range."
-        )
+    validate_history(history)
     wanted = _retention_for(history)
     # Older formats have no state tables.
     names = [name for name in TABLES if name != LEDGER and (name not in STATE_TABLES or exists(tables, name))]
@@ -69,6 +65,15 @@ def set_history(tables: TableIO, history: timedelta) -> None:
         current = tables.properties(name).items()
         if not (wanted.items() <= current or (name in USER_TABLES and UNLIMITED.items() <= current)):
             tables.set_properties(name, wanted)
+
+
+def validate_history(history: timedelta) -> None:
+    """Raise `UsageError` for a history that `set_history` refuses."""
+    if not MIN_HISTORY <= history <= MAX_HISTORY:
+        raise UsageError(
+            f"The history must be between {MIN_HISTORY.days} and {MAX_HISTORY.days:,} days. With less, maintenance could delete "
+            "files that a peer, a query or a running import still needs. Choose a value in that range."
+        )
 
 
 def _retention_for(history: timedelta) -> dict[str, str]:

@@ -20,7 +20,7 @@ from pfspark.replication.runner import Runner
 from pfspark.spark.conversion import input_schema, rows_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import delta_rs, table_io
+from pfspark.storage import delta_rs, table_creation, table_io
 from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import golden_lake
@@ -287,7 +287,8 @@ def test_maintenance_compacts_sorts_and_cleans_up(spark: SparkSession, tmp_path:
     with Lake.open(root, spark) as lake:
         tables, delivered = lake._context.tables, lake._context.tables.count("in_flight")
         tables.append("hierarchy", rows_of("hierarchy", [{"org": "main"}], ["round"]), tables.last_round() + 1)
-        removed = lake.maintain(f"{DAY}00:30:00Z")
+        removed = lake.maintain(f"{DAY}00:30:00Z", history=timedelta(days=7))
+        assert table_creation.retained_history(tables) == timedelta(days=7)
         assert (removed["hierarchy"], removed["in_flight"]) == (1, delivered)
         assert "hierarchy" not in tables.snapshot().row.facts
         folders = [

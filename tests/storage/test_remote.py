@@ -154,7 +154,9 @@ def test_page_checksums_protect_a_table_without_digests(tmp_path):
     pq.write_table(rows, file, compression="none", write_page_checksum=True)
     size = file.write_bytes(file.read_bytes().replace(b"paris", b"parts"))
     with pytest.raises(DamageError):
-        parquet.ParquetReader(MountedFiles(str(tmp_path))).read(DataFile("stores/rows.parquet", size, {}), rows.schema)
+        parquet.ParquetReader(MountedFiles(str(tmp_path))).stored_columns(
+            DataFile("stores/rows.parquet", size, {}), rows.schema.names
+        )
 
 
 def test_incomplete_checkpoint_is_replaced_by_its_commits(tmp_path):

@@ -13,7 +13,7 @@ from pfspark.cli import options
 from pfspark.cli.output import progress, screen
 from pfspark.errors import PfsparkError, UsageError, ViolationError
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.units import counted
+from pfspark.model.units import counted, parse_duration
 
 if TYPE_CHECKING:
     from pfspark.lake import Lake
@@ -146,14 +146,21 @@ def backup(
 
 
 @commands.command(rich_help_panel=PANEL)
-def maintain(lake: options.LakeName = None, now: options.Now = None, json: options.Json = False) -> None:
+def maintain(
+    lake: options.LakeName = None,
+    now: options.Now = None,
+    json: options.Json = False,
+    history: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="Retain past rounds for this long from now on, such as 7d.")
+    ] = None,
+) -> None:
     """Compact the tables and remove uncommitted and obsolete data.
 
     Run it once a day. It changes no store's content, but `trace` and `report` then show less detail about earlier rounds.
     """
-    at = options.parse_now(now)
+    at, retained = options.parse_now(now), None if history is None else parse_duration(history)
     with options.open_lake(lake, "compacting", scans_lake=True) as opened:
-        removed = opened.maintain(at, lambda message: screen.note((message, "dim")))
+        removed = opened.maintain(at, lambda message: screen.note((message, "dim")), history=retained)
         screen.print_counts("maintain", removed, json=json)
 
 

@@ -87,10 +87,6 @@ class ParquetReader:
         ahead = max(1, min(CONCURRENT_REQUESTS, READ_AHEAD_BYTES // max(largest, 1)))
         return concurrently(partial(self._decode, schema=schema), groups, ahead)
 
-    def read(self, file: DataFile, schema: pa.Schema) -> pa.Table:
-        """Return all rows of a file."""
-        return pa.concat_tables([schema.empty_table(), *(self._decode(each, schema) for each in self._row_groups(file))])
-
     def stored_columns(self, file: DataFile, paths: Sequence[str]) -> list[pa.Table]:
         """Return some columns or nested fields of each row group, with the types that the file has."""
         return [self._read_group(each, paths) for each in self._row_groups(file)]
