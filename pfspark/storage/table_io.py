@@ -10,6 +10,7 @@ import contextlib
 import logging
 import os
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, partial
@@ -125,6 +126,7 @@ class TableIO(WithAliases):
         require_pyspark()
         self._spark = spark if callable(spark) else prepare_session(spark)
         self._updated_tables: set[str] = set()
+        self._appends = Counter[str]()
         self._history = HistoryReader(self.name)
         self._last_commits: dict[str, Commit] = {}
         """The commit that `version` last found for each table that is not local."""
@@ -629,16 +631,29 @@ class TableIO(WithAliases):
         """Compact a ledger that is not local every so many rounds. Each round adds a file to it."""
         is_due = round >= REMOTE_COMPACTION_ROUNDS and round % REMOTE_COMPACTION_ROUNDS < 2  # a new writer skips one number
         if self.local_dir is None and is_due:
-            try:
-                self._optimize(LEDGER)
-            except LakeError as error:
-                logger.info("Leaving the compaction of the ledger to maintenance: %s", error)
+            self._try_optimize(LEDGER)
+
+    def compact_before_append(self, name: str) -> None:
+        """Compact an optional table that gets many small appends, if that is due. Its readers open every file."""
+        self._appends[name] += 1
+        if table_dir := self.local_path(name):
+            if delta_rs.file_count(table_dir, delta_rs.SMALL_SIZE) > MAX_LEDGER_FILES:
+                self._compact(table_dir)
+        elif self._appends[name] % REMOTE_COMPACTION_ROUNDS == 0:  # counting the files would take a query
+            with self._append_lock(name):
+                self._try_optimize(name)
+
+    def _try_optimize(self, name: str) -> None:
+        try:
+            self._optimize(name)
+        except LakeError as error:
+            logger.info("Leaving the compaction of %s to maintenance: %s", name, error)
 
     def _compact(self, table_dir: Path) -> None:
         if not self._fits_in_one_row_group(table_dir.name):
             return
         self._add_missing_properties(table_dir.name)
-        lock = self._append_lock(table_dir.name) if table_dir.name == "content" else contextlib.nullcontext()
+        lock = contextlib.nullcontext() if table_dir.name == LEDGER else self._append_lock(table_dir.name)
         with lock, self._durable(table_dir.name):
             delta_rs.compact(table_dir)
 

@@ -89,6 +89,7 @@ class MappingTable:
             if not self._exists:
                 table_creation.add_tables(self._tables, [IMAP_MAPPING])
                 self._exists = True
+            self._tables.compact_before_append(IMAP_MAPPING)
             self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, by_key.values()))
 
 

@@ -26,7 +26,7 @@ from pyspark.sql.types import ArrayType, BinaryType, BooleanType, DataType, Long
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.lake import Lake
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import IMAP_MAPPING, TABLES
 from pfspark.spark import limits
 from pfspark.spark.conversion import rows_of, schema_of
 from pfspark.storage import delta_rs, delta_rs_cache, hard_links, round_commit, table_creation, table_io
@@ -648,3 +648,16 @@ def test_concurrent_reads_see_consistent_versions(tmp_path: Path) -> None:
         seen = [result for each in reading for result in each.result()]
     assert all(result is not None and result == [*range(len(result))] and result for result in seen)
     assert read_numbers(path) == [*range(20)]
+
+
+@pytest.mark.parametrize("has_delta_rs", [True, pytest.param(False, marks=pytest.mark.exhaustive)])
+def test_sync_records_are_compacted_between_appends(spark, tmp_path, monkeypatch, has_delta_rs):
+    tables = Tables.create(spark, tmp_path / "lake")
+    table_creation.add_tables(tables, [IMAP_MAPPING])
+    monkeypatch.setattr(delta_rs, "IS_INSTALLED", has_delta_rs)
+    monkeypatch.setattr(table_io, "MAX_LEDGER_FILES", 1)
+    monkeypatch.setattr(table_io, "REMOTE_COMPACTION_ROUNDS", 3)
+    for uid in range(3):
+        tables.compact_before_append(IMAP_MAPPING)
+        tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"uid": uid}]))
+    assert (delta_rs.file_count(tables.local_dir / IMAP_MAPPING), tables.count(IMAP_MAPPING)) == (2, 3)
