@@ -108,7 +108,9 @@ class Maintenance:
         runner, at = self._context.runner, self._context.checked_time(now)
         if history is not None:
             steps.set_history(runner, history)
-        return steps.maintain(runner, at, progress)
+        removed = steps.maintain(runner, at, progress)
+        runner.release_scratch()
+        return removed
 
 
 def _compare_peers(context: LakeContext) -> Iterator[JsonRecord]:

@@ -89,6 +89,7 @@ def rewrite(
         order = FOLDER_KEY if "folder" in TABLES[name].key else TABLES[name].key
         files, frame = -(-rows.estimated_rows // MAX_ROWS_PER_FILE), rows.frame(evaluator.spark)
         ranges = frame.repartitionByRange(files, *order) if files > 1 else frame.coalesce(1)
+        snapshot.tables.require_writer_role(snapshot.row.round)
         snapshot.tables.rewrite(name, ranges.sortWithinPartitions(*order), snapshot.row.round)
     return table_digests(evaluator, content)
 

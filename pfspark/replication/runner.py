@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TypeVar
 
+from pfspark.errors import OtherWriterError
 from pfspark.model.constants import MAX_TIME, RoundKind
 from pfspark.model.units import TICK
 from pfspark.replication.directory import DIRECTORY
@@ -62,6 +63,7 @@ class Runner:
         self._scratch = Scratch(tables)
         self.exchange = exchange.Exchange(tables)
         self._writer: LedgerWriter | None = None
+        self._has_lent_writer = False
         self._head: Head | None = None
         """The cached head, if it is loaded."""
         self.config_errors: Mapping[str, str] = {}
@@ -130,10 +132,7 @@ class Runner:
         last_reported: object = None
         while True:
             checked_at = datetime.now(UTC)
-            with self.exchange.continuously():
-                result = self._run_round(checked_at)
-            if self.tables.maintenance_needs_lock():
-                self.release_writer()
+            result = self._run_continuous_round(checked_at)
             if result.turns:
                 yield result
                 continue
@@ -317,6 +316,22 @@ class Runner:
                 return RoundResult()
         execute = self._dry_run if dry_run else partial(self._run_selected, now=at)
         return execute(partial(round_times_at, now=at, advance_clock=advance_clock), prefetched)
+
+    def _run_continuous_round(self, at: datetime) -> RoundResult:
+        """Run a round if one is due, and lend the writer role to maintenance. A watching sync may get it before it returns."""
+        try:
+            with self.exchange.continuously():
+                result = self._run_round(at)
+        except OtherWriterError as error:
+            if not self._has_lent_writer:
+                raise
+            logger.warning("Postponing the round: %s", error)
+            return RoundResult()
+        if self._writer is not None:
+            self._has_lent_writer = self.tables.maintenance_needs_lock()
+            if self._has_lent_writer:
+                self.release_writer()
+        return result
 
     @contextmanager
     def _writing(self, purpose: Purpose = Purpose.ROUNDS) -> Iterator[LedgerWriter]:

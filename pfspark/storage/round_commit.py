@@ -15,12 +15,12 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from pfspark.errors import LakeError, OtherWriterError
+from pfspark.errors import LakeError, OtherWriterError, PfsparkError
 from pfspark.model.constants import RoundKind
 from pfspark.spark.conversion import rows_of, to_records
 from pfspark.storage import abandoned_rounds, damage, durability, locks
 from pfspark.storage.delta_log import commit_name
-from pfspark.storage.failures import damage_error
+from pfspark.storage.failures import SPARK_ERRORS, damage_error, short_cause
 from pfspark.storage.fallback import DeltaRsUnsupportedError
 from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES, LedgerRow
 from pfspark.storage.ledger_summary import LedgerSummary
@@ -123,14 +123,12 @@ class LedgerWriter:
         Raises:
             DamageError: If a file under the last round is missing or incomplete. Change numbers could otherwise be used again.
         """
-        if self._purpose == Purpose.ROUNDS:
-            return self._claim_after(self._snapshot_after_rewrite())
-        for _ in range(MAX_ATTEMPTS - 1):
+        for _ in range(0 if self._purpose == Purpose.ROUNDS else MAX_ATTEMPTS - 1):
             try:
-                return self._claim_after(self._load_snapshot())
+                return self._claim_after(self._snapshot_after_rewrite())
             except OtherWriterError as error:
                 logger.info("Maintenance claims the next number instead: %s", error)
-        return self._claim_after(self._load_snapshot())
+        return self._claim_after(self._snapshot_after_rewrite())
 
     def _snapshot_after_rewrite(self) -> Snapshot:
         """Return the latest snapshot. In a lake without a writer lock, first wait for maintenance that is rewriting tables."""
@@ -160,6 +158,7 @@ class LedgerWriter:
         written = (name for name in REWRITTEN_TABLES if not snapshot.is_unwritten(name))
         for name, version in self._tables.versions(written).items():
             if version > previous.versions[name] and self._tables.was_rewritten(name, previous.versions[name]):
+                self._tables.require_writer_role(opened.round)
                 self._tables.restore_version(name, previous.versions[name])
         return snapshot.after(opened)
 
@@ -264,7 +263,13 @@ class LedgerWriter:
         )
 
     def close(self) -> None:
-        """Release the writer lock."""
+        """Release the writer lock, or end the wait of other writers for a rewrite that has failed."""
+        if self._lock is None and (claim := self.last) and _is_rewriting(claim) and claim.writer == self.name:
+            self.name = self.name.removesuffix(Purpose.REWRITE) + Purpose.MAINTENANCE
+            try:
+                self.record(replace(claim, round=claim.round + 1, writer=self.name))
+            except (PfsparkError, OSError, *SPARK_ERRORS) as error:
+                logger.info("Other writers may wait for the failed rewrite until it times out: %s", short_cause(error))
         self.last = None
         lock_file, self._lock = self._lock, None
         if lock_file is not None:

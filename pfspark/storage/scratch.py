@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import re
 import shutil
+from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 from uuid import uuid4
@@ -101,9 +102,14 @@ class Scratch:
         return materialized
 
 
-def sweep(tables: TableIO) -> None:
-    """Remove all scratch data. The caller must be the lake's writer, and must not use earlier results afterwards."""
-    for name in tables.list_tables(PREFIX) if tables.in_schema else [""]:
+def existing(tables: TableIO) -> list[str]:
+    """Return the names of a schema's scratch tables, or the empty name, which stands for the scratch directory."""
+    return tables.list_tables(PREFIX) if tables.in_schema else [""]
+
+
+def sweep(tables: TableIO, names: Iterable[str]) -> None:
+    """Remove `existing` scratch data. The caller must be the lake's writer, and must not use earlier results afterwards."""
+    for name in names:
         _drop(tables, name)
 
 

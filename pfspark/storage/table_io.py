@@ -25,7 +25,7 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 
 from pfspark.aliases import WithAliases
-from pfspark.errors import LakeError
+from pfspark.errors import LakeError, OtherWriterError
 from pfspark.model.schemas import ADDED_COLUMNS, STORED_TABLES, TABLE_RECORDS, TABLES
 from pfspark.spark import connect, limits, row_groups
 from pfspark.spark.conversion import Session, arrow_schema_of, empty_frame, schema_of
@@ -404,6 +404,11 @@ class TableIO(WithAliases):
     def last_round(self) -> int:
         """Return the highest round number in the ledger, whatever the kind of its row."""
         return self.last_round_on_driver() or int(self.read_raw(LEDGER).agg(F.max("round")).toArrow()[0][0].as_py())
+
+    def require_writer_role(self, round: int) -> None:
+        """Raise `OtherWriterError` unless the ledger ends with this round. Unlike appends, replacements affect a successor."""
+        if self.last_round() != round:
+            raise OtherWriterError(f"Another writer has claimed round {round + 1} of {self.where}. Try again.")
 
     def last_round_on_driver(self) -> int | None:
         """Return `last_round`, or None if Spark is required. The log has it twice, because the numbers have no gaps."""

@@ -214,9 +214,9 @@ def test_sweep_drops_only_scratch_tables(schema: str, new_lake_path: Path, spark
     for name in (f"{scratch.PREFIX}of_one_who_was_killed", "pfsparkxscratchxtheirs"):
         spark.sql(f"CREATE TABLE {schema}.{name} USING delta AS SELECT 1 AS n")
     tables = Tables(spark, schema)
-    scratch.sweep(tables)
+    scratch.sweep(tables, scratch.existing(tables))
     assert tables.list_tables("pfspark") == ["pfsparkxscratchxtheirs"]
-    scratch.sweep(Tables.open(spark, new_lake_path))  # a directory lake has no scratch tables
+    scratch.sweep(local := Tables.open(spark, new_lake_path), scratch.existing(local))  # a directory lake has no scratch tables
 
 
 @pytest.mark.exhaustive

@@ -99,6 +99,17 @@ def test_round_in_a_catalog_waits_for_the_rewrite_and_then_commits(copy_busy_lak
 
 
 @pytest.mark.exhaustive
+def test_failed_rewrite_in_a_catalog_keeps_no_writer_waiting(spark, tmp_path, monkeypatch):
+    monkeypatch.setattr(locks, "reporting_long_wait", pytest.fail)
+    with registered(spark, Tables.create(spark, tmp_path / "lake").local_dir, "spark_catalog.failed_rewrite") as schema:
+        tables = Tables.open(spark, schema)
+        with tables.writing(Purpose.REWRITE) as maintenance:
+            maintenance.open()
+        with tables.writing() as service:
+            assert service.open().row.round == 4
+
+
+@pytest.mark.exhaustive
 def test_continuous_run_lets_maintenance_take_the_lock(spark, tmp_path):
     is_idle, is_maintained = Event(), Event()
 

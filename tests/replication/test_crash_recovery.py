@@ -226,7 +226,10 @@ COMMANDS: dict[Command, list[CommitPoint]] = {
     apply_config: commits_to("stores", "edits"),
     recover_folder: commits_to("content", "edits"),
     import_mail: commits_to("content", "edits"),
-    maintain: [*commits_to("rounds", "state", "agenda", "backfill"), ("before rounds", 2), ("after rounds", 2)],
+    maintain: [
+        *commits_to("rounds", "state", "agenda", "backfill"),
+        *((f"{when} rounds", nth) for nth in (2, 3) for when in ("before", "after")),
+    ],
 }
 """The commit points of each command."""
 HALFWAY: dict[Command, list[CommitPoint]] = {recover_folder: [("before edits", 1)], maintain: [("after agenda", 1)]}
