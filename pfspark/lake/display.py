@@ -11,6 +11,7 @@ from typing import Any
 from pfspark.config.escaping import terminal_safe
 from pfspark.config.process import PROGRESS_VARIABLE, is_switched_on
 from pfspark.model.output_schemas import JsonRecord
+from pfspark.query import sync_health
 from pfspark.query.peer_status import is_sync_unknown
 from pfspark.query.status import describe, describe_peers
 from pfspark.spark.round_progress import DISPLAY, Display
@@ -55,6 +56,8 @@ def as_html(where: str, round: int, records: Sequence[JsonRecord]) -> str:
 def _sync_state(record: JsonRecord) -> str:
     if not record["played"]:
         return "no rounds yet"
+    if problems := record.get("sync_problems"):
+        return "no: " + "; ".join(map(sync_health.describe, problems))
     return "unknown" if is_sync_unknown(record) else "yes" if record["equal"] else "no"
 
 

@@ -60,8 +60,9 @@ class Holds:
         self, store: Store, recorder: HealthRecorder, options: Options, request: AdminRequest | None, *, is_unknown: bool
     ) -> None:
         self._store, self._recorder, self._options = store, recorder, options
-        self._directions = (str(Wait.PULL),) * options.pulls + (str(Wait.PUSH),) * options.pushes
-        self.request, self.has_rejected = request if request and not request.is_reset else None, False
+        directions = (str(Wait.PULL),) * options.pulls + (str(Wait.PUSH),) * options.pushes
+        self._directions = directions if options.delete or options.reset else ()  # any other pass sees no deletions
+        self.request, self.has_rejected = request if request and self._directions and not request.is_reset else None, False
         self.is_unknown = is_unknown
 
     @property
@@ -91,13 +92,18 @@ class Holds:
         )
         return _reviewed(deletions, stored=self._stored.node, terms=Relation.of(terms, _TERMS).node)
 
-    def replace(self, held: Relation | None = None) -> None:
-        """Record the `HELD` rows that remain after the pass, if any. Only the difference is written."""
+    def replace(self, held: Relation | None = None, unchecked: DataFrame | None = None) -> None:
+        """Record the `HELD` rows that remain after the pass, if any. Only the difference is written.
+
+        Each `deletion` of `unchecked` that was held stays so, with any verdict on it.
+        """
         recorder, held = self._recorder, Relation.empty(struct(HELD)) if held is None else held.select(struct(HELD))
         if self._options.dry_run or (held.is_empty and not self.current):
             return
         health, at, now = recorder.health, recorder.next_time(), datetime.now(UTC)
         earlier = self._stored.where(lambda column: column("direction").isin([*self._directions])).node
+        if unchecked is not None:
+            held = self._evaluator.run(_with_unchecked(held.node, earlier, unchecked=unchecked))
         shared = Relation.of([health.scope | {"kind": str(MappingKind.HELD), "uid": 0, "at": at}], schema_of(IMAP_MAPPING))
         results = self._evaluator.run_all(
             {"rows": _changed_rows(held.node, earlier, shared=shared.node), "totals": _totals(held.node, stored=earlier)}
@@ -121,6 +127,11 @@ def _reviewed(deletions: DataFrame, *, stored: DataFrame, terms: DataFrame) -> D
     verdict = F.when(F.col("at") <= F.col("listed_at"), F.col("command")).alias("verdict")
     known = stored.join(F.broadcast(terms), "direction").select("deletion", "still_holds", verdict)
     return deletions.join(known, "deletion", "left").withColumn("was_held", F.expr("still_holds is true or verdict is not null"))
+
+
+@rule(HELD)
+def _with_unchecked(held: DataFrame, stored: DataFrame, *, unchecked: DataFrame) -> DataFrame:
+    return held.unionByName(stored.join(unchecked, "deletion", "left_semi").select(*held.columns))
 
 
 @rule(OPTIONAL_TABLES[IMAP_MAPPING].ddl)

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection
 from typing import NamedTuple
 
-from pyspark.sql import DataFrame, Window
+from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark.model.edit_ids import APPROVED_TAG, SYNC_DELETION_PREFIX
@@ -150,11 +150,22 @@ def _unapproved(losses: DataFrame, *, changes: DataFrame, pairs: DataFrame, has_
     rows = losses.join(F.broadcast(pairs), "pair").join(versions, ["pair", "edit_id"], "left")
     return rows.where(~(is_removal & F.col("is_approved").eqNullSafe(True))).withColumns(
         {
-            "deletion": F.sha2(F.concat_ws("/", *_ACTION_KEY, "content"), 256),
+            "deletion": _deletion_id(),
             "direction": F.when(is_removal, Wait.PUSH).otherwise(Wait.PULL),
             "name": F.col("identity") if has_names else F.coalesce("item_name", "identity"),
         }
     )
+
+
+def _deletion_id() -> Column:
+    return F.sha2(F.concat_ws("/", *_ACTION_KEY, "content"), 256)
+
+
+@rule("deletion string")
+def unchecked_deletions(decided: DataFrame) -> DataFrame:
+    """Return the IDs that the deletions of the entries would have whose presence at the target is unknown."""
+    kinds = F.explode(F.lit([str(SyncAction.DELETE), str(SyncAction.REMOVE)]))
+    return decided.where(F.col("action") == SyncAction.WAIT).withColumn("action", kinds).select(_deletion_id().alias("deletion"))
 
 
 @rule("pair string, action string, entries bigint, lost bigint, were_held bigint, undecided bigint, rejected bigint")

@@ -17,7 +17,8 @@ from pfspark.sync.decisions import SyncAction
 from pfspark.sync.deletions import Deletions
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.folders import FolderTree
-from pfspark.sync.holds import REMEDY, Holds
+from pfspark.sync.holds import Holds
+from pfspark.sync.mass_loss import unchecked_deletions
 from pfspark.sync.options import Counts, Options, Reports
 from pfspark.sync.pairing import Pairing
 from pfspark.sync.store import Store
@@ -64,7 +65,7 @@ def _run(sync: SyncPass, target: Target, deferred: Deferred) -> None:
         _apply(sync, entries, containers)
     else:
         containers.remove(())
-        if not any(reason.endswith(REMEDY) for pair in sync.skipped.values() for reason, _ in pair.notices):
+        if not any(pair.affects_others for pair in sync.skipped.values()):
             sync.holds.replace()  # any pairs that held deletions are gone
     if not sync.options.dry_run:
         _conclude(sync, entries, containers.removed, summaries)
@@ -107,7 +108,11 @@ def _apply(sync: SyncPass, entries: Entries, containers: Containers) -> None:
     containers.mark_vanished(actions, deletions.limit.held_pairs)
     if options.pushes:
         _push(sync, entries, containers, deletions, actions, totals)
-    sync.holds.replace(deletions.limit.held)  # last, so that a verdict outlasts an interruption
+    unchecked_pairs = [*totals[SyncAction.WAIT]] if sync.holds.current else []
+    for id in unchecked_pairs:
+        sync.active[id].affects_others = True  # like a pair with held deletions, which it may be
+    # Last, so that a verdict outlasts an interruption.
+    sync.holds.replace(deletions.limit.held, unchecked_deletions(decided) if unchecked_pairs else None)
 
 
 def _push(

@@ -64,6 +64,7 @@ class Summaries:
         is_idle = len(valid) == len(pairs) and not (self._sync.holds.request or self._sync.holds.is_unknown)
         skipped = [pair for pair in pairs if pair.id in valid and (is_idle or not valid[pair.id].affects_others)]
         for pair in skipped:
+            pair.affects_others = valid[pair.id].affects_others
             self._sync.count(pair.path, "known", valid[pair.id].known)
             for reason, amount in valid[pair.id].notices:
                 self._sync.leave_out(pair, reason, amount, is_lasting=True)

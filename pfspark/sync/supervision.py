@@ -64,7 +64,7 @@ def supervise(
         recorder = HealthRecorder(store.tables, health, dry_run=options.dry_run)
         if options.watch:
             _watch(store, target, recorder, run_pass, options, reports, renew)
-        if health.row_at:
+        if health.row_at and not options.reset:  # a reset does not take the place of a watching sync that has died
             recorder.update(folder=store.root_path, run=None, process=None)
         passes = _RecordedPasses(store, recorder, run_pass, options, renew)
         passes.check_requests()

@@ -1,7 +1,9 @@
 """What an administrator sees of a sync, and asks of it while it runs."""
 
+import errno
 import json
 import logging
+import os
 import re
 import shutil
 import threading
@@ -139,6 +141,28 @@ def test_rejection_brings_back_a_directory_from_either_side(lake, tree, tmp_path
     assert sync(lake, other, "B", **STRICT)["unkept"] == syncs.reject(held(lake, "B")[0]) == 4
     exchange(lake, targets, max_delete=2)
     assert contents(tree) == contents(other) and BIG.items() <= contents(tree).items() and problems(lake) == {}
+
+
+@pytest.mark.data_loss
+def test_pass_that_cannot_see_held_deletions_leaves_them_held(lake, tree, monkeypatch):
+    def refuse_other(path="."):
+        if isinstance(path, bytes) and path.endswith(b"other"):
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+        return scandir(path)
+
+    scandir = os.scandir
+    sync(lake, tree), lake.run(flush=True)
+    for number in range(3):
+        (tree / f"other/{number}").unlink()
+    assert sync(lake, tree, **STRICT)["unkept"] == 3
+    put(tree, {"other/0": "other 0"})
+    sync(lake, tree, direction="pull")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", refuse_other)
+        sync(lake, tree, **STRICT)
+    assert problems(lake)["held"] == 3
+    assert "deleted" not in sync(lake, tree, **STRICT) and held(lake)[1] == ["other/1", "other/2"]
+    assert "held for" in lake._repr_html_()
 
 
 def test_files_of_a_killed_pass_are_logged_once(lake, tmp_path, monkeypatch, caplog):

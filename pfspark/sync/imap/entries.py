@@ -37,6 +37,8 @@ class Messages(Entries):
         for row in decisions:
             pair = self._sync.active[row["pair"]]
             pair.first_new = self._pull.handled_until[pair.id] = min(pair.first_new, row["uid"] or pair.first_new)
+        # Stored before the records go. After an interruption, the messages would otherwise pass for old copies.
+        self._sync.mapping.write(self._sync.update_record(self._sync.active[id]) for id in {row["pair"] for row in decisions})
 
     def write(self, actions: Relation) -> None:
         """Append the messages in the order in which they were posted."""

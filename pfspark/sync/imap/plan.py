@@ -209,7 +209,7 @@ def unposted(links: DataFrame) -> DataFrame:
     return links.where("not is_posted")
 
 
-@rule(LINKS, needs=("links", "doubts"))
+@rule(LINKS, needs=("links", "bounds"))
 def gone(links: DataFrame, *, bounds: DataFrame) -> DataFrame:
     """Return the records of the messages that vanished with all others, up to the `highest_uid` of their pair."""
     return _with_missing(links).join(bounds, "pair").where("is_gone and uid <= highest_uid")
