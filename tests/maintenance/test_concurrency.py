@@ -28,7 +28,7 @@ def wait_until(condition):
 
 def test_writers_wait_for_a_step_of_maintenance_and_say_so(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(locks, "LONG_WAIT_S", 0.05)
-    tables = Tables.create(pytest.fail, tmp_path / "lake")
+    tables = Tables.create(pytest.fail, f"file:{tmp_path}/lake")
 
     def claim():
         with tables.writing() as writer:

@@ -27,7 +27,7 @@ def no_spark():
 
 @pytest.fixture
 def tables(tmp_path):
-    return Tables.create(no_spark, tmp_path / "lake")
+    return Tables.create(no_spark, f"file:{tmp_path}/lake")
 
 
 def append(tables, number):
@@ -65,7 +65,7 @@ def test_consecutive_abandoned_rounds_share_an_entry():
 @pytest.mark.data_loss
 def test_uncommitted_rows_stay_invisible_whenever_they_are_written(tables):
     """Writers are killed, wake up long after they were superseded, or are of a release that copies the summary unchanged."""
-    rng, opened, committed, peer = random.Random(1), [], [], open_peer(no_spark, tables.where)
+    rng, opened, committed, peer = random.Random(1), [], [], open_peer(no_spark, tables.address)
     for _ in range(24):
         with tables.writing() as writer, pytest.MonkeyPatch.context() as patch:
             if rng.random() < 0.25:
@@ -100,6 +100,6 @@ def test_ordinary_rounds_and_polls_read_no_earlier_row(tables, monkeypatch):
             commit(tables, writer)
     for file in earlier_files:
         file.unlink()
-    for snapshot in (Tables(no_spark, tables.where).snapshot(), open_peer(no_spark, tables.where).snapshot()):
+    for snapshot in (Tables(no_spark, tables.address).snapshot(), open_peer(no_spark, tables.address).snapshot()):
         assert visible_rounds(snapshot) == [3, 5, 7] and snapshot.uncommitted_rounds == frozenset()
         assert ledger_digests(snapshot, [1]) == {1: first}
