@@ -29,6 +29,7 @@ from pfspark.storage import (
     certificates,
     damage,
     delta_log,
+    delta_rs,
     ledger_queries,
     ledger_scans,
     locations,
@@ -36,6 +37,7 @@ from pfspark.storage import (
     table_creation,
     torn_commits,
 )
+from pfspark.storage.failures import damage_error
 from pfspark.storage.known_commits import KnownCommits
 from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow
 from pfspark.storage.ledger_summary import LedgerSummary
@@ -208,6 +210,7 @@ class Tables(TableIO):
         Raises:
             UsageError: If `as_of` is a `RoundToken` of another history.
         """
+        self._check_local_ledger()
         with ledger_queries.reporting_errors(self):
             row, summary = self.unless_changed(LEDGER, "last round", self._read_last_round)
             if as_of is not None:
@@ -225,12 +228,26 @@ class Tables(TableIO):
         known = self._last_snapshot
         if (row := ledger_queries.last_row(self, known.row.round if known else None)) is None:
             raise NoLakeError(f"Initialization of the lake at {self.where} did not finish. Run `pfspark init` again.")
-        if row.format > FORMAT:
+        self._require_format(row.format)
+        return row, known.summary if known and known.row == row else ledger_queries.summary_at(self, row)
+
+    def _check_local_ledger(self) -> None:
+        """Check what a local log shows about the rows before the last, which a snapshot does not read."""
+        if self.lists_versions_cheaply and (table_dir := self.local_path(LEDGER)):
+            paths, highest_format = self.unless_changed(
+                LEDGER, "files", lambda: (delta_rs.paths(table_dir), delta_rs.maximum(table_dir, None, "format"))
+            )
+            self._require_format(highest_format or 0)
+            for path in paths or ():
+                if not path.exists():
+                    raise damage_error(LEDGER, self.where, path.name)
+
+    def _require_format(self, number: int) -> None:
+        if number > FORMAT:
             raise NewerFormatError(
-                f"The lake at {self.where} was created by a newer pfspark (format {row.format}; this version supports "
+                f"The lake at {self.where} was created by a newer pfspark (format {number}; this version supports "
                 f"{FORMAT}). Upgrade pfspark."
             )
-        return row, known.summary if known and known.row == row else ledger_queries.summary_at(self, row)
 
     def _row_as_of(self, as_of: int | datetime, org: str | None, last: LedgerRow) -> LedgerRow:
         if isinstance(as_of, datetime):

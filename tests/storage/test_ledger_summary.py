@@ -99,7 +99,7 @@ def test_ordinary_rounds_and_polls_read_no_earlier_row(tables, monkeypatch):
             earlier_files = delta_rs.paths(tables.local_dir / LEDGER)
             commit(tables, writer)
     for file in earlier_files:
-        file.unlink()
+        file.write_bytes(b"unreadable")
     for snapshot in (Tables(no_spark, tables.address).snapshot(), open_peer(no_spark, tables.address).snapshot()):
         assert visible_rounds(snapshot) == [3, 5, 7] and snapshot.uncommitted_rounds == frozenset()
         assert ledger_digests(snapshot, [1]) == {1: first}
