@@ -19,7 +19,7 @@ from pfspark.storage import cursors
 from pfspark.storage.cursors import Cursor, PeerRecord
 from pfspark.storage.failures import is_process_failure, short_cause
 from pfspark.storage.ledger import FORMAT
-from pfspark.storage.locations import is_absolute_directory
+from pfspark.storage.remote.tables import describe_absence
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
@@ -280,22 +280,13 @@ def postponed(peer: Peer) -> Peer:
 def unreachable(peer: Peer, cause: BaseException | str) -> Peer:
     """Return a peer that could not be read, with the cause in its `error`."""
     if isinstance(cause, NoLakeError):
-        cause = _absence(peer)
+        cause = describe_absence(peer.lake, was_read=peer.record.cursor is not None)
     elif isinstance(cause, NewerFormatError):
         cause = f"its lake has a newer format than {FORMAT}, the latest that this pfspark can read. Upgrade pfspark at this host"
     reason = cause if isinstance(cause, str) else short_cause(cause)
     outlook = "It is retired, so nothing waits for it" if peer.is_retired else "Replication with it resumes when it can be read"
     message = f"Host {peer.host} is unreachable at {peer.lake}: {reason}. {outlook}."
     return Peer(peer.org, peer.host, peer.lake, peer.record, error=message, is_retired=peer.is_retired)
-
-
-def _absence(peer: Peer) -> str:
-    """Explain a location without a ledger. A mount that has ended leaves an empty directory, like a lake before its `init`."""
-    if not is_absolute_directory(peer.lake):
-        return "there is no lake"
-    if peer.record.cursor is not None:
-        return "its lake is no longer visible in that directory. Check that it is still mounted"
-    return "the directory is not mounted, or `pfspark init` has not run at that host"
 
 
 def _differences(org: str, ours: TablesByName, theirs: TablesByName) -> Iterator[str]:

@@ -46,6 +46,15 @@ def open_peer(spark: Session, where: str) -> Tables:
     return tables if files is None else RemoteTables(spark, where, files)
 
 
+def describe_absence(where: str, *, was_read: bool) -> str:
+    """Explain a location without a ledger. A mount that has ended leaves an empty directory, like a lake before its `init`."""
+    if not locations.is_absolute_directory(where):
+        return "there is no lake"
+    if was_read:
+        return "its lake is no longer visible in that directory. Check that it is still mounted"
+    return "the directory is not mounted, or `pfspark init` has not run at that host"
+
+
 def forget(tables: TableIO, *names: str) -> None:
     """Make a later snapshot of a peer read these damaged tables again, because their files may be replaced with intact copies."""
     if isinstance(tables, RemoteTables):
