@@ -54,6 +54,7 @@ class Holds:
         request: The verdict that this pass carries out.
         has_rejected: Whether another pass must bring back the entries whose deletion was rejected.
         is_unknown: Whether the last pass may have held deletions that are not listed, as after an upgrade or `forget`.
+        unreadable: The paths of the folders whose containers this pass cannot list. What is held at or below them stays so.
     """
 
     def __init__(
@@ -64,6 +65,7 @@ class Holds:
         self._directions = directions if options.delete or options.reset else ()  # any other pass sees no deletions
         self.request, self.has_rejected = request if request and self._directions and not request.is_reset else None, False
         self.is_unknown = is_unknown
+        self.unreadable: list[str] = []
 
     @property
     def current(self) -> Mapping[str, Hold]:
@@ -102,8 +104,10 @@ class Holds:
             return
         health, at, now = recorder.health, recorder.next_time(), datetime.now(UTC)
         earlier = self._stored.where(lambda column: column("direction").isin([*self._directions])).node
-        if unchecked is not None:
-            held = self._evaluator.run(_with_unchecked(held.node, earlier, unchecked=unchecked))
+        if unchecked is not None or self.unreadable:
+            ids = Relation.of((), "deletion string").node if unchecked is None else unchecked
+            trees = Relation.of(({"prefix": path.rstrip("/") + "/"} for path in self.unreadable), "prefix string").node
+            held = self._evaluator.run(_with_unchecked(held.node, earlier, ids=ids, trees=trees))
         shared = Relation.of([health.scope | {"kind": str(MappingKind.HELD), "uid": 0, "at": at}], schema_of(IMAP_MAPPING))
         results = self._evaluator.run_all(
             {"rows": _changed_rows(held.node, earlier, shared=shared.node), "totals": _totals(held.node, stored=earlier)}
@@ -130,8 +134,10 @@ def _reviewed(deletions: DataFrame, *, stored: DataFrame, terms: DataFrame) -> D
 
 
 @rule(HELD)
-def _with_unchecked(held: DataFrame, stored: DataFrame, *, unchecked: DataFrame) -> DataFrame:
-    return held.unionByName(stored.join(unchecked, "deletion", "left_semi").select(*held.columns))
+def _with_unchecked(held: DataFrame, stored: DataFrame, *, ids: DataFrame, trees: DataFrame) -> DataFrame:
+    in_trees = stored.join(F.broadcast(trees), F.expr("startswith(concat(path, '/'), prefix)"), "left_semi")
+    unchecked = stored.join(ids, "deletion", "left_semi").unionByName(in_trees)
+    return held.unionByName(unchecked.select(*held.columns)).distinct()
 
 
 @rule(OPTIONAL_TABLES[IMAP_MAPPING].ddl)

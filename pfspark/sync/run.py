@@ -61,6 +61,8 @@ def _run(sync: SyncPass, target: Target, deferred: Deferred) -> None:
     unseen = {*map(tree.survey.path, unread), *(pair.path for pair in sync.active.values() if pair.is_unlisted)}
     if not any(tree.is_excluded(path, sync.patterns.dropped) for path in unseen):
         sync.patterns.forget_dropped()
+    unlisted = (*map(tree.survey.path, tree.survey.unreadable), *(pair.path for pair in sync.active.values() if pair.is_unlisted))
+    sync.holds.unreadable = [*map(sync.label, unlisted)]
     if entries:
         _apply(sync, entries, containers)
     else:
