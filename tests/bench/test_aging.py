@@ -13,26 +13,20 @@ from statistics import median
 from pfspark.spark.conversion import rows_of
 from tests.bench.test_lakes import report_ratio, time_command
 from tests.bench.test_queries import timed
-from tests.hosts.test_long_ledgers import jobs_of_one_mail
+from tests.hosts.test_long_ledgers import jobs_of_one_mail, stages_of_one_mail
 from tests.support.aged_lakes import lengthen_ledger
 from tests.support.hosts import TWO
 from tests.support.processes import PFSPARK, environment
 
 LEDGER_ROWS, ITEMS, REPEATS, WARM_UP = 1_000_000, 300_000, 7, 2
 BODY_FILES, BODIES_PER_FILE, BODY_BYTES = 64, 32, 1 << 20
-MOMENT, NUMBERS = timedelta(seconds=1), count()
+NUMBERS = count()
 
 
 def one_mail(sites):
     """Return the seconds of each stage. Like a watching sync, each host gives up the writer role after its round."""
-    stages = {
-        "A post": lambda: sites.post("PFS1", "/Sales", f"mail {next(NUMBERS)}"),
-        "The sending round": lambda: sites.step("redmond"),
-        "The receiving round": lambda: sites.step("paris", wait=MOMENT),
-        "An idle poll": lambda: sites.step("paris", wait=MOMENT),
-    }
     seconds = {}
-    for stage, action in stages.items():
+    for stage, action in stages_of_one_mail(sites, f"mail {next(NUMBERS)}").items():
         seconds[stage], rounds = timed(action)
         assert bool(rounds) == stage.endswith("round")
         for host in TWO:

@@ -15,16 +15,20 @@ from tests.support.lakes import failed_checks, registered
 pytestmark = pytest.mark.exhaustive
 
 
+def stages_of_one_mail(sites, name):
+    """Return the actions in order. The clock stays on the cycles, because a post between two would wait for the next."""
+    return {
+        "A post": lambda: sites.post("PFS1", "/Sales", name),
+        "The sending round": lambda: sites.step("redmond"),
+        "The receiving round": lambda: sites.step("paris", wait=timedelta(0)),
+        "An idle poll": lambda: sites["paris"].round(sites.now + timedelta(seconds=1)).round,
+    }
+
+
 def jobs_of_one_mail(sites, name):
-    """Count the Spark jobs of a post, its sending round, the pull and an idle poll, each by a new writer."""
-    actions = (
-        lambda: sites.post("PFS1", "/Sales", name),
-        lambda: sites.step("redmond", wait=timedelta(minutes=5)),
-        lambda: sites.step("paris", wait=timedelta(seconds=1)),
-        lambda: sites.step("paris", wait=timedelta(seconds=1)),
-    )
+    """Count the Spark jobs of each stage, each by a new writer."""
     scheduler, counts = sites.spark.sparkContext._jsc.sc().dagScheduler(), []
-    for action in actions:
+    for action in stages_of_one_mail(sites, name).values():
         with executed_queries(sites.spark):
             before = scheduler.numTotalJobs()
             action()
@@ -53,6 +57,7 @@ def test_long_ledger_takes_the_jobs_of_a_short_one(two_hosts_template, tmp_path,
             jobs[rows] = jobs_of_one_mail(sites, "second")
             assert sites.bodies("PFS2", "/Sales") == named("old", "first", "second")
             assert [row["name"] for row in sites["redmond"].items(as_of=token).collect()] == ["old"]
+    print(jobs, flush=True)
     short, long = jobs.values()
     assert long == short and all(short[1:3])
     if not in_catalog:

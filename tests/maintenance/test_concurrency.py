@@ -135,7 +135,8 @@ def test_continuous_run_lets_maintenance_take_the_lock(spark, tmp_path):
 @pytest.mark.parametrize("with_spark", [False, True])
 def test_large_files_of_bodies_are_not_rewritten_and_are_purged_in_batches(spark, tmp_path, monkeypatch, with_spark):
     tables = Tables.create(spark, tmp_path / "lake")
-    for day, size in enumerate([10, delta_rs.LARGE_FILE_SIZE, 10, delta_rs.LARGE_FILE_SIZE], 1):
+    # delta-rs merges only files that were written one after the other.
+    for day, size in enumerate([10, 10, delta_rs.LARGE_FILE_SIZE, delta_rs.LARGE_FILE_SIZE], 1):
         body = {"hash": str(day), "body": os.urandom(size), "size": size, "at": datetime(2026, 1, day, tzinfo=UTC)}
         tables.append("content", rows_of("content", [body]))
     before = {*delta_rs.paths(tables.local_dir / "content")}
@@ -145,6 +146,6 @@ def test_large_files_of_bodies_are_not_rewritten_and_are_purged_in_batches(spark
     assert [each.stat().st_size > delta_rs.LARGE_FILE_SIZE for each in before & after] == [True, True] and len(after) == 3
 
     monkeypatch.setattr(content_batches, "BATCH_BYTES", delta_rs.LARGE_FILE_SIZE)
-    keys = spark.createDataFrame(tables.arrow("content", columns=["hash", "at"])).where("hash != '3'")
+    keys = spark.createDataFrame(tables.arrow("content", columns=["hash", "at"])).where("hash != '2'")
     assert [tables.delete_matching("content", keys, each) for each in content_batches.conditions(tables, keys)] == [2, 1]
-    assert tables.arrow("content")["hash"].to_pylist() == ["3"]
+    assert tables.arrow("content")["hash"].to_pylist() == ["2"]
