@@ -25,6 +25,7 @@ JOB_PROPERTIES = ("spark.job.tags", "spark.jobGroup.id")
 
 is_enabled = True
 _IS_INLINE = ContextVar("_IS_INLINE", default=False)
+_REWRITTEN_PLAN = ContextVar("_REWRITTEN_PLAN")
 _ATTEMPTS = itertools.count(1 << 40)
 """Task attempt IDs that the scheduler does not reach. The memory manager tells tasks apart by them."""
 
@@ -39,19 +40,30 @@ def scheduling_tasks():
 
 def run_tasks_inline(monkeypatch, spark):
     """Patch the plan cache of a session."""
-    prepare, collect = QueryFactory.prepare, PlanCache.collect
+    prepare, without_shuffles, collect = QueryFactory.prepare, QueryFactory._without_shuffles, PlanCache.collect
     context, package = spark.sparkContext._jsc.sc(), spark._jvm.org.apache.spark
     memory_manager, metrics_system = context.env().memoryManager(), context.env().metricsSystem()
     current = getattr(getattr(package, "TaskContext$"), "MODULE$")
     no_resources, no_error = spark._jvm.PythonUtils.toScalaMap({}), spark._jvm.scala.Option.empty()
+    as_java, iterables = spark._jvm.scala.jdk.javaapi.CollectionConverters.asJava, spark._jvm.com.google.common.collect.Iterables
+    identity, sort_class = getattr(spark._jvm.scala.Predef, "$conforms")(), package.sql.execution.SortExec._java_lang_class
 
     def settings_of(factory):
         """Tasks read the session's SQL settings from their properties."""
         properties = spark._jvm.java.util.Properties()
-        properties.putAll(spark._jvm.scala.jdk.javaapi.CollectionConverters.asJava(factory._session.conf().getAll()))
+        properties.putAll(as_java(factory._session.conf().getAll()))
         return properties
 
-    def run(rdd, partition, settings, schema):
+    def sorter_setters(plan):
+        """A job's task runs a copy of the plan. Here, each sort would keep its last page, or over 2 MB in an average plan."""
+        sorts = iterables.toArray(iterables.filter(as_java(plan.map(identity)), sort_class), sort_class)
+        return [getattr(sorts[index], "rowSorter_$eq") for index in range(len(sorts))]
+
+    def remember_rewritten(factory, plan):
+        _REWRITTEN_PLAN.set(without_shuffles(factory, plan))  # the call for the root returns last
+        return _REWRITTEN_PLAN.get()
+
+    def run(rdd, partition, settings, schema, setters):
         memory = package.memory.TaskMemoryManager(memory_manager, attempt := next(_ATTEMPTS))
         metrics = package.executor.TaskMetrics.empty()
         task = package.TaskContextImpl(0, 0, 0, attempt, 0, 1, memory, settings, metrics_system, metrics, 1, no_resources)
@@ -64,16 +76,20 @@ def run_tasks_inline(monkeypatch, spark):
             finally:
                 current.unset()
                 memory.cleanUpAllAllocatedMemory()
+        for set_sorter in setters:
+            set_sorter(None)
         return pa.Table.from_batches((pa.ipc.read_record_batch(batches.apply(n), schema) for n in range(batches.size())), schema)
 
     def prepare_inline(factory, frame):
+        _REWRITTEN_PLAN.set(None)
         as_job = prepare(factory, frame)
         if not (_IS_INLINE.get() and isinstance(as_job, partial)):  # any other function plans its query again for each run
             return as_job
         query, rdd, _, schema = as_job.args
         if len(partitions := rdd.partitions()) != 1 or PYTHON_OPERATORS.search(query.executedPlan().toString()):
             return as_job
-        return partial(run, rdd, partitions[0], settings_of(factory), schema)
+        setters = sorter_setters(_REWRITTEN_PLAN.get() or query.executedPlan())
+        return partial(run, rdd, partitions[0], settings_of(factory), schema, setters)
 
     def collect_inline(cache, step):
         """A plan that has run inline can no longer be serialized, so jobs have plans of their own."""
@@ -91,4 +107,5 @@ def run_tasks_inline(monkeypatch, spark):
         raise pytest.fail.Exception("A step failed in the calling thread, but succeeded when it was repeated.") from failure
 
     monkeypatch.setattr(QueryFactory, "prepare", prepare_inline)
+    monkeypatch.setattr(QueryFactory, "_without_shuffles", remember_rewritten)
     monkeypatch.setattr(PlanCache, "collect", collect_inline)
