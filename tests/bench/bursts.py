@@ -1,88 +1,89 @@
-"""The process of `test_long_run.py`: two watching syncs, and a user who saves files at their sites."""
+"""The process of `test_long_run.py`: a watching sync, a user who saves files, and a second site."""
 
 import json
 import os
 import time
 from datetime import UTC, datetime
 from pathlib import Path
-from threading import Semaphore
 
 from pfspark.spark.session import open_session
-from pfspark.spark.watchdog import in_background
 from pfspark.sync import watch
 from pfspark.sync.files import events, target
 from tests.bench.resources import cpu_seconds, sample
-from tests.support.file_sync import put
+from tests.support.file_sync import contents, put
 from tests.support.hosts import TWO, Sites, declaration
 
 FILES = [f"project {number % 3}/document {number}.txt" for number in range(15)]
-"""Their number is odd, so that the sites take turns at each file."""
+PEER_INTERVAL = 50
 STALL_S = 900
 
 
-class Service:
-    """The watching syncs of all sites, which can be held where they wait for events."""
+class Office:
+    """Acts between the turns of Redmond's watching sync, so that no thread is working while a sample is taken."""
 
     def __init__(self, sites, root):
-        self.shares = [root / f"share of {host}" for host in TWO]
-        self._permits = {str(share): Semaphore(0) for share in self.shares}
-        wait = target.DirectoryTarget.wait
+        self._sites, self._shares, self._stored = sites, {host: root / f"share of {host}" for host in TWO}, 0
+        for share in self._shares.values():
+            share.mkdir()
 
-        def wait_unless_held(directory, seconds):
-            permit = self._permits[directory.lock_name]
-            permit.release()
-            has_news = wait(directory, seconds)
-            permit.acquire()
-            return has_news
+    def watch(self, sampled_bursts):
+        """Run the sync until the last of the bursts."""
+        actions, wait = self._act(sampled_bursts), target.DirectoryTarget.wait
 
-        target.DirectoryTarget.wait = wait_unless_held
-        self._syncs = [self._start(sites[host], *TWO[host], share) for host, share in zip(TWO, self.shares, strict=True)]
+        def act_and_wait(directory, seconds):
+            next(actions)
+            return wait(directory, seconds)
 
-    @staticmethod
-    def _start(lake, store, share):
-        share.mkdir()
-        return in_background(lambda: lake.sync_files(share, store, "/Shared", direction="both", delete=True, watch=True))
+        target.DirectoryTarget.wait = act_and_wait
+        self._sync("redmond", watch=True, on_pass=self._count)
 
-    def save(self, site, files):
-        """Write files at one site, and wait until all have them."""
-        put(self.shares[site], files)
-        copies = {share / name: text for share in self.shares for name, text in files.items()}
-        self._await(lambda: all(path.exists() and path.read_text() == text for path, text in copies.items()))
+    def _sync(self, host, **options):
+        self._sites[host].sync_files(self._shares[host], *TWO[host], "/Shared", direction="both", delete=True, **options)
 
-    def hold(self):
-        for permit in self._permits.values():
-            self._await(lambda permit=permit: permit.acquire(timeout=1))
+    def _count(self, counts):
+        self._stored += sum(each["pulled"] for each in counts.values())
 
-    def resume(self):
-        for permit in self._permits.values():
-            permit.release()
+    def _act(self, sampled_bursts):
+        """Yield whenever the sync should take a turn."""
+        spark, done = self._sites.spark, 0
+        yield from self._save({name: name for name in FILES})
+        yield from self._exchange()
+        for last in sampled_bursts:
+            started = cpu_seconds(spark)
+            for burst in range(done + 1, last + 1):
+                yield from self._save({FILES[burst % len(FILES)]: os.urandom(500).hex()})
+                if burst % PEER_INTERVAL == 0:
+                    yield from self._exchange()
+            print(json.dumps([last, (cpu_seconds(spark) - started) / (last - done), sample(spark)]), flush=True)
+            done = last
+        raise SystemExit
 
-    def _await(self, is_done):
-        deadline = time.monotonic() + STALL_S
-        while not is_done():
-            for sync in self._syncs:
-                if sync.done():
-                    sync.result()  # only an error ends it
-            assert time.monotonic() < deadline, "the syncs have stalled"
-            time.sleep(0.2)
+    def _save(self, files):
+        expected = self._stored + len(files)
+        put(self._shares["redmond"], files)
+        yield from until(lambda: self._stored >= expected)
+
+    def _exchange(self):
+        """Let Paris catch up and save a file, and wait until the shares are equal."""
+        self._sites["paris"].run(flush=True)
+        put(self._shares["paris"], {"from paris.txt": os.urandom(500).hex()})
+        self._sync("paris", wait=False)
+        self._sites["paris"].run(flush=True)
+        yield from until(lambda: contents(self._shares["redmond"]) == contents(self._shares["paris"]))
+
+
+def until(is_done):
+    deadline = time.monotonic() + STALL_S
+    while not is_done():
+        assert time.monotonic() < deadline, "the sync has stalled"
+        yield
 
 
 def main(directory, *sampled_bursts):
     """Print a JSON line after each of the given bursts: its number, the CPU seconds per burst since the last, and a sample."""
     root = Path(directory).resolve()
-    target.SETTLE_S, watch.FLUSH_INTERVAL_S, events.QUIET_MS = 0, 0, 100
-    spark, now = open_session(), datetime.now(UTC)
-    sites = Sites.create(spark, declaration(root, TWO, {"/Shared": ["PFS1", "PFS2"]}) | {"start": now})
+    target.SETTLE_S, watch.FLUSH_INTERVAL_S, events.QUIET_MS = 0, 0, 20
+    sites = Sites.create(open_session(), declaration(root, TWO, {"/Shared": ["PFS1", "PFS2"]}) | {"start": datetime.now(UTC)})
     while sum(bool(sites[host].run(flush=True)) for host in TWO):
         pass
-    service, done = Service(sites, root), 0
-    service.save(0, {name: name for name in FILES})
-    service.hold()
-    for last in map(int, sampled_bursts):
-        started = cpu_seconds(spark)
-        service.resume()
-        for burst in range(done, last):
-            service.save(burst % 2, {FILES[burst % len(FILES)]: os.urandom(500).hex()})
-        service.hold()
-        print(json.dumps([last, (cpu_seconds(spark) - started) / (last - done), sample(spark)]), flush=True)
-        done = last
+    Office(sites, root).watch(map(int, sampled_bursts))

@@ -2,8 +2,8 @@
 
 pytest --bench -s tests/bench/test_long_run.py [--bench-bursts 3000]
 
-The syncs of two hosts share a new process, with the session that pfspark starts. A burst is one save of 1 KB, at each site in
-turn, and ends when the other site has the file. Only the pauses of the syncs are shortened. `maintain` does not run.
+The sync has a new process, with the session that pfspark starts. A burst is one save of 1 KB, with its pass and its flush. After
+every 50, a second host in that process catches up and saves a file. Only the pauses are shortened. `maintain` does not run.
 The last sample is compared with the one after a sixth of the bursts. `resources.Sample` describes the columns.
 """
 
