@@ -100,7 +100,7 @@ class Sync:
 
         reports = Reports.of(left_out, progress, on_pass)
         name = "/".join((endpoint.account, *endpoint.mailbox))
-        return _synchronize(self._context, org, store, folder, name, open_target, options, reports)
+        return _synchronize(self._context, org, store, folder, name, open_target, options, reports, endpoint.account)
 
     def sync_files(
         self,
@@ -274,16 +274,18 @@ class Sync:
 
 def _synchronize(
     context: LakeContext, org: str | None, store: str, folder: str, name: str, open_target: Callable[[], Target],
-    options: Options, reports: Reports,
+    options: Options, reports: Reports, account: str | None = None,
 ) -> Counts:  # fmt: skip
     """Open the target last, because asking a running sync for a reset needs neither its privileges nor its password."""
     from pfspark.lake.sync_store import open_store
     from pfspark.sync.run import synchronize
-    from pfspark.sync.supervision import delegate_reset, starting
+    from pfspark.sync.supervision import adopting, delegate_reset, starting
 
     with starting(context.tables, org, store, folder, name, options):
         opened = open_store(context, org, store, folder, options)
         if counts := delegate_reset(opened, name, options, reports):
             return counts
-        target = open_target()
-    return synchronize(opened, name, target, options, reports)
+    with adopting(opened, name, account or name, options):
+        with starting(context.tables, org, store, folder, name, options):
+            target = open_target()
+        return synchronize(opened, name, target, options, reports)

@@ -61,6 +61,23 @@ class Reset(BaseModel, frozen=True):
     error: str | None = None
 
 
+class LastPass(BaseModel, frozen=True):
+    """What has gone wrong in the last pass of one direction.
+
+    Attributes:
+        error: Why it failed.
+        skipped: The number of entries that were left out, other than held deletions.
+        skipped_since: Since when each folder has had such entries, for the folders that have had them longest.
+        skip_reason: A notice about the first of these folders.
+    """
+
+    error: str | None = None
+    blocked_since: datetime | None = None
+    skipped: int = 0
+    skipped_since: dict[str, datetime] = {}
+    skip_reason: str = ""
+
+
 class Health(BaseModel, frozen=True):
     """A sync as its last pass left it.
 
@@ -69,11 +86,8 @@ class Health(BaseModel, frozen=True):
         lock_name: The name under which it keeps other syncs out.
         run: Identifies its last run, if that was watching.
         process: The `HOST:PROCESS` of that run.
-        error: Why the last pass failed.
+        passes: The passes with a problem, by their `direction` option. Separate jobs may pull and push one target.
         holds: The held deletions by direction.
-        skipped: The number of other entries that were left out.
-        skipped_since: Since when each folder has had such entries, for the folders that have had them longest.
-        skip_reason: A notice about the first of these folders.
         row_at: The `at` of its row, which increases even if the system clock is set back.
     """
 
@@ -85,12 +99,8 @@ class Health(BaseModel, frozen=True):
     lock_name: str
     run: str | None = None
     process: str | None = None
-    error: str | None = None
-    blocked_since: datetime | None = None
+    passes: dict[str, LastPass] = {}
     holds: dict[str, Hold] = {}
-    skipped: int = 0
-    skipped_since: dict[str, datetime] = {}
-    skip_reason: str = ""
     reset: Reset | None = None
     row_at: datetime | None = None
 
@@ -176,14 +186,16 @@ def _problems(snapshot: Snapshot, health: Health) -> Iterator[JsonRecord]:
     if since := stopped_since(snapshot, health):
         remedy = f"Start it again. If it was retired, run `pfspark syncs forget {health.id}`."
         yield _problem(Problem.STOPPED, 1, since, f"Process {health.process} has ended or does not respond. {remedy}")
-    if health.error:
-        yield _problem(Problem.BLOCKED, 1, health.blocked_since, health.error)
+    passes = health.passes.values()
+    if failures := [(each.blocked_since, each.error) for each in passes if each.error]:
+        yield _problem(Problem.BLOCKED, 1, *min(failures))
     if health.holds:
         since = min(each.since for each in health.holds.values())
         yield _problem(Problem.HELD, health.held, since, f"{counted(health.held, 'deletion')}. Run `pfspark syncs held`.")
-    if health.skipped:
-        amount = "1 entry," if health.skipped == 1 else f"{health.skipped:,} entries, such as"
-        yield _problem(Problem.SKIPPED, health.skipped, min(health.skipped_since.values()), f"{amount} in {health.skip_reason}.")
+    if skipped := max((each.skipped for each in passes), default=0):  # both directions can skip the same entries
+        since, reason = min((min(each.skipped_since.values()), each.skip_reason) for each in passes if each.skipped)
+        amount = "1 entry," if skipped == 1 else f"{skipped:,} entries, such as"
+        yield _problem(Problem.SKIPPED, skipped, since, f"{amount} in {reason}.")
 
 
 def _problem(problem: Problem, count: int, since: datetime | None, details: str) -> JsonRecord:

@@ -11,13 +11,14 @@ from pfspark.errors import LakeError, PfsparkError
 from pfspark.model.constants import MIN_TIME, MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.model.units import TICK
-from pfspark.query.sync_health import Health
+from pfspark.query.sync_health import Health, LastPass
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
 from pfspark.storage import table_creation
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
 from pfspark.storage.tables import Tables
+from pfspark.sync.options import Options
 
 logger = logging.getLogger(__name__)
 
@@ -32,8 +33,8 @@ class HealthRecorder:
         health: What was last read or written.
     """
 
-    def __init__(self, tables: Tables, health: Health, *, dry_run: bool = False) -> None:
-        self._tables, self.health, self._is_dry_run = tables, health, dry_run
+    def __init__(self, tables: Tables, health: Health, options: Options) -> None:
+        self._tables, self.health, self._options = tables, health, options
 
     def next_time(self) -> datetime:
         """Return an `at` that follows those of all rows of this sync."""
@@ -46,7 +47,7 @@ class HealthRecorder:
 
     def commit(self, health: Health, at: datetime, others: Relation | None = None) -> None:
         """Append the health in one commit with other rows of the mapping."""
-        if self._is_dry_run:
+        if self._options.dry_run:
             return
         tables, stamp = self._tables, health.model_dump_json(exclude={"row_at"})
         row = {"kind": str(MappingKind.HEALTH), "id": health.id, "uid": 0, "stamp": stamp, "deleted": False, "at": at}
@@ -58,21 +59,33 @@ class HealthRecorder:
 
     def record_pass(self, unkept: int, reasons: Mapping[str, str], **changes: object) -> None:
         """Record a pass that has left out `unkept` entries other than held deletions, with a reason for each of their folders."""
-        now = datetime.now(UTC)
-        oldest = sorted((min(self.health.skipped_since.get(path, now), now), path) for path in reasons)[:MAX_FOLDERS]
-        self.update(
-            error=None, blocked_since=None, skipped=max(unkept, len(reasons)) if reasons else 0,
+        now, earlier = datetime.now(UTC), self._last_pass()
+        oldest = sorted((min(earlier.skipped_since.get(path, now), now), path) for path in reasons)[:MAX_FOLDERS]
+        outcome = LastPass(
+            skipped=max(unkept, len(reasons)) if reasons else 0,
             skipped_since={path: since for since, path in oldest},
-            skip_reason=next((storable(f"{path}: {reasons[path]}") for _, path in oldest), ""), **changes,
-        )  # fmt: skip
+            skip_reason=next((storable(f"{path}: {reasons[path]}") for _, path in oldest), ""),
+        )
+        self.update(passes=self._passes_after(outcome), **changes)
 
     def record_failure(self, error: BaseException, **changes: object) -> None:
-        """Record why the sync cannot go on. One that has never worked, as after a typing error, leaves no trace."""
-        if self.health.row_at is None:
-            return
-        now = datetime.now(UTC)
+        """Record why the sync cannot go on."""
+        now, earlier = datetime.now(UTC), self._last_pass()
+        failure = {"error": message_of(error), "blocked_since": min(earlier.blocked_since or now, now)}
         with _keeping_first_error():
-            self.update(error=message_of(error), blocked_since=min(self.health.blocked_since or now, now), **changes)
+            self.update(passes=self._passes_after(earlier.model_copy(update=failure)), **changes)
+
+    def _replaces(self, direction: str) -> bool:
+        """Return whether a pass of this run takes the place of one in that direction."""
+        return self._options.reset or {direction, self._options.direction} != {"pull", "push"}
+
+    def _last_pass(self) -> LastPass:
+        return next((each for direction, each in self.health.passes.items() if self._replaces(direction)), LastPass())
+
+    def _passes_after(self, outcome: LastPass) -> dict[str, LastPass]:
+        others = {direction: each for direction, each in self.health.passes.items() if not self._replaces(direction)}
+        direction = "both" if self._options.reset else self._options.direction  # any job's next pass follows a reset
+        return others if outcome == LastPass() else others | {direction: outcome}
 
     def record_stop(self) -> None:
         """Record when a watching sync was stopped. Its lease shows that only until the next maintenance."""

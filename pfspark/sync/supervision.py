@@ -7,15 +7,18 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from typing import NoReturn, Protocol
 
 from pfspark.config.process import process_name
 from pfspark.errors import LakeError, OtherWriterError, PfsparkError, RefusedError
+from pfspark.model.constants import MappingKind
+from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query import sync_health
 from pfspark.query.sync_health import Health, Reset
 from pfspark.storage import presence
+from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync import activity, requests
 from pfspark.sync.exclusion import Renew, exclusive
@@ -52,16 +55,20 @@ def _read(store: Store, target: str) -> Health | None:
     return next(iter(sync_health.read(store.runner.last_snapshot(), id=_id(store, target))), None)
 
 
+def _new(store: Store, target: str, lock_name: str) -> Health:
+    return Health(
+        id=_id(store, target), org=store.org, store=store.name, folder=store.root_path, target=target, lock_name=lock_name
+    )
+
+
 def supervise(
     store: Store, name: str, target: Watched, run_pass: RunPass, options: Options, reports: Reports, *, defers_lease: bool = False
 ) -> Counts:
     """Make one pass over the target that has this `name`, or watch it."""
     scope = {"org": store.org, "store": store.name, "endpoint": target.lock_name}
     with nullcontext(lambda: None) if options.dry_run else exclusive(store.tables, scope, is_deferred=defers_lease) as renew:
-        health = _read(store, name) or Health(
-            id=_id(store, name), org=store.org, store=store.name, folder=store.root_path, target=name, lock_name=target.lock_name
-        )
-        recorder = HealthRecorder(store.tables, health, dry_run=options.dry_run)
+        health = _read(store, name) or _new(store, name, target.lock_name)
+        recorder = HealthRecorder(store.tables, health, options)
         if options.watch:
             _watch(store, target, recorder, run_pass, options, reports, renew)
         if health.row_at and not options.reset:  # a reset does not take the place of a watching sync that has died
@@ -144,7 +151,8 @@ class _RecordedPasses:
         except OtherWriterError:  # the health is now that of the other sync
             raise
         except Exception as error:
-            recorder.record_failure(error, **({"reset": Reset(request=reset, error=message_of(error))} if reset else {}))
+            if recorder.health.row_at:  # a sync that has never worked, as after a typing error, leaves no trace
+                recorder.record_failure(error, **({"reset": Reset(request=reset, error=message_of(error))} if reset else {}))
             raise
         counts, self._is_new = finished.result(), False
         totals = sum(map(Counter, counts.values()), Counter[str]())
@@ -180,24 +188,52 @@ def delegate_reset(store: Store, name: str, options: Options, reports: Reports) 
     if health.reset.error:
         raise RefusedError(f"The running sync could not make the reset. {health.reset.error}")
     if health.reset.totals["unkept"]:
-        reports.left_out(store.root_path, health.skip_reason or "see the log of the running sync")
+        reasons = (each.skip_reason for each in health.passes.values() if each.skipped)
+        reports.left_out(store.root_path, next(reasons, "see the log of the running sync"))
     reports.on_pass(counts := {store.root_path: health.reset.totals})
     return counts
 
 
-@contextmanager
-def starting(tables: Tables, org: str | None, store: str, folder: str, name: str, options: Options) -> Iterator[None]:
+def starting(
+    tables: Tables, org: str | None, store: str, folder: str, name: str, options: Options
+) -> AbstractContextManager[None]:
     """Record a known sync as blocked if the block, which opens its folder or its target, fails."""
+
+    def known(snapshot: Snapshot) -> Iterator[Health]:
+        for each in sync_health.read(snapshot, store=store):
+            is_same = (each.org, each.folder, each.target) == (org or each.org, folder, name)
+            if is_same and not sync_health.is_watching(snapshot, each):
+                yield each
+
+    return _blocked_by_failure(tables, known, options)
+
+
+def adopting(store: Store, name: str, lock_name: str, options: Options) -> AbstractContextManager[None]:
+    """Record a sync as blocked if the block fails, and only its records show that it has worked, as after an upgrade."""
+
+    def unlisted(snapshot: Snapshot) -> Iterator[Health]:
+        scope = {"org": store.org, "store": store.name}
+        for each in sync_health.read(snapshot, **scope):
+            if each.id == _id(store, name) or (each.lock_name, each.folder) == (lock_name, store.root_path):
+                return
+        for row in sync_health.latest_rows(snapshot, IMAP_MAPPING, "id", folder=store.root_name, **scope):
+            directory_or_account = row["mailbox" if row["kind"] == MappingKind.MARKER else "endpoint"]
+            if directory_or_account == lock_name:
+                yield _new(store, name, lock_name)
+                return
+
+    return _blocked_by_failure(store.tables, unlisted, options)
+
+
+@contextmanager
+def _blocked_by_failure(tables: Tables, find: Callable[[Snapshot], Iterator[Health]], options: Options) -> Iterator[None]:
     try:
         yield
     except PfsparkError as error:
         try:
-            snapshot = tables.recent_snapshot()
-            for each in () if options.dry_run else sync_health.read(snapshot, store=store):
-                is_same = (each.org, each.folder, each.target) == (org or each.org, folder, name)
-                if is_same and not sync_health.is_watching(snapshot, each):
-                    with exclusive(tables, each.scope | {"endpoint": each.lock_name}, is_deferred=True):
-                        HealthRecorder(tables, each).record_failure(error)
+            for each in () if options.dry_run else find(tables.recent_snapshot()):
+                with exclusive(tables, each.scope | {"endpoint": each.lock_name}, is_deferred=True):
+                    HealthRecorder(tables, each, options).record_failure(error)
         except (LakeError, OtherWriterError) as failure:
-            logger.info("Cannot record that the sync of %s has failed: %r", name, failure)
+            logger.info("Cannot record that the sync has failed: %r", failure)
         raise

@@ -11,6 +11,7 @@ from typing import NamedTuple, NoReturn, Protocol
 from pfspark.errors import OtherWriterError, PfsparkError
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
+from pfspark.storage import locks
 from pfspark.sync import activity
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.options import Counts, Reports
@@ -24,8 +25,6 @@ RETRY_INTERVAL_S = 120.0
 """How long the entries that failed wait for another attempt, unless their container or folder changes."""
 FIRST_PAUSE_S, LAST_PAUSE_S = 2.0, 60.0
 """The pause after a failed pass, which doubles with each further one."""
-LONG_WAIT_S = 30.0
-"""How long rounds wait for another writer before that is a warning."""
 
 
 class Watched(Protocol):
@@ -102,7 +101,7 @@ class Rounds:
 
     def _postpone(self, error: OtherWriterError) -> None:
         self._waiting_since = min(self._waiting_since, now := time.monotonic())
-        if now - self._waiting_since > LONG_WAIT_S and not self._has_warned:
+        if now - self._waiting_since > locks.LONG_WAIT_S and not self._has_warned:
             logger.warning("No changes have been sent or received for %.0f seconds. %s", now - self._waiting_since, error)
             self._has_warned = True
         else:

@@ -6,10 +6,6 @@ import logging
 import os
 import re
 import shutil
-import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 from uuid import uuid4
@@ -17,18 +13,17 @@ from uuid import uuid4
 import pytest
 
 from pfspark import Lake, cli
-from pfspark.errors import UsageError
+from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.query import sync_health
-from pfspark.sync import watch
+from pfspark.storage import locks
 from pfspark.sync.files import entries, monitor
-from pfspark.sync.files.target import DirectoryTarget
 from tests.support.file_sync import contents, put
 from tests.support.output_validation import assert_declared
 from tests.support.processes import python
-from tests.support.syncs import Killed, exchange, held, items, lake_with_stores, problems, sync
+from tests.support.syncs import Killed, exchange, held, items, lake_with_stores, problems, sync, watching
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.integration
 BIG = {f"big/{name}": name for name in ("1", "x/2", "x/3", "y/4")}
 OTHERS = {f"other/{number}": f"other {number}" for number in range(6)}
 STRICT = {"delete": True, "max_delete": 2}
@@ -46,44 +41,17 @@ def tree(tmp_path):
     return tmp_path / "a"
 
 
-@contextmanager
-def watching(lake, tree, **options):
-    """Run a watching sync in a thread, and yield a function that waits for a condition."""
-    stop, wait = threading.Event(), DirectoryTarget.wait
-
-    def wait_or_stop(target, seconds):
-        if stop.is_set():
-            raise KeyboardInterrupt
-        return wait(target, seconds)
-
-    def until(condition):
-        for _ in range(600):
-            if condition():
-                return
-            assert not running.done(), running.result()
-            time.sleep(2)
-        pytest.fail("The sync did not get there.")
-
-    with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor() as pool:
-        patch.setattr(DirectoryTarget, "wait", wait_or_stop)
-        running = pool.submit(sync, Lake.open(lake.where, lake._context.tables.spark), tree, watch=True, **options)
-        try:
-            yield until
-        finally:
-            stop.set()
-    assert isinstance(running.exception(), KeyboardInterrupt)
-
-
+@pytest.mark.exhaustive
 def test_service_is_monitored_and_administered_while_it_runs(lake, tree, capsys, caplog, monkeypatch):
     def run(*words, code=0):
         capsys.readouterr()
         assert cli.run([*words, "--lake", lake.where]) == code
         return " ".join(" ".join(capsys.readouterr()).split())
 
-    monkeypatch.setattr(watch, "LONG_WAIT_S", 1)
-    sync(lake, tree), lake.run(flush=True), lake.close()
+    monkeypatch.setattr(locks, "LONG_WAIT_S", 1)
+    sync(lake, tree), lake.run(flush=True)
     [known] = Syncs(lake).status()
-    with watching(lake, tree, **STRICT) as until:
+    with watching(lake, lambda service: sync(service, tree, watch=True, **STRICT)) as until:
         (tree / "big").rename(tree.parent / "trash")
         until(lambda: problems(lake) == {"held": 4})
         assert re.search(r"not in sync.* held for \d+m: 4 deletions", run("status", "--check", code=3))
@@ -119,8 +87,35 @@ def test_service_is_monitored_and_administered_while_it_runs(lake, tree, capsys,
     with pytest.raises(UsageError):
         sync(lake, tree)
     assert problems(lake) == {"skipped": 1, "blocked": 1}
+    assert "blocked for" in lake.report().html
 
 
+@pytest.mark.exhaustive
+def test_jobs_that_pull_and_push_end_only_their_own_problems(lake, tree, tmp_path):
+    sync(lake, tree, direction="pull")
+    (tree / ".pfspark").rename(tmp_path / "marker")
+    with pytest.raises(RefusedError):
+        sync(lake, tree, direction="push")
+    (tmp_path / "marker").rename(tree / ".pfspark")
+    sync(lake, tree, direction="pull")
+    assert problems(lake) == {"blocked": 1}
+    sync(lake, tree, direction="push")
+    assert problems(lake) == {}
+
+
+@pytest.mark.exhaustive
+def test_sync_that_has_failed_since_an_upgrade_is_reported_and_a_typing_error_is_not(lake, tree, tmp_path):
+    sync(lake, tree)
+    for break_it in ((tree / ".pfspark").unlink, lambda: shutil.rmtree(tree)):
+        Syncs(lake).forget(Syncs(lake).status()[0]["sync"])  # earlier releases recorded no state
+        break_it()
+        for directory, expected in ((tmp_path / "mistyped", {}), (tree, {"blocked": 1})):
+            with pytest.raises((RefusedError, UsageError)):
+                sync(lake, directory)
+            assert problems(lake) == expected
+
+
+@pytest.mark.exhaustive
 def test_rejection_brings_back_a_directory_from_either_side(lake, tree, tmp_path, monkeypatch):
     (tree / "big/empty").mkdir()
     (other := tmp_path / "b").mkdir()
@@ -165,6 +160,7 @@ def test_pass_that_cannot_see_held_deletions_leaves_them_held(lake, tree, monkey
     assert "held for" in lake._repr_html_()
 
 
+@pytest.mark.exhaustive
 def test_files_of_a_killed_pass_are_logged_once(lake, tmp_path, monkeypatch, caplog):
     def die_after_second_batch(*args):
         changed = change_files(*args)
@@ -227,6 +223,7 @@ os._exit(0)
 """
 
 
+@pytest.mark.exhaustive
 def test_watching_sync_of_a_catalog_lake_through_connect(service, tmp_path):
     done = python(CLIENT, str(tmp_path), SPARK_REMOTE=service, SPARK_CONNECT_MODE_ENABLED="1")
     assert done.returncode == 0, done.stdout + done.stderr[-9000:]

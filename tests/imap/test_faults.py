@@ -7,12 +7,24 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from pfspark import Lake, cli
-from pfspark.errors import ImapUnavailableError
+from pfspark.errors import ImapError, ImapUnavailableError
+from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import MappingKind
 from pfspark.spark.conversion import rows_of
 from pfspark.sync.imap import items as imap_items
 from tests.support import imap_server
-from tests.support.syncs import Killed, answer, items, mail, subjects, sync, without_mailbox, without_oldest_uid
+from tests.support.syncs import (
+    Killed,
+    answer,
+    items,
+    mail,
+    problems,
+    subjects,
+    sync,
+    watching,
+    without_mailbox,
+    without_oldest_uid,
+)
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss, pytest.mark.usefixtures("spark")]
 
@@ -321,3 +333,22 @@ def test_exclusions_moves_and_unseen_versions_lose_and_duplicate_nothing(lake, s
         "Emptied": ["emptied"],
         "Removed": ["removed"],
     }
+
+
+@pytest.mark.exhaustive
+def test_watching_sync_makes_a_requested_reset_and_a_failed_login_is_reported(lake, server, monkeypatch):
+    server.append("", mail("one"), mail("two"))
+    sync(lake, server), lake.run(flush=True)
+    for subject in ("one", "two"):
+        server.expunge("", subject)
+    with watching(lake, lambda service: sync(service, server, watch=True, delete=True)) as until:
+        until(lambda: problems(lake) == {"held": 2})
+        monkeypatch.delenv("PFSPARK_IMAP_PASSWORD")  # only the service needs it
+        assert sync(lake, server, reset=True) == {"pushed": 2}
+        assert (subjects(server), problems(lake)) == ({"": ["one", "two"]}, {})
+
+    Syncs(lake).forget(Syncs(lake).status()[0]["sync"])  # earlier releases recorded no state
+    monkeypatch.setenv("PFSPARK_IMAP_PASSWORD", "expired")
+    with pytest.raises(ImapError):
+        sync(lake, server)
+    assert problems(lake) == {"blocked": 1}

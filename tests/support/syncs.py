@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import itertools
 import re
+import threading
+import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
+
+import pytest
 
 from pfspark import Lake
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
+from pfspark.sync import watch
 from tests.support.output_validation import assert_declared
 from tests.support.shortcuts import assert_no_shortcuts
 
@@ -70,6 +77,35 @@ def sync(lake, server, store: str = "A", direction: str = "both", **options) -> 
     folders = method(target, store, "/Shared", direction=direction, **options)
     assert all(amount >= 0 for counts in folders.values() for amount in counts.values())
     return dict(sum(map(Counter, folders.values()), Counter()))
+
+
+@contextmanager
+def watching(lake, start):
+    """Call `start` in a thread with a `Lake` of its own, to run a watching sync. Yield a function that waits for a condition."""
+    stop, run_if_due = threading.Event(), watch._Schedule.run_if_due
+
+    def run_or_stop(schedule, has_news):
+        if stop.is_set():
+            raise KeyboardInterrupt
+        return run_if_due(schedule, has_news)
+
+    def until(condition):
+        for _ in range(600):
+            if condition():
+                return
+            assert not running.done(), running.result()
+            time.sleep(2)
+        pytest.fail("The sync did not get there.")
+
+    lake.close()
+    with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor() as pool:
+        patch.setattr(watch._Schedule, "run_if_due", run_or_stop)
+        running = pool.submit(start, Lake.open(lake.where, lake._context.tables.spark))
+        try:
+            yield until
+        finally:
+            stop.set()
+    assert isinstance(running.exception(), KeyboardInterrupt)
 
 
 def held(lake, store: str = "A") -> tuple[str | None, list[str]]:

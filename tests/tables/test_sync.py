@@ -12,7 +12,7 @@ from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
 from pfspark.sync.table import compaction, encoding, records, sizing
 from tests.support.lakes import failed_checks
-from tests.support.syncs import Killed, held, problems
+from tests.support.syncs import Killed, held, problems, watching
 from tests.support.table_sync import FOLDER, Copy, commits
 
 pytestmark = pytest.mark.data_loss
@@ -279,3 +279,14 @@ def test_watching_sync_sends_each_change_and_runs_rounds(pair):
     with pytest.raises(Killed):
         a.sync(watch=True, on_pass=on_pass)
     assert (sum(passes), b.sync()) == (1, {"pushed": 1, "known": 9})
+
+
+@pytest.mark.exhaustive
+def test_watching_sync_makes_a_requested_reset(pair):
+    _, b = pair
+    shutil.rmtree(b.path)
+    b.create("VALUES (0, 'old') AS rows(id, v)")
+    with watching(b.lake, lambda service: Copy(service, "B", b.path).sync(watch=True)) as until:
+        until(lambda: problems(b.lake) == {"blocked": 1})
+        assert b.sync(reset=True) == {"known": 1, "pushed": 9}
+        assert (b.values(), problems(b.lake)) == (OLD, {})

@@ -19,7 +19,7 @@ from pfspark.errors import UsageError
 from pfspark.model.constants import MessageType
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import show_span
-from pfspark.query import hosts, json_records, peer_status, store_state
+from pfspark.query import hosts, json_records, peer_status, store_state, sync_health
 from pfspark.query.explain import lake_queries
 from pfspark.query.explain.reasons import counted
 from pfspark.query.paging import history
@@ -117,6 +117,7 @@ def report_data(reader: SnapshotReader, org: str) -> ReportData:
         "equal": reader.has_run[org] and totals["equal"] and (org not in reader.hosts or reader.equal_everywhere(org)),
         **{name: totals[name] for name in ("replicas", "missing", "lost", "waiting")},
         "oldest": show_span(at - min(since)) if since else None,
+        "sync_problems": [*map(sync_health.describe, sync_health.problems(reader.snapshot, org))],
         "audit": last_audit(reader.snapshot),
         "sets": list(_plotted_ranges(evaluator, listed, stores, store_state.held(all_hosts), gaps)),
         "causes": list(counted(why))[:MAX_CAUSES],
