@@ -429,6 +429,7 @@ def test_retired_host_is_drained_and_then_ignored(two_hosts, retiring, caplog):
     assert not [message for message in caplog.messages if "Host redmond" in message]
 
 
+@pytest.mark.exhaustive
 def test_folder_change_of_a_retired_store_is_reported_until_it_is_delivered(two_hosts_template, tmp_path):
     with two_hosts_template.copy(tmp_path, **FEW_ROUNDS) as sites:
         sites["redmond"].folder_create("PFS1", "/New", ["PFS2"], at=sites.now)

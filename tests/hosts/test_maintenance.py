@@ -16,7 +16,6 @@ from pfspark.storage import delta_rs
 from tests.support.host_mail import import_mail, write_mailbox
 from tests.support.hosts import TWO, Sites, declaration, named
 from tests.support.lakes import failed_checks
-from tests.support.selection import only
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
@@ -96,7 +95,8 @@ def test_repair_fetches_a_damaged_body_once_a_peer_is_reachable(sites, caplog):
     assert sites.bodies("PFS2", "/Sales") == ITEMS
 
 
-@pytest.mark.parametrize("damage", only("flipped", among=["flipped", "truncated", "deleted"]))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("damage", ["flipped", "truncated", "deleted"])
 def test_repair_command_recovers_from_a_disk_error(sites, capsys, damage):
     path = file_with_noise(sites, "paris")
     if damage == "deleted":

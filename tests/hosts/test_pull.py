@@ -269,6 +269,7 @@ def test_single_lake_becomes_a_host_and_fills_a_second_site(spark, tmp_path):
         assert failed_checks(sites["paris"]) == set()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
 def test_peer_that_stalls_during_a_copy_keeps_its_cursor(unpulled, caplog, monkeypatch):
     sites = unpulled

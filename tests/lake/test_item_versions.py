@@ -275,6 +275,7 @@ def test_batch_is_undone_whether_it_is_pending_or_ingested(org):
     assert [item[:3] for item in shown(org)] == [("PFS1:1", "a", "a"), ("PFS1:2", "b", "b"), ("PFS1:6", "new", "new")]
 
 
+@pytest.mark.exhaustive
 def test_lake_passes_the_audit(shared_lake):
     assert failed_checks(shared_lake.lake) == set()
     assert_state_is_consistent(shared_lake.lake)

@@ -112,7 +112,7 @@ def test_without_a_new_round_nothing_is_written(copied, run):
     assert (record["new"], record["round"], set(record["rows"].values())) == (False, publications(target)[-1]["round"], {0})
 
 
-@pytest.mark.integration
+@pytest.mark.exhaustive
 def test_failed_publication_fails_no_round_and_an_idle_run_repairs_it(copied, spark, caplog):
     def fail():
         raise OSError("No space left on device")

@@ -94,8 +94,9 @@ FORGED = hashlib.sha256(b"forged").hexdigest()
     [
         ([f"UPDATE {{changes}} SET hash = '{FORGED}', size = 6 WHERE name = 'first'",
           f"UPDATE {{content}} SET hash = '{FORGED}', body = X'{b'forged'.hex()}', size = 6"], {"facts", "edits"}),
-        (["UPDATE {changes} SET name = 'other' WHERE name = 'first'"], {"facts", "edits"}),
-        (["DELETE FROM {edits}"], {"edits"}),
+        pytest.param(["UPDATE {changes} SET name = 'other' WHERE name = 'first'"], {"facts", "edits"},
+                     marks=pytest.mark.exhaustive),
+        pytest.param(["DELETE FROM {edits}"], {"edits"}, marks=pytest.mark.exhaustive),
         (["UPDATE {messages} SET priority = 'urgent'", "UPDATE {changes} SET size = 7, made_at = at WHERE name = 'first'"],
          {"facts", "edits", "sizes"}),
         (["UPDATE {folder_properties} SET value = 'other' WHERE property = 'name'"], {"facts"}),

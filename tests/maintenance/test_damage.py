@@ -17,7 +17,6 @@ from pfspark.storage.delta_log import Log, commit_name
 from pfspark.storage.tables import Tables
 from tests.support.hosts import named
 from tests.support.lakes import DAY, history_rows
-from tests.support.selection import only
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 
@@ -87,7 +86,8 @@ def test_lost_commit_is_not_read_as_an_empty_one(copy_one_round_lake, spark):
             use()
 
 
-@pytest.mark.parametrize("behind", only("changes", among=["changes", "rounds"]))
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("behind", ["changes", "rounds"])
 def test_copy_taken_during_rounds_is_repaired(behind, copy_busy_lake, spark, tmp_path):
     """A plain copy has one table from before two rounds, and the others from after them."""
     root = copy_busy_lake("lake")

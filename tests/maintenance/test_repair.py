@@ -48,8 +48,8 @@ def test_external_modifications_are_detected_and_undone(lake: Lake, tmp_path: Pa
         lake.export_mail("PFS1", "/Sales", tmp_path / "out.mbox")
     assert not (tmp_path / "out.mbox").exists()
     lake._context.tables.spark.sql(f"DELETE FROM delta.`{lake.where}/messages` WHERE type = '0x4'")
-    assert failed_checks(lake) == {"facts", "bodies", "I4", "I8", "I13", "I17"}
-    *_, after = lake.audit()
+    *checks, after = lake.audit()
+    assert {each["id"] for each in checks if each.get("rows")} == {"facts", "bodies", "I4", "I8", "I13", "I17"}
     changed = {name for name, table in after["tables"].items() if table != before["tables"][name]}
     assert changed == {"content", "messages", "state"}  # the digest covers only a body's hash; the body has its own check
     remedies = lake.remedies()
@@ -58,9 +58,9 @@ def test_external_modifications_are_detected_and_undone(lake: Lake, tmp_path: Pa
     }  # fmt: skip
     assert {remedy.what for remedy in remedies} == {"take back", "set aside"}
     lake.mend(remedies)
-    assert failed_checks(lake) == set()
     assert {row["hash"]: bytes(row["body"]) for row in lake.table("content").collect()} == bodies
-    *_, repaired = lake.audit()
+    *checks, repaired = lake.audit()
+    assert not any(each.get("rows") for each in checks)
     assert repaired["tables"]["state"] == before["tables"]["state"]
     lake.close()
 

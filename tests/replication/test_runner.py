@@ -20,6 +20,7 @@ from pfspark.replication.head import Head
 from pfspark.replication.round_times import last_round_times
 from pfspark.storage import delta_rs
 from tests.support.lakes import DAY, assert_state_is_consistent, small_disk
+from tests.support.selection import only
 
 pytestmark = pytest.mark.integration
 
@@ -135,7 +136,7 @@ def test_cached_state_picks_up_rounds_of_other_writers(idle_lake_path: Path, spa
 
 
 @pytest.mark.data_loss
-@pytest.mark.parametrize("first", ["query", "round"])
+@pytest.mark.parametrize("first", only("round", among=["query", "round"]))
 def test_cached_state_is_dropped_when_the_lake_is_replaced(
     copy_new_lake: Callable[[str], Path], spark: SparkSession, first: str
 ) -> None:

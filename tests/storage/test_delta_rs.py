@@ -194,8 +194,8 @@ def test_small_table_is_inlined_and_matches_spark_read(gap_lake: Lake, monkeypat
             assert "LocalRelation" in plans[0] and "parquet" in plans[1].lower(), name
 
 
+@pytest.mark.exhaustive
 @pytest.mark.data_loss
-@pytest.mark.integration
 def test_next_writer_compacts_long_ledger(gap_lake_path: Path, spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rows, the history and the digest chain are preserved, and no round number is reused."""
 

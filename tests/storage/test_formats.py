@@ -26,7 +26,7 @@ from pfspark.storage.ledger import FORMAT
 from pfspark.storage.legacy_digests import digests_by_round
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import MAIL, golden_lake
-from tests.support.lakes import DAY, GOLDEN_LAKES, CommitPoint, SimulatedCrash, crash_at, failed_checks
+from tests.support.lakes import DAY, GOLDEN_LAKES, SimulatedCrash, crash_at, failed_checks
 from tests.support.selection import only
 from tests.support.shortcuts import without_shortcuts
 
@@ -102,24 +102,15 @@ def test_column_of_later_format_is_added_on_next_append(
 
 @pytest.mark.data_loss
 @pytest.mark.integration
-@pytest.mark.parametrize(
-    ("format", "points"),
-    [
-        (1, KILL_POINTS[:2]),
-        (2, KILL_POINTS[3:4]),
-        (3, KILL_POINTS[2::2]),
-        *(pytest.param(each, KILL_POINTS, marks=pytest.mark.exhaustive) for each in (1, 2, 3)),
-    ],
-    ids=lambda value: f"{len(value)} kills" if isinstance(value, tuple) else f"format {value}",
-)
-def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: int, points: tuple[CommitPoint, ...]) -> None:
+@pytest.mark.parametrize("format", only(3, among=[1, 2, 3]))
+def test_migration_survives_kills(spark: SparkSession, tmp_path: Path, format: int) -> None:
     path = golden_lake(format, tmp_path)
     with Lake.open(path, spark) as lake:
         gaps, past, last = [*lake.lines("gaps")], [*lake.lines("state", 4)], lake._context.tables.last_round()
         *_, certificate = lake.audit()
         assert {*certificate["checks"].values()} == {0}
         assert lake._context.tables.last_round() == last and not any((path / name).exists() for name in STATE_TABLES)
-    for point in points:
+    for point in KILL_POINTS:
         with Lake.open(path, spark, hook=crash_at(point)) as lake:
             with without_shortcuts(), pytest.raises(SimulatedCrash):
                 migrate(lake)
