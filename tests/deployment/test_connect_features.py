@@ -261,7 +261,8 @@ def test_repeated_backups_follow_each_change_of_the_mapping(repeated_backups, ma
 @pytest.mark.usefixtures("backup", "mapping")
 def test_backup_is_restored_into_a_schema(restored_schema, maintenance):
     assert (restored_schema.items, restored_schema.mapping) == (["replicated"], mapping_ids(KEPT))
-    assert restored_schema.bodies == maintenance.bodies | {b"pending"}
+    assert restored_schema.bodies == restored_schema.source_bodies  # `table_sync` stores a body after the maintenance
+    assert restored_schema.bodies & maintenance.bodies_before == maintenance.bodies and b"pending" in restored_schema.bodies
 
 
 @pytest.mark.exhaustive

@@ -333,7 +333,7 @@ def restored_schema(story, seen):
     restored = Lake.open(schema, story.spark)
     seen.mapping = mapping_ids(restored.table(IMAP_MAPPING))
     seen.items = [row["name"] for row in restored.items("PFS2", "/Backup").collect()]
-    seen.bodies = _stored_bodies(restored)
+    seen.bodies, seen.source_bodies = _stored_bodies(restored), _stored_bodies(story.lake)
 
 
 def _stored_bodies(lake):
