@@ -107,7 +107,8 @@ class _RecordedPasses:
     def __init__(self, store: Store, recorder: HealthRecorder, run_pass: RunPass, options: Options, renew: Renew) -> None:
         self._store, self._recorder, self._run_pass, self._options, self._renew = store, recorder, run_pass, options, renew
         self._request: AdminRequest | None = None
-        self._is_new, self._has_warned = recorder.health.row_at is None, False
+        self._has_warned, health = False, recorder.health
+        self._are_holds_unknown = health.row_at is None or any(each.error for each in health.passes.values())
 
     def check_requests(self) -> bool:
         earlier, self._request = self._request, None
@@ -139,7 +140,7 @@ class _RecordedPasses:
     def _run_once(self, options: Options, reports: Reports, deferred: Deferred, reset: str | None) -> tuple[Outcome, bool]:
         """Make and record a pass. Also return whether another must follow. `reset` is the ID of the request for it."""
         recorder, reasons = self._recorder, dict[str, str]()
-        holds = Holds(self._store, recorder, options, self._request, is_unknown=self._is_new)
+        holds = Holds(self._store, recorder, options, self._request, is_unknown=self._are_holds_unknown)
 
         def left_out(path: str, reason: str) -> None:
             if not reason.endswith(REMEDY):
@@ -154,7 +155,7 @@ class _RecordedPasses:
             if recorder.health.row_at:  # a sync that has never worked, as after a typing error, leaves no trace
                 recorder.record_failure(error, **({"reset": Reset(request=reset, error=message_of(error))} if reset else {}))
             raise
-        counts, self._is_new = finished.result(), False
+        counts, self._are_holds_unknown = finished.result(), False
         totals = sum(map(Counter, counts.values()), Counter[str]())
         answer = {"reset": Reset(request=reset, totals={name: totals[name] for name in COUNTS})} if reset else {}
         recorder.record_pass(totals["unkept"] - holds.count, reasons, **answer)

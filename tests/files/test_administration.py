@@ -116,6 +116,21 @@ def test_sync_that_has_failed_since_an_upgrade_is_reported_and_a_typing_error_is
 
 
 @pytest.mark.exhaustive
+def test_deletions_held_before_an_upgrade_are_listed_after_a_failed_first_run(lake, tree, tmp_path):
+    sync(lake, tree), lake.run(flush=True)
+    for number in range(3):
+        (tree / f"other/{number}").unlink()
+    sync(lake, tree, **STRICT)
+    Syncs(lake).forget(Syncs(lake).status()[0]["sync"])
+    tree.rename(tmp_path / "unmounted")
+    with pytest.raises(UsageError):
+        sync(lake, tree, **STRICT)
+    (tmp_path / "unmounted").rename(tree)
+    sync(lake, tree, **STRICT)
+    assert problems(lake) == {"held": 3}
+
+
+@pytest.mark.exhaustive
 def test_rejection_brings_back_a_directory_from_either_side(lake, tree, tmp_path, monkeypatch):
     (tree / "big/empty").mkdir()
     (other := tmp_path / "b").mkdir()
