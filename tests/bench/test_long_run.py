@@ -45,7 +45,7 @@ def test_watching_sync_does_not_grow(tmp_path, pytestconfig, monkeypatch):
     (tmp_path / "tmp").mkdir()
     monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
     monkeypatch.delenv("SPARK_LOCAL_DIRS", raising=False)
-    script = "import sys; from tests.bench.bursts import main; main(*sys.argv[1:]); input()"
+    script = "import sys; from tests.bench.bursts import main; main(*sys.argv[1:])"
     process = start_python(script, str(tmp_path), *map(str, sampled))
     print()
     show("burst", "CPU s/burst", *Sample._fields)

@@ -31,7 +31,7 @@ SMALL = DELTA | {"spark.sql.shuffle.partitions": "2", "spark.ui.enabled": "false
 HUGE_PAGES = "-XX:+UseTransparentHugePages" if sys.platform == "linux" else ""
 """The JVM option that avoids most page faults, which are slow in a virtual machine."""
 TEST_HEAP = os.environ.get("PFSPARK_MEMORY") or "6g"
-"""The heap of a pytest worker. Prepared plans can take over 2 GB, and with little more a long run keeps collecting garbage."""
+"""The heap of a pytest worker. If the prepared plans nearly fill it, a long run keeps collecting garbage."""
 QUICK_JVM = f"-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=512m -XX:+UseParallelGC {HUGE_PAGES}"
 SHORT_LIVED = SMALL | {
     "spark.driver.extraJavaOptions": QUICK_JVM,
