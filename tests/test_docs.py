@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
+import subprocess
+import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,12 +18,13 @@ import typer
 from pyspark.sql import SparkSession
 
 from pfspark import cli
-from pfspark.cli.commands.docs import CONTRIBUTOR_TOPICS, TOPICS, USER_TOPICS
+from pfspark.cli.commands.docs import TOPIC_GROUPS, TOPICS
 from pfspark.cli.options import parse_values
 from pfspark.config.policy import OPTIONS, load_profile, override
 from pfspark.config.resources import conf_folder
 from pfspark.model.schemas import STORED_TABLES
 from pfspark.replication.pipeline import picture
+from tests.support.processes import environment
 
 ROOT = Path(__file__).parents[1]
 MANUAL = ROOT / "pfspark" / "docs"
@@ -61,6 +65,14 @@ def normalized(output: str) -> list[str]:
     return re.sub(r"\d{4}-\d\d-\d\d|\d\d:\d\d(?::\d\d)?", "TIME", output).split()
 
 
+def run_in_shell(script: str) -> None:
+    """Run a block verbatim, as in a terminal in which this virtual environment is active."""
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    env = environment(PATH=path, SPARK_LOCAL_IP="127.0.0.1")
+    done = subprocess.run(["bash", "-ec", script], env=env, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
+
+
 def run_examples(page: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> dict[str, str]:
     """Run a page's examples in order, check the output that it shows, and return the output of each command."""
     monkeypatch.setenv("COLUMNS", "120")
@@ -78,6 +90,8 @@ def run_examples(page: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
             assert output.strip() == block.text, page
         elif block.kind == "toml" and (file_name := re.match(r"# (\w+\.toml)\n", block.text)):
             Path(file_name[1]).write_text(block.text)
+        elif block.text.startswith("spark-submit "):
+            run_in_shell(block.text)
         elif block.kind in ("bash", "console"):
             for name, value in re.findall(r"^export (\w+)=(\S+)$", block.text, re.MULTILINE):
                 monkeypatch.setenv(name, value)
@@ -95,6 +109,21 @@ def test_examples_without_spark(page: str, monkeypatch: pytest.MonkeyPatch, caps
 
 
 @pytest.mark.exhaustive
+def test_readme_examples(
+    spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The price from Paris reaches Redmond only through the `spark-submit` job, which downloads Delta from Maven Central."""
+    (tmp_path / "conf").symlink_to(conf_folder())
+    monkeypatch.chdir(tmp_path)
+    try:
+        run_examples("README", monkeypatch, capsys)
+        for table in ("example.redmond", "example.paris"):
+            assert sorted(map(tuple, spark.table(table).collect())) == [("chair", 45), ("desk", 110)]
+    finally:
+        spark.sql("DROP SCHEMA IF EXISTS example CASCADE")
+
+
+@pytest.mark.exhaustive
 def test_examples_with_spark(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -103,7 +132,7 @@ def test_examples_with_spark(
     (tmp_path / "server.log").write_text(SERVER_LOG)
     monkeypatch.chdir(tmp_path)
     outputs: dict[str, str] = {}
-    for page in PAGES:
+    for page in TOPICS:
         outputs |= run_examples(page, monkeypatch, capsys)
     imported, exported = (sorted(Path(file).read_bytes().splitlines()) for file in ("conf/demo.mbox", "out.mbox"))
     assert exported == imported
@@ -168,9 +197,13 @@ def test_every_extra_is_listed() -> None:
 
 def test_every_page_is_a_topic_and_listed_in_the_readme() -> None:
     assert {file.stem for file in MANUAL.glob("*.md")} == set(TOPICS)
-    tables = prose(PAGES["README"]).split("| For contributors |")
-    listed = [tuple(re.findall(r"^\| \[([\w-]+)\]\(pfspark/docs/\1\.md\)", table, re.MULTILINE)) for table in tables]
-    assert listed == [USER_TOPICS, CONTRIBUTOR_TOPICS]
+    listed = re.findall(r"^\| (?:\*\*(.+)\*\* )?\| \[([\w-]+)\]\(pfspark/docs/\2\.md\)", prose(PAGES["README"]), re.MULTILINE)
+    assert listed == [(group if topic == topics[0] else "", topic) for group, topics in TOPIC_GROUPS.items() for topic in topics]
+
+
+def test_spark_submit_page_has_the_options_that_the_readme_runs() -> None:
+    [tested] = [block.text for block in blocks("README") if block.text.startswith("spark-submit ") and not block.mark]
+    assert blocks("spark-submit")[0].text.startswith(tested.partition("submit.py")[0])
 
 
 def test_every_table_is_listed_with_its_key() -> None:

@@ -10,7 +10,7 @@ import pytest
 import typer
 
 from pfspark import cli
-from pfspark.cli.commands.docs import TOPIC_LIST, TOPICS
+from pfspark.cli.commands.docs import TOPIC_GROUPS, TOPIC_LIST, TOPICS
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from tests.support.output_validation import assert_declared
@@ -58,6 +58,13 @@ def test_topic_prints_its_page(topic: str, capsys: pytest.CaptureFixture[str]) -
     page = (Path(__file__).parents[2] / "pfspark" / "docs" / f"{topic}.md").read_text()
     assert reference(capsys, topic).splitlines() == [line for line in page.splitlines() if not line.startswith("<!--")]
     assert topic in reference(capsys, "--help")
+
+
+def test_terminal_lists_the_topics_by_group(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    assert cli.run(["docs"]) == 0
+    listed = re.findall(r"^  (.+): (.+)$", capsys.readouterr().err, re.MULTILINE)
+    assert {group: tuple(topics.split(", ")) for group, topics in listed} == TOPIC_GROUPS
 
 
 def test_topic_combines_with_tables_but_not_with_json(capsys: pytest.CaptureFixture[str]) -> None:

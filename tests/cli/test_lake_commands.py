@@ -156,12 +156,11 @@ def test_demo_text_output_matches_tutorial(run: Callable[..., str], tmp_path: Pa
     [gap] = [line for line in lines if "not yet" in line]
     assert gap == "PFS3 /Launch PFS2:1-9 2026-01-06 00:00 not yet 2026-01-06 12:00"
     actual = [line.rstrip() for line in output.splitlines() if line.strip()]
-    for page in ("README.md", "pfspark/docs/tutorial.md"):
-        text = (SCENARIOS.parents[1] / page).read_text()
-        [excerpt] = re.findall(r"compares this excerpt with the output of the demo -->\n```console\n(.+?)\n```", text, re.DOTALL)
-        expected = [line.rstrip() for line in excerpt.splitlines() if line.strip()]
-        first = actual.index(expected[0])
-        assert expected == actual[first : first + len(expected)], page
+    text = (SCENARIOS.parents[1] / "pfspark/docs/tutorial.md").read_text()
+    [excerpt] = re.findall(r"compares this excerpt with the output of the demo -->\n```console\n(.+?)\n```", text, re.DOTALL)
+    expected = [line.rstrip() for line in excerpt.splitlines() if line.strip()]
+    first = actual.index(expected[0])
+    assert expected == actual[first : first + len(expected)]
     past = lines[lines.index("6. Query a past round") :]
     assert "PFS3 Paris PFS1:1-14 14 emails" in past  # as of the last disconnected round
     suggestions = [shlex.split(line) for line in lines if line.startswith("pfspark ")][-3:]

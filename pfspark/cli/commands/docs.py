@@ -19,16 +19,23 @@ from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
 from pfspark.model.table import Column
 from pfspark.model.units import did_you_mean
 
-USER_TOPICS = (
-    "concepts", "tutorial", "python-api", "table-sync", "dataframes", "import-export", "outlook", "outlook-items", "mail-export",
-    "search", "documents", "synchronization", "directories", "large-files", "permissions", "imap", "troubleshooting",
-    "event-logs", "scenarios", "configuration", "tables", "time-travel", "sql", "hosts", "two-sites", "deployment", "databricks",
-    "operations", "backups", "recovery", "performance",
-)  # fmt: skip
 CONTRIBUTOR_TOPICS = ("architecture", "testing", "benchmarks")
-TOPICS = (*USER_TOPICS, *CONTRIBUTOR_TOPICS)
-"""The pages in `pfspark/docs`, in reading order."""
-TOPIC_LIST = f"Manual topics for users: {', '.join(USER_TOPICS)}. For contributors: {', '.join(CONTRIBUTOR_TOPICS)}."
+TOPIC_GROUPS = {
+    "Start": ("concepts", "tutorial"),
+    "Tables and DataFrames": ("table-sync", "dataframes"),
+    "Deploy": ("spark-submit", "databricks", "deployment", "hosts", "two-sites"),
+    "Inspect": ("time-travel", "sql", "troubleshooting", "scenarios", "event-logs"),
+    "Files": ("directories", "synchronization", "permissions", "large-files", "documents"),
+    "Mail": ("import-export", "mail-export", "search", "imap", "outlook", "outlook-items"),
+    "Operate": ("operations", "backups", "recovery"),
+    "Reference": ("python-api", "configuration", "tables", "performance"),
+    "Contribute": CONTRIBUTOR_TOPICS,
+}
+"""The pages in `pfspark/docs`, by the reader's task and in reading order."""
+TOPICS = tuple(topic for topics in TOPIC_GROUPS.values() for topic in topics)
+USER_TOPICS = tuple(topic for topic in TOPICS if topic not in CONTRIBUTOR_TOPICS)
+_GROUP_LINES = tuple(f"{group}: {', '.join(topics)}" for group, topics in TOPIC_GROUPS.items())
+TOPIC_LIST = f"The manual has these topics. {'. '.join(_GROUP_LINES)}."
 
 commands = typer.Typer()
 
@@ -76,7 +83,9 @@ def docs(
             for text in _markdown_lines(declaration):
                 screen.print_line(text)
     if not names and not json and sys.stdout.isatty():
-        screen.note(f"{TOPIC_LIST} Read one with `pfspark docs TOPIC`.")
+        screen.note("Read a page of the manual with `pfspark docs TOPIC`:")
+        for line in _GROUP_LINES:
+            screen.note(f"  {line}")
 
 
 def _print_topic(topic: str) -> None:
