@@ -13,8 +13,10 @@ from tests.bench.resources import cpu_seconds, sample
 from tests.support.file_sync import contents, put
 from tests.support.hosts import TWO, Sites, declaration
 
-FILES = [f"project {number % 3}/document {number}.txt" for number in range(15)]
-PEER_INTERVAL = 50
+FILES = [f"project {number % 10}/document {number}.txt" for number in range(50)]
+PEER_INTERVAL = 250
+EVENT_WAIT_S = 1
+"""The next pass waits for the event of a save, so that one pass deals with it and with the last round, as in a busy office."""
 STALL_S = 900
 
 
@@ -32,7 +34,7 @@ class Office:
 
         def act_and_wait(directory, seconds):
             next(actions)
-            return wait(directory, seconds)
+            return wait(directory, max(seconds, EVENT_WAIT_S))
 
         target.DirectoryTarget.wait = act_and_wait
         self._sync("redmond", watch=True, on_pass=self._count)
@@ -83,7 +85,8 @@ def main(directory, *sampled_bursts):
     """Print a JSON line after each of the given bursts: its number, the CPU seconds per burst since the last, and a sample."""
     root = Path(directory).resolve()
     target.SETTLE_S, watch.FLUSH_INTERVAL_S, events.QUIET_MS = 0, 0, 20
-    sites = Sites.create(open_session(), declaration(root, TWO, {"/Shared": ["PFS1", "PFS2"]}) | {"start": datetime.now(UTC)})
+    organization = declaration(root, TWO, {"/Shared": ["PFS1", "PFS2"]}) | {"start": datetime.now(UTC)}
+    sites = Sites.create(open_session(lasting=True), organization)
     while sum(bool(sites[host].run(flush=True)) for host in TWO):
         pass
     Office(sites, root).watch(map(int, sampled_bursts))

@@ -2,9 +2,10 @@
 
 pytest --bench -s tests/bench/test_long_run.py [--bench-bursts 3000]
 
-The sync has a new process, with the session that pfspark starts. A burst is one save of 1 KB, with its pass and its flush. After
-every 50, a second host in that process catches up and saves a file. Only the pauses are shortened. `maintain` does not run.
-The last sample is compared with the one after a sixth of the bursts. `resources.Sample` describes the columns.
+The sync has a new process, with the session that pfspark starts for a large lake. A burst is one save of 1 KB, with its pass and
+its flush. After every 250, a second host in that process catches up and saves a file. Only the pauses are shortened. `maintain`
+does not run. The last sample is compared with the one after a sixth of the bursts.
+`resources.Sample` describes the columns.
 """
 
 import json
@@ -14,7 +15,7 @@ from tests.bench.resources import MB, Sample
 from tests.support.hosts import TWO
 from tests.support.processes import kill, start_python
 
-SAMPLE_INTERVAL = 100
+SAMPLE_INTERVAL = 250
 PLAN_MB = 2
 NOISE = {"heap": 24, "objects": 2, "resident": 96, "threads": 12, "open_files": 8, "scratch": 1, "scratch_files": 8}
 """The growth that is tolerated, whatever the number of bursts. Thread pools and allocators shrink only after a while."""
