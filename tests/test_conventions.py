@@ -16,6 +16,7 @@ import pytest
 from pyspark.sql import functions
 
 from pfspark.aliases import ALIASES, TABLE_ALIASES
+from pfspark.model.schemas import STORED_TABLES
 
 ROOT = Path(__file__).parents[1]
 TOP_LEVEL = {"README.md", "conf", "notebooks", "pfspark", "pyproject.toml", "tests"}
@@ -73,10 +74,14 @@ TAKE_A_TABLE_NAME = {
     "source", "table", "values", "where",
 }  # fmt: skip
 LOCALITY = {
-    "REMOTE", "files_are_local", "is_absolute_directory", "isabs", "local_dir", "local_folder", "local_path",
-    "unambiguous_local_folder",
+    "REMOTE", "files_are_local", "in_schema", "is_absolute_directory", "is_read_on_driver", "is_readable_on_driver", "isabs",
+    "local_dir", "local_folder", "local_path", "unambiguous_local_folder", "url_files", "uses_delta_rs",
 }  # fmt: skip
 """The names that tell whether a lake is a local directory."""
+READERS = {"arrow", "read_deferred", "read_if_small", "read_ledger", "read_raw"}
+"""The methods of `Snapshot` and `Tables`, besides `read`, that choose how a table is read."""
+READER_MODULES = {"delta_log", "delta_rs", "delta_rs_cache", "deltalake", "fetching"}
+READ_WITHOUT_THE_LEDGER = ("pfspark.maintenance", "pfspark.sync.exclusion")
 EDIT_WRITERS = {
     "pfspark.lake.edit_writer",
     # These are in layers below `lake`, and append no new edit of a user.
@@ -254,6 +259,25 @@ def only_storage_knows_where_a_lake_is(module: str, tree: ast.AST) -> Iterator[s
             yield f"line {line} uses {name}: move the decision or the operation into `pfspark.storage`"
 
 
+def only_storage_chooses_a_reader(module: str, tree: ast.AST) -> Iterator[str]:
+    if module.startswith("pfspark.storage"):
+        return
+    for line, target in imports(tree):
+        if READER_MODULES & {*target.split(".")}:
+            yield f"line {line} imports {target}: use `Snapshot.relation`"
+    forbidden = READERS if module.startswith(READ_WITHOUT_THE_LEDGER) else READERS | {"stored_rows"}
+    for call in calls(tree):
+        if isinstance(call.func, ast.Attribute) and (callee(call) in forbidden or reads_a_table(call)):
+            yield f"line {call.lineno} calls {callee(call)}: use `Snapshot.relation`"
+
+
+def reads_a_table(call: ast.Call) -> bool:
+    """Tell `Snapshot.read` and `Tables.read` from other methods of that name, by their receiver or their argument."""
+    if callee(call) != "read" or not call.args:
+        return False
+    return getattr(call.args[0], "value", None) in STORED_TABLES or bool(re.search("snapshot|tables", ast.unparse(call.func)))
+
+
 CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     aliases_are_not_imported,
     code_runs_on_oldest_spark,
@@ -261,6 +285,7 @@ CHECKS: list[Callable[[str, ast.AST], Iterator[str]]] = [
     code_runs_on_spark_connect,
     edits_have_one_writer,
     exchange_versions_differ_by_data,
+    only_storage_chooses_a_reader,
     only_storage_knows_where_a_lake_is,
     phases_bind_each_name_once,
     rules_are_pure,
@@ -279,6 +304,12 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
     ("module", "source", "message"),
     [
         ("pfspark.rules.state", "from pyspark.sql.functions import rand", "functions.rand: derive it"),
+        ("pfspark.query.status", "rows = snapshot.arrow(name)", "calls arrow: use `Snapshot.relation`"),
+        ("pfspark.query.status", "rows = tables.snapshot().read(name)", "calls read: use `Snapshot.relation`"),
+        ("pfspark.query.status", "rows = latest.read('edits')", "calls read: use `Snapshot.relation`"),
+        ("pfspark.query.status", "rows = tables.stored_rows(name)", "calls stored_rows: use `Snapshot.relation`"),
+        ("pfspark.query.status", "from deltalake import DeltaTable", "imports deltalake.DeltaTable"),
+        ("pfspark.query.status", "is_fast = tables.uses_delta_rs", "uses uses_delta_rs: move the decision"),
         ("pfspark.rules.state", "from pyspark.sql import SparkSession", "take DataFrames as arguments"),
         ("pfspark.rules.state", "n = frame.count()", "line 1 calls count(): return a DataFrame"),
         ("pfspark.rules.state", "rows = frame.where(x).collect()", "calls collect: return a DataFrame"),

@@ -49,7 +49,6 @@ from pfspark.lake.sync import Sync
 from pfspark.lake.type_checks import type_checked
 from pfspark.lake.undeletion import Undeletion
 from pfspark.lake.whatif import WhatIf
-from pfspark.replication.loading import scan
 from pfspark.spark.conversion import Session
 from pfspark.spark.lazy_session import LazySession
 from pfspark.spark.leases import with_leases
@@ -160,10 +159,10 @@ class Lake(
         context, tables = self._context, self._context.tables
         try:
             # Debuggers and shells call this implicitly, so it must not start Spark, query a large lake or wait for a peer.
-            is_quick = not callable(tables.session) and tables.uses_delta_rs
-            if is_quick and not any(map(context.hosts, context.organizations)) and scan(tables.snapshot(), "changes").is_cached:
-                return display.as_text(tables.where, tables.snapshot().row.round, list(status_records(context)))
             if last := tables.last_round_on_driver():
+                is_quick = not callable(tables.session) and not any(map(context.hosts, context.organizations))
+                if is_quick and tables.snapshot().relation("changes", cache=True).is_cached:
+                    return display.as_text(tables.where, last, list(status_records(context)))
                 return f"Lake({tables.where!r}) after round {last}"
         except _STATUS_ERRORS as error:
             logger.info("Could not read the status of %r for display: %r", tables.where, error)

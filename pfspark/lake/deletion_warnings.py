@@ -19,7 +19,7 @@ from pfspark.query import folder_refs, lost_posts, refused_posts
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.lookup import Lookup
 from pfspark.replication.hosts.polling import READ_ERRORS
-from pfspark.replication.loading import load_state, scan
+from pfspark.replication.loading import load_state
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import state as state_rules
@@ -64,7 +64,9 @@ def _may_have_discarded(lookup: Lookup, outputs: Mapping[str, Relation]) -> bool
 def _discarded(snapshot: Snapshot, state: ReplicationState, outputs: Mapping[str, Relation]) -> Relation:
     evaluator, replicas = state.evaluator, outputs["replicas"].node
     edits = refused_posts.refused_edits(evaluator, snapshot, outputs["receipts"])
-    changes = evaluator.matching(scan(snapshot, "changes"), evaluator.run(lost_posts.affected_folders(replicas, edits.node)))
+    changes = evaluator.matching(
+        snapshot.relation("changes", cache=True), evaluator.run(lost_posts.affected_folders(replicas, edits.node))
+    )
     refused = refused_posts.as_versions(edits.node, changes=changes.node)
     return evaluator.run(lost_posts.discarded(changes.node, refused, replicas=replicas, folders=state.node("hierarchy")))
 
@@ -119,7 +121,7 @@ class _Report:
 
     def _deleting_changes(self, snapshot: Snapshot, folders: Iterable[str]) -> Iterable[Row]:
         return self._lookup.records(
-            scan(snapshot, "changes"), "object", "origin", "cn", "made_at", "round",
+            snapshot.relation("changes", cache=True), "object", "origin", "cn", "made_at", "round",
             org=self._org, folder=HIERARCHY, action=Action.DELETE_FOLDER, object=set(folders),
         )  # fmt: skip
 

@@ -27,14 +27,14 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
 from pfspark.query import pending, store_state
 from pfspark.query.item_lookup import SUGGESTED_NAMES, ItemLookup
-from pfspark.query.lookup import Contains, Lookup, Match
+from pfspark.query.lookup import Lookup
 from pfspark.query.related_folders import RelatedFolders
 from pfspark.query.store_view import StoreView
 from pfspark.replication import resubmission
-from pfspark.replication.loading import scan
 from pfspark.rules import rollback
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
+from pfspark.spark.matches import Contains, Match
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
 from pfspark.storage.snapshot import Snapshot
@@ -208,9 +208,7 @@ def submissions(context: LakeContext, org: str, part: str) -> Iterator[tuple[str
 
     @cache
     def matching(table: str, *columns: str) -> Relation:
-        if snapshot.is_readable_on_driver(table):
-            return lookup.history(table, *columns, org=org, edit_id=ids)
-        return lookup.where(scan(snapshot, table), *columns, org=org, edit_id=ids)
+        return lookup.history(table, *columns, org=org, edit_id=ids)
 
     edits, _ = _submitted(context, org, matching)
     if edits.is_empty:

@@ -29,7 +29,6 @@ from pfspark.model.units import counted, did_you_mean
 from pfspark.query import deleted_folders, folder_refs, refused_posts, store_state
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.item_lookup import SUGGESTED_NAMES
-from pfspark.replication.loading import scan
 from pfspark.rules import blocks, items
 from pfspark.rules import state as state_rules
 from pfspark.spark.conversion import schema_of
@@ -194,8 +193,9 @@ class Folders:
         context = self._context
         org = context.resolve_org(org, store)
         target, source_round = _find_deleted(context, org, folder) if as_of is None else (folder, round_or_time(as_of))
-        current = context.tables.read("content")
-        content = context.tables.read("content", source_round, org).unionByName(current)
+        tables = context.tables
+        current = tables.snapshot().relation("content").frame(tables.spark)
+        content = tables.snapshot(source_round, org).relation("content").frame(tables.spark).unionByName(current)
         versions, path = _recoverable_items(context, org, target, source_round, content, include_later=as_of is None)
         rows = copying.recovery_edits(
             versions,
@@ -237,7 +237,7 @@ def _recoverable_items(
     state, names = reader.replication.restricted(keys), FolderNames(reader.replication, org)
     evaluator = state.evaluator
     changes = evaluator.matching(
-        scan(context.tables.snapshot(), "changes"), keys if include_later else Relation.empty(keys.columns)
+        context.tables.snapshot().relation("changes", cache=True), keys if include_later else Relation.empty(keys.columns)
     )
     after = Relation.of([{"after": reader.snapshot.row.round}], "after bigint")
     applied = state_rules.contents_of(state.node("state"), replicas=state.node("replicas"))
@@ -263,7 +263,7 @@ def _refused_versions(
 ) -> DataFrame:
     """Return the refused posts and modifications of a folder as versions. Warn about those whose body is not in `content`."""
     snapshot = context.tables.snapshot()
-    edits = evaluator.matching(refused_posts.refused_edits(evaluator, snapshot, scan(snapshot, "receipts")), keys)
+    edits = evaluator.matching(refused_posts.refused_edits(evaluator, snapshot, snapshot.relation("receipts", cache=True)), keys)
     versions = evaluator.run(refused_posts.as_versions(edits.node, changes=changes.node))
     available = evaluator.run(deleted_folders.with_bodies(versions.node, content=Relation.lazy(content).node))
     if missing := versions.estimated_rows - available.estimated_rows:
@@ -277,7 +277,7 @@ def _refused_versions(
 def _find_deleted(context: LakeContext, org: str, folder: str) -> tuple[str, int]:
     """Return the ID of a deleted folder, given its ID or former path, and the last round before its deletion."""
     lookup = context.current()
-    changes = lookup.where(scan(context.tables.snapshot(), "changes"), org=org, folder=HIERARCHY)
+    changes = lookup.where(context.tables.snapshot().relation("changes", cache=True), org=org, folder=HIERARCHY)
     deletions = lookup.evaluator.run(deleted_folders.deletions(changes.node))
     for row in lookup.records(deletions, object=folder):
         return folder, row["round"] - 1

@@ -96,7 +96,14 @@ def _check_transferred(lookup: Lookup, snapshot: Snapshot, hosts: Hosts, org: st
 def _stored_bodies(snapshot: Snapshot, digest: str) -> list[bytes]:
     if bodies := [*snapshot.fetch_bodies([digest])]:
         return bodies
-    rows = snapshot.read("content").where(F.col("hash") == digest).select("body").distinct().toArrow()
+    rows = (
+        snapshot.relation("content")
+        .frame(snapshot.tables.spark)
+        .where(F.col("hash") == digest)
+        .select("body")
+        .distinct()
+        .toArrow()
+    )
     return list(rows["body"].drop_null().to_pylist())
 
 

@@ -46,7 +46,8 @@ class DataFrameQueries:
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        return self._context.tables.read(name, round_or_time(as_of), org)
+        tables = self._context.tables
+        return tables.snapshot(round_or_time(as_of), org).relation(name).frame(tables.spark)
 
     def state(
         self, as_of: When = None, *, store: str | None = None, folder: str | None = None, org: str | None = None

@@ -15,7 +15,6 @@ from pfspark.maintenance.restore import Losses, RestorePlan
 from pfspark.maintenance.rounds import run_restore_round
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.replication.head import Head
-from pfspark.replication.loading import scan
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.state import ReplicationState
 from pfspark.storage import cursors
@@ -122,7 +121,9 @@ def restore_store(
         repair.recover_bodies(reader, head.snapshot, store, datetime.now(UTC), partial(context.runner.exchange.peers, head))
         if resubmit_lost:
             # Appending before the commit means that a crash in between loses nothing. A retry repeats the same IDs.
-            edits = plan.resubmissions(scan(head.snapshot, "edits"), scan(head.snapshot, "receipts"), at)
+            edits = plan.resubmissions(
+                head.snapshot.relation("edits", cache=True), head.snapshot.relation("receipts", cache=True), at
+            )
             if not edits.is_empty:
                 append_edits(context, edits)
 

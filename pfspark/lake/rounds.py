@@ -22,7 +22,6 @@ from pfspark.model.keys import STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import NOW, counted
 from pfspark.query import json_records, status, store_state
-from pfspark.replication.loading import scan
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.round_times import last_round_times
 from pfspark.spark import round_progress
@@ -240,6 +239,6 @@ def round_records(context: LakeContext, result: RoundResult) -> Iterator[JsonRec
     """Yield the refusals of a round or restore, then its messages. At a host, these include the messages that it pulled."""
     if result.state is not None and "receipts" in result.outputs:  # a restore neither refuses nor sends
         yield from json_records.refusals(
-            result.state, result.outputs["receipts"], lambda: scan(context.tables.snapshot(), "edits")
+            result.state, result.outputs["receipts"], lambda: context.tables.snapshot().relation("edits", cache=True)
         )
         yield from json_records.messages(result.state, result.outputs["messages"])

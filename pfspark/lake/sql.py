@@ -102,8 +102,7 @@ def _load(context: LakeContext, snapshot: Snapshot, state: ReplicationState, nam
         return state.evaluator.dataframe(state.evaluator.view(VIEWS[name](state)))
     if name in STATE_TABLES:
         return state.evaluator.dataframe(state.relation(name))
+    stored = snapshot.relation(IMAP_MAPPING if name in imap_mapping.VIEWS else name).frame(context.tables.spark)
     if name in imap_mapping.VIEWS:
-        return imap_mapping.VIEWS[name](snapshot.read(IMAP_MAPPING))
-    if name == IMAP_MAPPING:
-        return imap_mapping.current_rows(snapshot.read(name)).drop("deleted")
-    return snapshot.read(name)
+        return imap_mapping.VIEWS[name](stored)
+    return imap_mapping.current_rows(stored).drop("deleted") if name == IMAP_MAPPING else stored

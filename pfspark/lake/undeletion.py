@@ -20,11 +20,12 @@ from pfspark.lake.submission.bulk import writable_org
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import pending, store_state
 from pfspark.query.folder_names import FolderNames
-from pfspark.query.lookup import Contains, Lookup
+from pfspark.query.lookup import Lookup
 from pfspark.replication.hosts.bodies import HASHES, content_of
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import items
 from pfspark.rules.blocks import blocks_of
+from pfspark.spark.matches import Contains
 from pfspark.spark.relation import Relation
 
 logger = logging.getLogger(__name__)

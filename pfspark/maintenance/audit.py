@@ -22,7 +22,6 @@ from pfspark.model.constants import RoundKind
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import IMAP_MAPPING, STATE_TABLES, STORED_TABLES, TABLES
 from pfspark.model.table import STABLE_JSON
-from pfspark.replication.loading import scan
 from pfspark.rules import invariants
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.checkpoint import Materializer
@@ -176,7 +175,9 @@ def summaries(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) 
 
     Unlike the ledger's digest, this one is the same in all lake formats.
     """
-    summarized = evaluator.collect(_table_digests(*(scan(snapshot, name).node for name in names), names=tuple(names)))
+    summarized = evaluator.collect(
+        _table_digests(*(snapshot.relation(name, cache=True).node for name in names), names=tuple(names))
+    )
     found = {row.pop("table"): row for row in summarized.to_pylist()}
     return {name: found.get(name, {"rows": 0, "digest": EMPTY_DIGEST}) for name in names}
 

@@ -11,7 +11,7 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import Action, Entry
 from pfspark.replication.directory import OrganizationConfig, directory, policies_of
-from pfspark.replication.loading import load_state, scan
+from pfspark.replication.loading import load_state
 from pfspark.replication.restore_history import undone
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations
 from pfspark.replication.state_rebuild import accepted_messages, creation_rounds, without_undone
@@ -34,7 +34,7 @@ class AuditInputs:
     def __init__(self, snapshot: Snapshot, materializer: Materializer) -> None:
         """Defer all reads, so that a damaged table affects only the checks that need it."""
         self.snapshot, self.evaluator = snapshot, Evaluator(snapshot.tables.session, materializer)
-        self._scan = cache(partial(scan, snapshot))
+        self._scan = cache(partial(snapshot.relation, cache=True))
 
     @cached_property
     def state(self) -> ReplicationState:

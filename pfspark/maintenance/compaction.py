@@ -20,7 +20,6 @@ from pfspark.model.keys import CNSET_KEY, FOLDER_KEY, PEER_KEY, REPLICA_KEY, STO
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.directory import newest
 from pfspark.replication.hosts.polling import ledger_digests
-from pfspark.replication.loading import scan
 from pfspark.replication.restore_history import last_restores
 from pfspark.replication.state_rebuild import backfill_array, creation_rounds, pending_tasks, per_store_rows
 from pfspark.rules import transitions
@@ -54,7 +53,7 @@ class Compacted(NamedTuple):
 
 def compact(snapshot: Snapshot, evaluator: Evaluator) -> Compacted:
     """Compute the new rows of the tables that are worth rewriting. This writes nothing, so it needs no writer role."""
-    stored = {name: scan(snapshot, name) for name in ("state", "agenda", "backfill", *STATE_TABLES)}
+    stored = {name: snapshot.relation(name, cache=True) for name in ("state", "agenda", "backfill", *STATE_TABLES)}
     sizes = {name: rows.frame(evaluator.spark).count() if rows.count is None else rows.count for name, rows in stored.items()}
     compacted = _compacted_history(snapshot, evaluator) | _compacted_state(snapshot, evaluator, sizes)
     return Compacted(snapshot, compacted, {name: sizes[name] - rows.estimated_rows for name, rows in compacted.items()})
@@ -131,12 +130,12 @@ def needed_backfill_events(
 
 
 def _compacted_history(snapshot: Snapshot, evaluator: Evaluator) -> dict[str, Relation]:
-    store_rows = per_store_rows(lambda name: scan(snapshot, name).node, last_restores(snapshot).node)
+    store_rows = per_store_rows(lambda name: snapshot.relation(name, cache=True).node, last_restores(snapshot).node)
     backfill_events = needed_backfill_events(
         store_rows["backfill"],
         state_table=store_rows["state"],
         replicas=store_rows["replicas"],
-        receipts=scan(snapshot, "receipts").node,
+        receipts=snapshot.relation("receipts", cache=True).node,
     )
     return evaluator.run_all(
         {"state": merged_state(store_rows["state"]), "agenda": pending_tasks(store_rows["agenda"]), "backfill": backfill_events}
@@ -150,7 +149,7 @@ def _compacted_state(snapshot: Snapshot, evaluator: Evaluator, sizes: Mapping[st
     """
     large = [name for name in STATE_TABLES if sizes[name] >= MIN_SUPERSEDED]
     current = evaluator.run_all(
-        {name: transitions.current_rows(scan(snapshot, name).node, key=TABLES[name].key) for name in large}
+        {name: transitions.current_rows(snapshot.relation(name, cache=True).node, key=TABLES[name].key) for name in large}
     )
     return {
         name: rows

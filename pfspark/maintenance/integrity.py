@@ -11,9 +11,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.query.paging import ALL_ROUNDS, paged
-from pfspark.replication.loading import scan
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark import limits
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
@@ -67,20 +65,15 @@ def beyond_ledger(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -
 
 def stored_rounds(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -> Relation:
     """Return the distinct (table, round) pairs in the latest versions of these tables, whether committed or not."""
-
-    def round_numbers(name: str) -> Relation:
-        is_small = tables.uses_delta_rs and tables.count(name) <= limits.cache_rows()
-        rows = tables.arrow(name, columns=["round"]) if is_small else None
-        return Relation.lazy(tables.read_raw(name).select("round")) if rows is None else Relation.of(rows, "round bigint")
-
     table_names = tuple(names)
-    return evaluator.run(_distinct_rounds(*(round_numbers(name).node for name in table_names), names=table_names))
+    round_numbers = (tables.stored_rows(name, ["round"], cache=True).node for name in table_names)
+    return evaluator.run(_distinct_rounds(*round_numbers, names=table_names))
 
 
 def _verify_digests(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) -> list[Mismatch]:
-    ledger = scan(snapshot, LEDGER).node
+    ledger = snapshot.relation(LEDGER, cache=True).node
     rewrites, legacy = evaluator.run(last_rewrites(ledger)), evaluator.run(_legacy_rounds(ledger))
-    rows = [scan(snapshot, name).node for name in names]
+    rows = [snapshot.relation(name, cache=True).node for name in names]
     compare = partial(_mismatched, *rows, names=tuple(names), ledger=ledger, rewrites=rewrites.node)
     comparisons = [compare()]
     if (last := evaluator.collect(_last_sha256_round(ledger))["round"][0].as_py()) is not None:

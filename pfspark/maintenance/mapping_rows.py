@@ -13,7 +13,6 @@ from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query.imap_mapping import KEY, current_rows
 from pfspark.replication.hosts.bodies import content_of
-from pfspark.replication.loading import scan
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.storage.snapshot import Snapshot
@@ -28,7 +27,7 @@ ROW_IDS = "org string, store string, endpoint string, kind string, id string, ui
 def remove_obsolete(snapshot: Snapshot, evaluator: Evaluator) -> int:
     """Delete the rows that no sync reads, in one commit, and return their number."""
     # Materialized before `content` is read, so that the body of a row that a sync has just written is found.
-    rows = evaluator.run(_headers(scan(snapshot, IMAP_MAPPING).node))
+    rows = evaluator.run(_headers(snapshot.relation(IMAP_MAPPING, cache=True).node))
     return delete(snapshot.tables, evaluator, obsolete(rows.node, content=content_of(snapshot).node))
 
 

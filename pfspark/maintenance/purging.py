@@ -26,7 +26,6 @@ from pfspark.maintenance.retention import hashes_except
 from pfspark.model.schemas import PENDING_PURGES
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.bodies import LOCATIONS, content_of, pending_purges, renew_bodies
-from pfspark.replication.loading import scan
 from pfspark.replication.state_rebuild import pending_edits
 from pfspark.replication.stored_blocks import LISTS
 from pfspark.rules import blocks, purges
@@ -61,8 +60,8 @@ def needed_bodies(head: Head, now: datetime) -> tuple[DataFrame, ...]:
     )
     policies, changes, replicas = Relation.of(defaults, retention.POLICIES).node, state.node("changes"), state.node("replicas")
     folders = retention.folder_retention(state.node("folder_properties"), replicas=replicas, policies=policies)
-    edits, receipts = scan(latest, "edits").node, scan(latest, "receipts").node
-    messages = (scan(latest, "messages") if head.hosts else Relation.empty(schema_of("messages"))).node
+    edits, receipts = latest.relation("edits", cache=True).node, latest.relation("receipts", cache=True).node
+    messages = (latest.relation("messages", cache=True) if head.hosts else Relation.empty(schema_of("messages"))).node
     applied = retention.dated_when_applied(changes, refused=retention.refused_ranges(messages), messages=messages)
     return (
         retention.retained(applied, policies=policies, folders=folders),
@@ -123,8 +122,8 @@ def _expired(head: Head, unreferenced: Relation, written_before: datetime) -> Re
         raise _DamagedListError
     limits = {"written_before": written_before, "resumable_since": datetime.now(UTC) - RESUME_PERIOD}
     spared = retention.spared_lists(
-        lists.node, content=content, changes=scan(snapshot, "changes").node,
-        ledger=scan(snapshot, LEDGER).node, limits=Relation.of([limits], retention.LIMITS).node,
+        lists.node, content=content, changes=snapshot.relation("changes", cache=True).node,
+        ledger=snapshot.relation(LEDGER, cache=True).node, limits=Relation.of([limits], retention.LIMITS).node,
     )  # fmt: skip
     expired = hashes_except(unreferenced.node, others=(spared,))
     kept = blocks.blocks_of(hashes_except(lists.node, others=(expired,)), content=lists.node)

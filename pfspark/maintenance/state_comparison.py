@@ -17,7 +17,7 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import STATE_TABLES
 from pfspark.model.table import EXACT_JSON
 from pfspark.replication.directory import DIRECTORY, directory, object_merge_organizations, policies_of
-from pfspark.replication.loading import load_state, scan
+from pfspark.replication.loading import load_state
 from pfspark.replication.recovery import follow_merge_policy
 from pfspark.replication.round_times import reconfigured_since_last_round
 from pfspark.replication.state import ReplicationState, organizations
@@ -57,7 +57,7 @@ def disagreements(snapshot: Snapshot, materializer: Materializer) -> list[Disagr
     object_merge_orgs = {*object_merge_organizations(entries["organizations"])["org"].to_pylist()}
     current = load_state(snapshot, materializer)
     follow_merge_policy(current, {org: "object" if org in object_merge_orgs else "property" for org in pending})
-    receipts = scan(snapshot, "receipts")
+    receipts = snapshot.relation("receipts", cache=True)
 
     def comparable(state: ReplicationState) -> dict[str, DataFrame]:
         return {name: state.node(name) for name in STATE_TABLES if name != "deferred_edits"} | {

@@ -44,7 +44,7 @@ def with_bodies(
     if "content" not in snapshot.user_table_versions:
         versions = {**snapshot.user_table_versions, "content": snapshot.tables.version("content")}
         snapshot = replace(snapshot, user_table_versions=versions)
-    content = snapshot.read("content").select("hash", "body", "size", "blocks")
+    content = snapshot.relation("content", ["hash", "body", "size", "blocks"]).frame(snapshot.tables.spark)
     if hashes is not None and hashes.limit(limits.MAX_ROWS).count() < limits.MAX_ROWS:
         content = content.join(F.broadcast(hashes.select("hash")), "hash", "left_semi")
     if unwanted is not None:

@@ -11,9 +11,10 @@ from pfspark.aliases import WithAliases
 from pfspark.model import paths
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, ROOT
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query.lookup import Contains, Lookup, Match
+from pfspark.query.lookup import Lookup
 from pfspark.replication.state import ReplicationState
 from pfspark.spark import limits
+from pfspark.spark.matches import Contains, Match
 from pfspark.spark.relation import Relation
 
 

@@ -26,6 +26,7 @@ from pfspark.rules import removal
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.dag import rule
+from pfspark.spark.matches import GreaterThan
 from pfspark.spark.relation import Relation
 from pfspark.storage import cursors
 from pfspark.storage.failures import short_cause
@@ -91,9 +92,9 @@ def _lag(snapshot: Snapshot, sent_key: str, after: int) -> JsonRecord:
 
     The age can compare two system clocks, so it is only displayed. No decision depends on it.
     """
-    cached = snapshot.arrow(LEDGER, pc.field("round") > after, ["round", "ended", "cursors"])
-    if cached is None:
-        sending = snapshot.read(LEDGER).where((F.col("round") > after) & (F.col("cursors")[sent_key] == F.col("round")))
+    unread = snapshot.relation(LEDGER, ["round", "ended", "cursors"], where={"round": GreaterThan(after)})
+    if (cached := unread.rows) is None:
+        sending = unread.frame(snapshot.tables.spark).where(F.col("cursors")[sent_key] == F.col("round"))
         [totals] = sending.agg(F.count("*").alias("rounds"), F.min("ended").alias("first")).toArrow().to_pylist()
         count, first = totals["rounds"], totals["first"]
     else:

@@ -9,7 +9,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
-from pfspark.replication.loading import scan
 from pfspark.replication.state import organizations
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
@@ -21,7 +20,7 @@ ALL_ROUNDS = range(-sys.maxsize - 1, sys.maxsize)
 
 def paged(snapshot: Snapshot, evaluator: Evaluator, name: str, rounds: range = ALL_ROUNDS) -> Iterator[pa.Table]:
     """Yield the committed rows of a table in round order. A large round spans several pages."""
-    table = scan(snapshot, name)
+    table = snapshot.relation(name, cache=True)
     if table.rows is not None:
         yield table.rows.filter((pc.field("round") >= rounds.start) & (pc.field("round") < rounds.stop)).sort_by("round")
         return
@@ -32,4 +31,4 @@ def paged(snapshot: Snapshot, evaluator: Evaluator, name: str, rounds: range = A
 
 def history(snapshot: Snapshot, evaluator: Evaluator, name: str, org: str) -> Relation:
     """Return the committed rows of one organization in a table."""
-    return evaluator.matching(scan(snapshot, name), organizations([org]))
+    return evaluator.matching(snapshot.relation(name, cache=True), organizations([org]))

@@ -11,10 +11,10 @@ from pyspark.sql import DataFrame
 from pfspark.model.constants import HIERARCHY_ACTIONS, PARENT
 from pfspark.model.keys import EDIT_KEY
 from pfspark.query import store_state
-from pfspark.query.lookup import Lookup, Match
-from pfspark.replication.loading import scan
+from pfspark.query.lookup import Lookup
 from pfspark.rules import intake, scheduling
 from pfspark.spark.dag import rule
+from pfspark.spark.matches import Match
 from pfspark.spark.relation import Relation
 
 
@@ -29,7 +29,7 @@ def edits(lookup: Lookup, org: str, **matches: Match) -> Relation:
     rows, node = matching.rows, matching.node
     if lookup.snapshot is not None:
         if rows is None:
-            receipts = scan(lookup.snapshot, "receipts")
+            receipts = lookup.snapshot.relation("receipts", cache=True)
         else:
             receipts = lookup.history("receipts", *EDIT_KEY, "at", org=org, edit_id=rows["edit_id"].to_pylist())
         node = _not_ingested(node, ingested=scheduling.remembered_edit_ids(receipts.node, memory=lookup.edit_memory.node))

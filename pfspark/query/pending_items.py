@@ -10,11 +10,12 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import ITEM_ACTIONS
 from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, REPLICA_KEY
 from pfspark.query import pending, store_state
-from pfspark.query.lookup import Lookup, Match
+from pfspark.query.lookup import Lookup
 from pfspark.replication.phases import item_validation
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import item_edits, items
 from pfspark.spark.dag import rule
+from pfspark.spark.matches import Match
 from pfspark.spark.relation import Relation
 
 

@@ -26,7 +26,6 @@ from pfspark.query.paging import history, paged
 from pfspark.replication.directory import clock_columns
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.replication.loading import scan
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.spark.conversion import rows_of, schema_of
 from pfspark.spark.relation import Relation
@@ -263,7 +262,7 @@ class SnapshotReader(WithAliases):
     def gap_query(self, selection: records.Selection) -> records.Query:
         """Return the query behind `gaps`."""
         clock = Relation.of(self.clock(self.at), schema_of("clock"))
-        return gaps.query(selection, backfill_events=scan(self.snapshot, "backfill").node, clock=clock.node)
+        return gaps.query(selection, backfill_events=self.snapshot.relation("backfill", cache=True).node, clock=clock.node)
 
     def versions(self) -> DataFrame:
         """Return the item versions that clients can read at each store; see `rules.items.versions`."""
@@ -285,7 +284,9 @@ class SnapshotReader(WithAliases):
 
     def messages(self) -> Iterator[JsonRecord]:
         """Yield all messages, by organization and round."""
-        sent = self.replication.evaluator.matching(scan(self.snapshot, "messages"), organizations(self.folder_names))
+        sent = self.replication.evaluator.matching(
+            self.snapshot.relation("messages", cache=True), organizations(self.folder_names)
+        )
         return json_records.messages(self.replication, sent)
 
     def referrals(

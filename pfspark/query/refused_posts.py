@@ -9,7 +9,6 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, ITEM_ACTIONS, MAX_FOLDER_DEPTH, PARENT, Action, Reason
 from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, ITEM_KEY, OBJECT_KEY, REPLICA_KEY
 from pfspark.model.table import PREDECESSOR
-from pfspark.replication.loading import scan
 from pfspark.rules import ancestors, edit_refs, item_edits
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
@@ -29,8 +28,8 @@ def refused_edits(evaluator: Evaluator, snapshot: Snapshot, receipts: Relation) 
     refused = evaluator.run(refusals(receipts.node))
     if refused.is_empty:
         return Relation.empty(schema_of("edits"))
-    edits = evaluator.run(_with_refusals(scan(snapshot, "edits").node, refused=refused.node))
-    parents = _parents(_creations(edits.node), changes=scan(snapshot, "changes").node)
+    edits = evaluator.run(_with_refusals(snapshot.relation("edits", cache=True).node, refused=refused.node))
+    parents = _parents(_creations(edits.node), changes=snapshot.relation("changes", cache=True).node)
     for _ in range(ancestors.doublings(MAX_FOLDER_DEPTH)):
         parents = _skip_refused_parents(parents)
     return evaluator.run(_in_created_folders(edits.node, parents=parents))

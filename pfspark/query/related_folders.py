@@ -21,9 +21,10 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import NAME, PARENT, ROOT, Action
 from pfspark.model.paths import MAX_NAME_LENGTH, fold_name
 from pfspark.query import pending
-from pfspark.query.lookup import Contains, Lookup, Match
+from pfspark.query.lookup import Lookup
 from pfspark.query.store_view import HierarchyRows
 from pfspark.spark.dag import rule
+from pfspark.spark.matches import Contains, Match
 from pfspark.spark.relation import Relation
 
 PATH_TABLES = ("folder_properties", "hierarchy")

@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
-from functools import reduce
-from operator import and_, itemgetter
+from operator import itemgetter
 from typing import Any
 
-import pyarrow.compute as pc
 from pydantic import BaseModel
 from pyspark.sql import functions as F
 
@@ -117,14 +115,8 @@ class Health(BaseModel, frozen=True):
 
 def latest_rows(snapshot: Snapshot, table: str, key: str, **values: str) -> list[JsonRecord]:
     """Return the latest row for each of a few keys, among the rows that have these values. A local lake needs no Spark."""
-
-    def matches(column: Any) -> Any:
-        return reduce(and_, (column(name) == str(value) for name, value in values.items()))
-
-    if (relation := snapshot.relation(table).where(matches)).is_empty:
-        return []
-    rows = snapshot.arrow(table, matches(pc.field)) if snapshot.is_readable_on_driver(table) else relation.fetched().rows
-    if rows is None:
+    relation = snapshot.relation(table, where=values)
+    if (rows := relation.rows) is None:
         try:
             latest = F.max_by(F.struct(*relation.columns.names), "at").alias("latest")
             rows = to_arrow(relation.frame(snapshot.tables.spark).groupBy(key).agg(latest).select("latest.*"))

@@ -18,7 +18,7 @@ from pfspark.model.constants import MIN_TIME
 from pfspark.model.units import time_before
 from pfspark.replication.directory import DIRECTORY, changed_organizations, clock_columns, directory, policies_of
 from pfspark.replication.hosts import topology
-from pfspark.replication.loading import COMMITTED, INGESTED, SCANNED, Loader, of_edits, scan, submitted_edits
+from pfspark.replication.loading import COMMITTED, INGESTED, SCANNED, Loader, of_edits, submitted_edits
 from pfspark.replication.round_times import last_round_times, reconfigured_since_last_round
 from pfspark.replication.state import SCHEMAS, ReplicationState, Work, times
 from pfspark.rules import scheduling
@@ -187,7 +187,7 @@ class Head:
             memory=windows.node,
             clocks=times(times_with_hosts).node,
         )
-        if ids.estimated_rows <= PUSHED_KEYS and not self.snapshot.tables.uses_delta_rs:  # too few for scratch storage
+        if ids.estimated_rows <= PUSHED_KEYS:  # too few for scratch storage
             duplicates = evaluator.cache_if_small(evaluator.view(duplicates)).node
         return evaluator.run(duplicates)
 
@@ -195,7 +195,7 @@ class Head:
         """Return the receipts of edits. A small lake caches them, which saves a scan in each round."""
         if self._ingested is not None:
             return self._ingested
-        receipts = scan(self.snapshot, "receipts")
+        receipts = self.snapshot.relation("receipts", cache=True)
         if self._may_cache_ingested and receipts.fetch is None:
             if self.state.relation("changes").is_cached and (ingested := self._loader.edit_receipts()).is_cached:
                 self._ingested = ingested

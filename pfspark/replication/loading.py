@@ -25,9 +25,8 @@ from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.replication.state_table import current_rows
 from pfspark.rules import intake, transitions
 from pfspark.rules import state as state_rules
-from pfspark.spark import limits
 from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.conversion import schema_of, struct
+from pfspark.spark.conversion import struct
 from pfspark.spark.dag import rule
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
@@ -61,18 +60,6 @@ def load_state(snapshot: Snapshot, materializer: Materializer, *, from_history: 
     return state
 
 
-def scan(snapshot: Snapshot, name: str) -> Relation:
-    """Return the committed rows of a Delta table: cached if the driver can read them within the limits, or else a lazy scan."""
-    schema = schema_of(name)
-    if snapshot.is_unwritten(name):
-        return Relation.empty(schema)
-    if snapshot.fits_cache(name):
-        rows = snapshot.arrow(name)
-        if rows is not None and limits.can_cache(rows):
-            return Relation.of(rows, schema)
-    return snapshot.relation(name)
-
-
 def rebuild(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) -> dict[str, Relation]:
     """Compute tables of the state from the history tables. The cost grows with the history of the lake."""
     outputs = {name: state_rebuild.graph()[name] for name in names}
@@ -85,7 +72,7 @@ def rebuild(snapshot: Snapshot, evaluator: Evaluator, names: Collection[str]) ->
         "undone": undone(snapshot),
     }
     sources = {step.name for step in steps(outputs.values()) if step.rule is None and not step.bindings}
-    return evaluator.run_all(outputs, inputs | {name: scan(snapshot, name) for name in sources - inputs.keys()})
+    return evaluator.run_all(outputs, inputs | {name: snapshot.relation(name, cache=True) for name in sources - inputs.keys()})
 
 
 def submitted_edits(snapshot: Snapshot, evaluator: Evaluator, after: int, last: int) -> Relation:
@@ -97,16 +84,15 @@ def submitted_edits(snapshot: Snapshot, evaluator: Evaluator, after: int, last: 
     if last <= after:
         return Relation.empty(SCHEMAS["edits"])
     feed = snapshot.tables.edits_between(after, last)
-    if isinstance(feed, DataFrame):
-        lazy = _lazy_edits(feed)
-        # Files are scanned only if they are too large for the cache. The change feed must fail now if it was vacuumed.
-        return lazy if snapshot.tables.uses_delta_rs and feed.inputFiles() else evaluator.cache_if_small(lazy, expect_few=True)
-    rows = Relation.of(feed, SCHEMAS["edits"])
-    return rows if _is_well_formed(feed) else evaluator.run(intake.well_formed(rows.node))
+    if feed.rows is None:
+        # Edits with a known count are too many for the cache. The change feed must fail now if it was vacuumed.
+        return _lazy_edits(feed) if feed.count else evaluator.cache_if_small(_lazy_edits(feed), expect_few=True)
+    rows = feed.select(SCHEMAS["edits"])
+    return rows if _is_well_formed(feed.rows) else evaluator.run(intake.well_formed(rows.node))
 
 
-def _lazy_edits(feed: DataFrame) -> Relation:
-    return Relation(lambda _spark: intake.well_formed(feed), schema=schema_of("edits")).select(SCHEMAS["edits"])
+def _lazy_edits(feed: Relation) -> Relation:
+    return Relation(lambda spark: intake.well_formed(feed.frame(spark)), schema=feed.schema).select(SCHEMAS["edits"])
 
 
 def of_edits(receipts: Relation) -> Relation:
@@ -129,13 +115,13 @@ def _new_versions(snapshot: Snapshot) -> tuple[int, int]:
 
 def _unread(snapshot: Snapshot, name: str) -> Relation | None:
     """Return an entry of `Loader._scans` as a plan, or None if it needs no query."""
+    if (stored := snapshot.relation(name)).can_fetch:
+        return None
     if name == "edits":
         after, last = _new_versions(snapshot)
         feed = snapshot.tables.edits_between(after, last) if last > after else None
-        return _lazy_edits(feed) if isinstance(feed, DataFrame) else None
-    if snapshot.is_unwritten(name):
-        return None
-    return of_edits(snapshot.relation(name)) if name == "receipts" else snapshot.relation(name)
+        return _lazy_edits(feed) if feed and feed.rows is None else None
+    return of_edits(stored) if name == "receipts" else stored
 
 
 @rule("at timestamp")
@@ -171,10 +157,10 @@ class Loader:
     def prefetch(self, names: Collection[str]) -> None:
         """Read some of `SCANNED`, `edits` and `receipts` in shared queries. Only the first call does anything.
 
-        A table that the ledger shows to be empty is skipped. After a failure, each table is read on first use, which reports
+        A table that is empty or needs no query is skipped. After a failure, each table is read on first use, which reports
         the cause.
         """
-        if self._has_prefetched or self._from_history or self._snapshot.tables.uses_delta_rs:
+        if self._has_prefetched or self._from_history:
             return
         self._has_prefetched = True
         deferred = replace(self._snapshot, defers_reads=True)
@@ -191,7 +177,7 @@ class Loader:
     def edit_receipts(self) -> Relation:
         """Return `of_edits` for all receipts, cached if they are within the limits."""
         return self._scans.get("receipts") or self._evaluator.cache_if_small(
-            of_edits(scan(self._snapshot, "receipts")), expect_few=True
+            of_edits(self._snapshot.relation("receipts", cache=True)), expect_few=True
         )
 
     def load(self, name: str) -> Relation:
@@ -238,10 +224,10 @@ class Loader:
         return self._scan(name)
 
     def _scan(self, name: str) -> Relation:
-        if self._snapshot.tables.uses_delta_rs:
-            return scan(self._snapshot, name)
         if name not in self._scans:
-            self._scans[name] = self._evaluator.cache_if_small(scan(self._snapshot, name), expect_few=True)
+            if (stored := self._snapshot.relation(name, cache=True)).can_fetch:
+                return stored
+            self._scans[name] = self._evaluator.cache_if_small(stored, expect_few=True)
         return self._scans[name]
 
     def _since_restored(self, name: str) -> DataFrame:
@@ -276,14 +262,16 @@ class Loader:
 
     def _without_receipts(self, snapshot: Snapshot) -> Relation:
         return self._evaluator.run(
-            state_rebuild.pending_edits(scan(snapshot, "edits").node, receipts=scan(snapshot, "receipts").node)
+            state_rebuild.pending_edits(
+                snapshot.relation("edits", cache=True).node, receipts=snapshot.relation("receipts", cache=True).node
+            )
         )
 
     def _in_flight_statuses(self) -> Relation:
         in_flight = self._evaluator.run(self.load("in_flight").node)
         if in_flight.is_empty:
             return Relation.empty(SCHEMAS["in_flight_statuses"])
-        messages = scan(self._snapshot, "messages")
+        messages = self._snapshot.relation("messages", cache=True)
         if not messages.is_cached:  # the predicate lets Delta skip the files of older rounds
             [first] = self._evaluator.collect(_first_sent(in_flight.node))["at"].to_pylist()
             messages = messages.where(lambda column: column("at") >= first)

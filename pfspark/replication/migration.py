@@ -12,7 +12,6 @@ from pfspark.model.schemas import STATE_TABLES
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.peers import Peer
-from pfspark.replication.loading import scan
 from pfspark.storage import table_creation
 from pfspark.storage.ledger import FORMAT, LedgerRow
 from pfspark.storage.round_commit import LedgerWriter
@@ -55,5 +54,5 @@ def _require_no_committed_rows(head: Head) -> None:
     tables, row = head.snapshot.tables, head.snapshot.row
     adopted = replace(head.snapshot, row=replace(row, versions=tables.versions(STATE_TABLES)), reads_latest=True)
     for name in STATE_TABLES:
-        if not head.state.evaluator.run(scan(adopted, name).node).is_empty:
+        if not head.state.evaluator.run(adopted.relation(name, cache=True).node).is_empty:
             raise table_creation.name_taken(tables, name)

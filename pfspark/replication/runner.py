@@ -519,4 +519,6 @@ def _read_back(snapshot: Snapshot, name: str, rows: Relation) -> Relation:
     if rows.is_cached:
         return rows
     columns, is_new = rows.columns.names, f"round = {snapshot.row.round}"
-    return Relation(lambda _spark: snapshot.read(name).where(is_new).select(*columns), schema=rows.schema, count=rows.count)
+    return Relation(
+        lambda spark: snapshot.relation(name).frame(spark).where(is_new).select(*columns), schema=rows.schema, count=rows.count
+    )

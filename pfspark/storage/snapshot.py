@@ -21,13 +21,14 @@ from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
 from pfspark.spark import connect, limits
 from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow_together
-from pfspark.spark.relation import Relation, conformed
+from pfspark.spark.matches import Matches, arrow_filter, matches_nothing, matching_rows
+from pfspark.spark.relation import Relation, Unfetched, conformed
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import delta_log, delta_rs, fetching, ledger_queries, ledger_scans, table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error, short_cause
 from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow, RestoredStore
 from pfspark.storage.ledger_summary import LedgerSummary
-from pfspark.storage.table_io import TableIO
+from pfspark.storage.table_io import TableIO, projection
 
 logger = logging.getLogger(__name__)
 
@@ -156,15 +157,56 @@ class Snapshot(WithAliases):
         if name in ROUND_TABLES and self.uncommitted_rounds:
             yield ~pc.field("round").isin(sorted(self.uncommitted_rounds))
 
-    def relation(self, name: str) -> Relation:
-        """Return the committed rows of a table of any size, unread. A few of them can often be fetched without Spark."""
+    def relation(self, name: str, columns: Sequence[str] = (), *, where: Matches | None = None, cache: bool = False) -> Relation:
+        """Return the committed rows of a table of any size. This is how other packages read a lake, wherever it is stored.
+
+        The call reads no rows with Spark. The result has its `rows` on the driver if `where` or `cache` asks for that and the
+        storage allows it. Otherwise it is lazy, and the errors of `read` surface when its DataFrame is built.
+
+        Args:
+            name: The table.
+            columns: The columns to return. Defaults to all.
+            where: Look up only the rows that match. They should be few.
+            cache: Read the whole table now if it fits into the driver cache.
+        """
+        _require_table(name)
+        if where:
+            return self._look_up(name, columns, where)
         if self.is_unwritten(name):
-            return Relation.empty(schema_of(name))
-        direct = Relation(lambda _spark: self.read(name), schema=schema_of(name))
+            return Relation.empty(projection(name, columns))
+        rows = self.arrow(name, columns=columns) if cache and self.fits_cache(name) else None
+        if rows is not None and limits.can_cache(rows):
+            return Relation.of(rows, projection(name, columns))
+        return self._lazy_relation(name).select(projection(name, columns))
+
+    def _lazy_relation(self, name: str) -> Relation:
+        with_spark = self._spark_relation(name)
         if name in ROUND_TABLES and self.uncommitted_rounds is None:
-            return direct
+            return with_spark
         committed = reduce(operator.and_, self._commit_filters(name), pc.scalar(True))
-        return self.tables.scan(name, lambda: self.version(name), committed, direct)
+        return self.tables.add_driver_reader(with_spark, name, lambda: self.version(name), committed)
+
+    def _spark_relation(self, name: str) -> Relation:
+        return Relation(lambda _spark: self.read(name), schema=schema_of(name))
+
+    def _look_up(self, name: str, columns: Sequence[str], where: Matches) -> Relation:
+        """Try the readers in order of cost: one pass over a table that fits in memory, a search of its row groups, and Spark."""
+        schema = projection(name, columns)
+        if matches_nothing(where) or self.is_unwritten(name):
+            return Relation.empty(schema)
+        row_filter = arrow_filter(where)
+        if self.is_readable_on_driver(name) and (rows := self.arrow(name, row_filter, columns)) is not None:
+            return Relation.of(rows, schema)
+        fetch = self._lazy_relation(name).fetch
+        if fetch and not isinstance(fetched := fetch(row_filter, schema.names), Unfetched):
+            return Relation.of(fetched, schema)
+        return matching_rows(self._spark_relation(name), columns, where)
+
+    def count_new_edits(self) -> int:
+        """Return by how many rows `edits` has grown since this round read it. This needs neither its history nor its rows."""
+        at_cursor = replace(self, user_table_versions={"edits": self.row.cursors["edits"]})
+        before, now = to_arrow_together([each.read("edits").agg(F.count("*").alias("rows")) for each in (at_cursor, self)])
+        return int(now["rows"][0].as_py() - before["rows"][0].as_py())
 
     def fetch_bodies(self, hashes: Collection[str]) -> Iterator[bytes]:
         """Yield the bodies with these hashes that can be read without Spark, in the order of storage and without a check."""
@@ -266,8 +308,7 @@ class Snapshot(WithAliases):
         Raises:
             LakeError: If the table is unknown or unreadable, or this round is older than its retained history.
         """
-        if name not in STORED_TABLES:
-            raise LakeError(f"Unknown table {name!r}. Use one of: {', '.join(TABLES)}.")
+        _require_table(name)
         if self.is_unwritten(name):
             return empty_frame(self.tables.spark, name)
         version = self.version(name)
@@ -339,6 +380,11 @@ class Snapshot(WithAliases):
         else:
             return rows.where(f"round NOT IN ({', '.join(map(str, sorted(numbers)))})") if numbers else rows
         return rows.join(excluded, "round", "left_anti").select(*rows.columns)
+
+
+def _require_table(name: str) -> None:
+    if name not in STORED_TABLES:
+        raise LakeError(f"Unknown table {name!r}. Use one of: {', '.join(TABLES)}.")
 
 
 def _is_unavailable_version(error: PySparkException) -> bool:

@@ -23,6 +23,7 @@ import pyarrow.compute as pc
 from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
+from pyspark.sql.types import StructType
 
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError, OtherWriterError
@@ -53,6 +54,7 @@ from pfspark.storage.failures import (
     is_blocked_by_catalog,
     is_disk_full,
     is_write_conflict,
+    plain_path,
     read_error,
     short_cause,
     write_error,
@@ -92,6 +94,11 @@ POLLED_TABLES = {LEDGER, *USER_TABLES} - {"content"}
 
 T = TypeVar("T")
 Hook = Callable[[str], object]
+
+
+def projection(name: str, columns: Sequence[str]) -> StructType:
+    """Return the schema of some columns of a table, or of all if none is given."""
+    return StructType([schema_of(name)[column] for column in columns]) if columns else schema_of(name)
 
 
 def _has_bodies(name: str) -> bool:
@@ -236,6 +243,16 @@ class TableIO(WithAliases):
             ).collect()
             return sorted(row["tableName"] for row in listed if row["tableName"].startswith(prefix))
         return []
+
+    def managed_locations(self) -> Iterator[str]:
+        """Yield the directories of a catalog lake's tables, whose names need not show the schema or the table."""
+        for name in TABLES if self.in_schema else ():
+            try:
+                [detail] = self.spark.sql(f"DESCRIBE DETAIL {self.name(name)}").collect()
+            except SPARK_ERRORS as error:
+                logger.info("Cannot find the location of table %s: %s", name, short_cause(error))
+            else:
+                yield plain_path(detail["location"]) + "/"
 
     def create_schema(self) -> None:
         """Create the lake's schema if the lake is in a catalog and the schema does not exist."""
@@ -439,18 +456,40 @@ class TableIO(WithAliases):
         """Return whether a table's log shows, without Spark, that it is within these limits."""
         return (table_dir := self.local_path(name)) is not None and delta_rs.is_within(table_dir, version, max_rows, max_bytes)
 
-    def scan(self, name: str, version: Callable[[], int | None], committed: pc.Expression, direct: Relation) -> Relation:
-        """Return the `committed` rows that Spark reads as `direct`, in a form of which a few can be fetched without Spark."""
+    def add_driver_reader(
+        self, relation: Relation, name: str, version: Callable[[], int | None], row_filter: pc.Expression
+    ) -> Relation:
+        """Give a table's relation a `fetch` function, so that a few of its rows can be read without a Spark job.
+
+        The relation is returned unchanged if the driver cannot open the table's files.
+
+        Args:
+            relation: The rows as Spark reads them.
+            name: Their table.
+            version: Returns their table version. It is called only when rows are fetched.
+            row_filter: Selects the same rows from that version.
+        """
         if (table_dir := self.local_path(name)) is None:
-            return direct
+            return relation
 
-        def fetch(keep: pc.Expression, columns: Sequence[str]) -> Fetched:
-            return fetching.fetch(table_dir, version(), keep & committed, arrow_schema_of(name, columns))
+        def fetch(wanted: pc.Expression, columns: Sequence[str]) -> Fetched:
+            return fetching.fetch(table_dir, version(), wanted & row_filter, arrow_schema_of(name, columns))
 
-        return Relation(direct.frame, schema=direct.schema, fetch=fetch)
+        return Relation(relation.frame, schema=relation.schema, fetch=fetch)
 
-    def edits_between(self, first: int, last: int) -> pa.Table | DataFrame:
-        """Return the edits appended after version `first` up to `last`, as a DataFrame unless they are known without Spark.
+    def stored_rows(self, name: str, columns: Sequence[str] = (), *, version: int | None = None, cache: bool = False) -> Relation:
+        """Return the rows of a table whether they are committed or not, for code that cannot rely on the ledger.
+
+        `columns` and `cache` are as in `Snapshot.relation`. `version` defaults to the latest.
+        """
+        is_small = cache and self.is_within(name, version, limits.cache_rows(), sys.maxsize)
+        if is_small and (rows := self.arrow(name, version, columns=columns)) is not None:
+            return Relation.of(rows, projection(name, columns))
+        frame = self.read_raw(name, version)
+        return Relation(lambda _spark: frame, schema=schema_of(name)).select(projection(name, columns))
+
+    def edits_between(self, first: int, last: int) -> Relation:
+        """Return the edits appended after version `first` up to `last`. They are lazy unless they are known without Spark.
 
         Spark's error propagates if the retained history does not reach back to `first`.
 
@@ -458,8 +497,9 @@ class TableIO(WithAliases):
             RewrittenError: If the range has a commit other than an append or maintenance. After a RESTORE, the change feed would
                 report old rows as new.
         """
+        schema = schema_of("edits")
         if (own_rows := self.known_commits.appended("edits", first, last)) is not None:
-            return own_rows
+            return Relation.of(own_rows, schema)
         for commit in self._commits("edits", first, last):
             if commit["version"] <= last and not is_append_only(commit):
                 raise RewrittenError(
@@ -469,22 +509,24 @@ class TableIO(WithAliases):
         if table_dir := self.local_path("edits"):
             appended = delta_rs.read_appended(table_dir, arrow_schema_of("edits"), first, last)
             if appended is not None:
-                return appended
+                return Relation.of(appended, schema)
             # Spark converts each row of the change feed to objects and back, which makes every scan several times slower.
-            is_large = (delta_rs.count_appended(table_dir, first, last) or 0) > limits.cache_rows()
+            count = delta_rs.count_appended(table_dir, first, last) or 0
             if (
-                is_large
+                count > limits.cache_rows()
                 and not PATTERN_CHARACTERS.search(self.where)
                 and (files := delta_rs.appended_files(table_dir, first, last))
             ):
                 paths = (f"{self._spark_path}/edits/{each}" for each in files)
-                return self.spark.read.options(**STRICT_READ).schema(schema_of("edits")).parquet(*paths)
+                from_files = self.spark.read.options(**STRICT_READ).schema(schema).parquet(*paths)
+                return Relation(lambda _spark: from_files, schema=schema, count=count)
         self.check_read_settings()
         reader = self.spark.read.option("readChangeFeed", "true").option("startingVersion", str(first + 1))
         reader = reader.option("endingVersion", str(last))
         feed = reader.table(self.name("edits")) if self._schema else reader.format("delta").load(f"{self._spark_path}/edits")
         inserted = _with_added_columns("edits", feed.where("_change_type = 'insert'"))
-        return connect.declared(inserted.select(*TABLES["edits"].names), schema_of("edits"))
+        from_feed = connect.declared(inserted.select(*schema.names), schema)
+        return Relation(lambda _spark: from_feed, schema=schema)
 
     def append(
         self, name: str, rows: pa.Table | DataFrame, round: int | None = None, precondition: Callable[[], None] = lambda: None

@@ -124,9 +124,9 @@ class Tables(TableIO):
         return self.local_dir is not None
 
     @property
-    def is_directory(self) -> bool:
-        """Whether the lake is on a disk or a mount of this machine."""
-        return self.local_dir is not None
+    def appends_without_spark(self) -> bool:
+        """Whether rows on the driver are appended without a Spark job, so that they are best prepared there too."""
+        return self.uses_delta_rs
 
     @property
     def address(self) -> str:

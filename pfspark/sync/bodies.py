@@ -34,7 +34,8 @@ def with_bodies(sync: SyncPass, rows: Relation, order: Sequence[str]) -> Iterato
         yield from ((row, bodies.get(row["hash"])) for row in sync.evaluator.records(rows, order))
         return
     versions = rows.frame(sync.evaluator.spark).withColumn("org", F.lit(sync.store.org))
-    with closing(stream_bodies(versions, sync.store.tables.read("content"), [*map(F.col, order)])) as stream:
+    content = sync.store.tables.snapshot().relation("content").frame(sync.evaluator.spark)
+    with closing(stream_bodies(versions, content, [*map(F.col, order)])) as stream:
         yield from ((row.asDict(recursive=True), body if is_intact else None) for row, body, is_intact in stream)
 
 

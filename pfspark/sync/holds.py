@@ -17,7 +17,6 @@ from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.query.imap_mapping import current_rows
 from pfspark.query.sync_health import Health, Hold
-from pfspark.replication.loading import scan
 from pfspark.rules.row_decisions import Wait
 from pfspark.spark.conversion import schema_of, struct
 from pfspark.spark.dag import rule
@@ -43,7 +42,9 @@ def stored(snapshot: Snapshot, evaluator: Evaluator, health: Health) -> Relation
     if not health.holds:
         return Relation.empty(struct(_STORED))
     kind, endpoint = str(MappingKind.HELD), health.scope["endpoint"]
-    rows = scan(snapshot, IMAP_MAPPING).where(lambda column: (column("kind") == kind) & (column("endpoint") == endpoint))
+    rows = snapshot.relation(IMAP_MAPPING, cache=True).where(
+        lambda column: (column("kind") == kind) & (column("endpoint") == endpoint)
+    )
     return evaluator.run(_current(rows.fetched().node))
 
 

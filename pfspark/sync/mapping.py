@@ -17,7 +17,6 @@ from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.model.units import TICK
 from pfspark.query.imap_mapping import current_rows
 from pfspark.query.lookup import Lookup
-from pfspark.replication.loading import scan
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
@@ -64,7 +63,7 @@ class MappingTable:
     @cached_property
     def stored(self) -> Relation:
         """All rows, including superseded ones. In a local lake, they do not include what is written after the first use."""
-        return self._lookup.where(scan(self._tables.snapshot(), IMAP_MAPPING), **self._scope)
+        return self._lookup.where(self._tables.snapshot().relation(IMAP_MAPPING, cache=True), **self._scope)
 
     def records(self, pairs: Collection[str], content: str) -> Relation:
         """Return the `decisions.records` of some pairs."""

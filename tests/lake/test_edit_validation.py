@@ -25,10 +25,10 @@ from pfspark.model.constants import MAX_FOLDER_DEPTH, PARENT
 from pfspark.query.folder_names import FolderNames
 from pfspark.query.folder_refs import all_paths
 from pfspark.query.lookup import Lookup
-from pfspark.replication import loading
 from pfspark.replication.round_times import last_round_times
 from pfspark.spark.conversion import rows_of
 from pfspark.storage import delta_rs
+from pfspark.storage.snapshot import Snapshot
 from tests.query.test_related_folders import whole_view, without_spark
 from tests.support import mail_generator
 from tests.support.lakes import DAY, LakeCopier
@@ -497,8 +497,13 @@ def test_consecutive_edits_load_hierarchy_once(
 ) -> None:
     """New edits and stores are seen without reloading, and a duplicate of an ingested edit is ignored."""
     read: list[str] = []
-    scan = loading.scan
-    monkeypatch.setattr(loading, "scan", lambda snapshot, name: read.append(name) or scan(snapshot, name))
+    relation = Snapshot.relation
+
+    def record_read(snapshot, name, *columns, **options):
+        read.append(name)
+        return relation(snapshot, name, *columns, **options)
+
+    monkeypatch.setattr(Snapshot, "relation", record_read)
     with Lake.open(idle_lake_path, spark) as lake:
         lake.folder_create("PFS1", "/New", ["PFS1"])
         lake.folder_create("PFS1", "/New/Child", ["PFS1"])

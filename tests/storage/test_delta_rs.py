@@ -114,7 +114,7 @@ def test_change_feed_includes_edits_of_both_writers(tables: Tables, monkeypatch:
     tables.append("edits", rows_of("edits", [one]))
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", False)
     tables.append("edits", rows_of("edits", [{**one, "edit_id": "two"}]))
-    fresh = tables.edits_between(before, tables.version("edits")).toArrow().to_pylist()
+    fresh = tables.edits_between(before, tables.version("edits")).frame(tables.spark).toArrow().to_pylist()
     assert {row["edit_id"]: row["properties"] for row in fresh} == {"one": [("a", "b")], "two": [("a", "b")]}
 
 
@@ -337,7 +337,7 @@ def test_small_table_is_optimized_and_vacuumed_without_spark(spark: SparkSession
         result = tables.arrow("edits", version)
         assert result is not None and sorted(result["edit_id"].to_pylist()) == [str(nth) for nth in range(rows)]
     tables.append("edits", rows_of("edits", [{"org": "o", "edit_id": "3", "store": "A", "action": "post", "at": AT}]))
-    assert tables.edits_between(last, tables.version("edits"))["edit_id"].to_pylist() == ["3"]
+    assert tables.edits_between(last, tables.version("edits")).rows["edit_id"].to_pylist() == ["3"]
     assert tables.count("edits") == Tables.open(spark, tmp_path / "lake").read_raw("edits").count() == 4
 
 

@@ -6,7 +6,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from pfspark.replication.loading import scan
 from pfspark.spark import limits
 from pfspark.spark.relation import Unfetched
 from pfspark.storage import delta_rs, fetching
@@ -67,7 +66,7 @@ def test_lookups_in_a_table_beyond_the_memory_of_the_driver_are_fetched(gap_lake
     lookup = gap_lake._context.current()
     stored = lookup.snapshot.arrow("content", columns=["hash", "body"]).to_pylist()
     monkeypatch.setattr(delta_rs, "is_within", lambda *_: False)
-    large = scan(lookup.snapshot, "content")
+    large = lookup.snapshot.relation("content", cache=True)
     assert stored and large.rows is None and not lookup.snapshot.is_readable_on_driver("content")
     for digest, expected in ((stored[0]["hash"], [{"body": stored[0]["body"]}]), ("absent", [])):
         assert lookup.history("content", "body", hash=digest).rows.to_pylist() == expected

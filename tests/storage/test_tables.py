@@ -312,9 +312,9 @@ def test_edits_between_returns_edits_of_version_range(lake: Tables) -> None:
     first = lake.version("edits")
     lake.append("edits", edit("b"))
     lake.append("edits", edit("c"))
-    found = [row["edit_id"] for row in lake.edits_between(first, lake.version("edits")).sort_by("edit_id").to_pylist()]
+    found = [row["edit_id"] for row in lake.edits_between(first, lake.version("edits")).rows.sort_by("edit_id").to_pylist()]
     assert found == ["b", "c"]
-    assert [row["edit_id"] for row in lake.edits_between(first + 1, first + 2).to_pylist()] == ["c"]
+    assert [row["edit_id"] for row in lake.edits_between(first + 1, first + 2).rows.to_pylist()] == ["c"]
 
 
 @pytest.mark.data_loss
@@ -324,7 +324,7 @@ def test_edits_beyond_the_cache_are_read_once_whatever_was_compacted(lake: Table
     monkeypatch.setenv(limits.CACHE_VARIABLE, "0")
 
     def read_after(version):
-        rows = lake.edits_between(version, lake.version("edits"))
+        rows = lake.edits_between(version, lake.version("edits")).frame(lake.spark)
         assert rows.schema.simpleString() == schema_of("edits").simpleString()
         return sorted(row["edit_id"] for row in rows.select("edit_id").collect()), len(rows.inputFiles())
 
@@ -350,13 +350,13 @@ def test_edits_between_rejects_range_with_restore(lake: Tables, spark: SparkSess
     lake.append("edits", edit("c"))
     spark.sql(f"OPTIMIZE {lake.name('edits')}")
     lake.append("edits", edit("d"))
-    assert {row["edit_id"] for row in lake.edits_between(first, lake.version("edits")).to_pylist()} == {"c", "d"}
+    assert {row["edit_id"] for row in lake.edits_between(first, lake.version("edits")).rows.to_pylist()} == {"c", "d"}
     spark.sql(f"RESTORE TABLE {lake.name('edits')} TO VERSION AS OF {first + 1}")
     with pytest.raises(RewrittenError, match=r"`edits` in .* was written by RESTORE"):
         lake.edits_between(first, lake.version("edits"))
     last = lake.version("edits")
     lake.append("edits", edit("e"))
-    assert [row["edit_id"] for row in lake.edits_between(last, lake.version("edits")).to_pylist()] == ["e"]
+    assert [row["edit_id"] for row in lake.edits_between(last, lake.version("edits")).rows.to_pylist()] == ["e"]
 
 
 @pytest.mark.data_loss

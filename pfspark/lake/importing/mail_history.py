@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import reduce
 from typing import Any
-
-import pyarrow as pa
-import pyarrow.compute as pc
-from pyspark.sql import functions as F
 
 from pfspark import mail
 from pfspark.lake.context import LakeContext
 from pfspark.mail import mail_ids
 from pfspark.model import edit_ids
 from pfspark.model.constants import HIERARCHY, Action
+from pfspark.spark.matches import IsNull, Match
 from pfspark.spark.runtime.tuning import local_iterator
 
 CHUNK_ROWS = 10_000
@@ -79,17 +74,14 @@ def _lookup(context: LakeContext, table: str, wanted: Wanted, columns: Sequence[
     """Yield the wanted rows whose other columns match `equal`. A row may be yielded once for each column that selects it."""
     if not any(wanted.values()):
         return
-    snapshot, arrays = context.tables.snapshot(), {key: pa.array(list(values), pa.string()) for key, values in wanted.items()}
-    condition = reduce(operator.or_, (pc.field(key).isin(values) for key, values in arrays.items()))
-    for name, value in equal.items():
-        condition &= pc.field(name) == value
-    if (rows := snapshot.arrow(table, condition, [*wanted, *columns])) is not None:
-        for chunk in rows.to_batches(CHUNK_ROWS):
-            yield from chunk.to_pylist()
-        return
-    for key, values in arrays.items():
-        keys = F.broadcast(context.tables.spark.createDataFrame(pa.table({"wanted": values})))
-        matching = snapshot.read(table).join(keys, F.col(key).eqNullSafe(F.col("wanted")), "left_semi")
-        for name, value in equal.items():
-            matching = matching.where(F.col(name) == value)
-        yield from (row.asDict() for row in local_iterator(matching.select(*wanted, *columns)))
+    snapshot = context.tables.snapshot()
+    for key, values in wanted.items():
+        matches: list[Match] = [{value for value in values if value is not None}]
+        if None in values:
+            matches.append(IsNull())
+        for match in matches:
+            found = snapshot.relation(table, [*wanted, *columns], where={**equal, key: match})
+            if found.rows is None:
+                yield from (row.asDict() for row in local_iterator(found.frame(context.tables.spark)))
+            else:
+                yield from (row for chunk in found.rows.to_batches(CHUNK_ROWS) for row in chunk.to_pylist())

@@ -21,7 +21,6 @@ from pfspark.mail.register import match_keys
 from pfspark.mail.rows import BATCH_BYTES, as_arrow
 from pfspark.mail.selection import Counts, Request
 from pfspark.replication import resubmission
-from pfspark.replication.loading import scan
 from pfspark.spark.conversion import schema_of
 from pfspark.spark.dag import rule
 from pfspark.spark.relation import Relation
@@ -134,7 +133,7 @@ def _earlier_keys(context: LakeContext, org: str, new: Relation) -> Relation | N
     """Return the effective edits that may be one of the `new` messages, with their `key`. See `mail_history.earlier_keys`."""
     lookup, columns = context.current(), ("edit_id", "name", "hash", "properties")
     evaluator, snapshot = lookup.evaluator, context.tables.snapshot()
-    earlier = lookup.where(scan(snapshot, "edits"), *columns, org=org)
+    earlier = lookup.where(snapshot.relation("edits", cache=True), *columns, org=org)
     if context.hosts(org):
         earlier = earlier.union(evaluator.view(_with_property_map(lookup.where("changes", *columns, org=org).node)))
     similar = evaluator.run(_similar(earlier.node, new=new.node))
@@ -142,7 +141,8 @@ def _earlier_keys(context: LakeContext, org: str, new: Relation) -> Relation | N
         return None
     attempts = evaluator.run(duplicates.attempts(context, org, similar.node))
     effective = evaluator.frame(similar).join(evaluator.frame(attempts).where("is_effective"), "original_id", "left_semi")
-    bodies = effective.where("key is null").join(snapshot.read("content"), "hash").select("original_id", "body", "is_from_mbox")
+    content = snapshot.relation("content").frame(snapshot.tables.spark)
+    bodies = effective.where("key is null").join(content, "hash").select("original_id", "body", "is_from_mbox")
     from_bodies = bodies.mapInArrow(_match_keys, "original_id string, key string")
     return evaluator.run(Relation.lazy(effective.where("key is not null").select("original_id", "key").union(from_bodies)).node)
 

@@ -13,11 +13,11 @@ from pfspark.lake.edits import submission_attempts
 from pfspark.model.constants import Action
 from pfspark.model.keys import EDIT_KEY
 from pfspark.query import pending, store_state
-from pfspark.query.lookup import Contains, Lookup
+from pfspark.query.lookup import Lookup
 from pfspark.replication import resubmission
-from pfspark.replication.loading import scan
 from pfspark.rules import intake
 from pfspark.spark.dag import rule
+from pfspark.spark.matches import Contains
 from pfspark.spark.relation import Relation
 
 _CONTENT = ("org", "store", "folder", "action", "item", "name", "hash", "properties")
@@ -33,7 +33,7 @@ def attempts(context: LakeContext, org: str, ids: DataFrame) -> DataFrame:
 
     def matching(table: str, *columns: str) -> Relation:
         assert lookup.snapshot is not None
-        rows = lookup.where(scan(lookup.snapshot, table), *columns, org=org)
+        rows = lookup.where(lookup.snapshot.relation(table, cache=True), *columns, org=org)
         return lookup.evaluator.run(_with_original_ids(rows.node, ids=ids))
 
     return submission_attempts(context, org, matching)
@@ -90,7 +90,7 @@ def earlier_batch(
         return lookup.where(rows, folder=[each for each in found if folder_id(each) in wanted])
 
     matches = {"org": org, "batch_id": batch_id} | ({} if store is None else {"store": store})
-    edits = in_folders(lookup.where(scan(lookup.snapshot, "edits"), *_CONTENT, "query_id", **matches))
+    edits = in_folders(lookup.where(lookup.snapshot.relation("edits", cache=True), *_CONTENT, "query_id", **matches))
     if not edits.is_empty or not context.hosts(org):
         return edits
     return in_folders(lookup.evaluator.run(_as_edits(lookup.where("changes", org=org, edit_id=Contains(id_prefix)).node)))

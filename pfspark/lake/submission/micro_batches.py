@@ -11,9 +11,9 @@ from pyspark.sql import functions as F
 from pfspark.errors import RefusedError
 from pfspark.lake.context import LakeContext
 from pfspark.model.schemas import MICRO_BATCHES
-from pfspark.query.lookup import Contains, Match
 from pfspark.spark.conversion import rows_of
 from pfspark.spark.dag import rule
+from pfspark.spark.matches import Contains, Match
 from pfspark.spark.relation import Relation
 from pfspark.storage import table_creation
 

@@ -7,7 +7,6 @@ from pyspark.sql import functions as F
 
 from pfspark.model.keys import FOLDER_KEY
 from pfspark.replication.head import Head
-from pfspark.replication.loading import scan
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS
 from pfspark.rules import transitions
@@ -24,7 +23,7 @@ def unpulled(head: Head, org: str, host: str, acknowledged: int) -> DataFrame:
     if record.sent <= after:
         return Relation.empty(SCHEMAS["in_flight"]).node
     stores = store_keys({org: head.hosts[org].stores_of(host)}).with_constant("after", after)
-    return _deliveries_after(scan(head.snapshot, "messages").node, stores=stores.node)
+    return _deliveries_after(head.snapshot.relation("messages", cache=True).node, stores=stores.node)
 
 
 def unpulled_bodies(head: Head) -> DataFrame:

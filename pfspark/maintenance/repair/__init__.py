@@ -43,7 +43,7 @@ from pfspark.model.schemas import STATE_TABLES
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.bodies import content_of, lacking_hashes, pending_purges
-from pfspark.replication.loading import load_state, scan
+from pfspark.replication.loading import load_state
 from pfspark.replication.stored_blocks import LISTS, hashes_of
 from pfspark.rules import blocks, invariants, purges, transfer
 from pfspark.rules.dataframe_ops import union_all
@@ -309,9 +309,9 @@ def _append_intact_copies(
     """Append intact copies of the `missing` bodies: from the history of `content`, dated `at` if given, or else from peers."""
     if missing.is_empty:
         return
-    for row in evaluator.records(_content_versions(scan(snapshot, LEDGER).node), ["age"]):
+    for row in evaluator.records(_content_versions(snapshot.relation(LEDGER, cache=True).node), ["age"]):
         try:
-            candidates = evaluator.matching(Relation.lazy(snapshot.tables.read_raw("content", row["version"])), missing)
+            candidates = evaluator.matching(snapshot.tables.stored_rows("content", version=row["version"]), missing)
             intact = evaluator.run(_intact_bodies(candidates.node, hashes=missing.node))
         except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Ending the search for bodies, because version %d of `content` is unavailable: %r", row["version"], error)

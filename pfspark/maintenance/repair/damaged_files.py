@@ -25,7 +25,7 @@ from pfspark.replication.head import Head
 from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
-from pfspark.replication.loading import load_state, scan
+from pfspark.replication.loading import load_state
 from pfspark.replication.runner import Runner
 from pfspark.rules import rollback
 from pfspark.rules.dataframe_ops import union_all
@@ -112,7 +112,7 @@ def _loss_of_rounds(tables: Tables, repaired: Runner, head: Head) -> str | None:
     held, at_peers = _at_peers(repaired, head)
     only_here = _without_copy(
         later.node,
-        kept=scan(head.snapshot, "changes").node,
+        kept=head.snapshot.relation("changes", cache=True).node,
         edits=state.node("edits"),
         held=union_all(*held, store_state.content(state)),
     )
@@ -141,7 +141,7 @@ def _at_peers(repaired: Runner, head: Head) -> tuple[list[DataFrame], list[DataF
                 held.append(
                     head.state.evaluator.run(store_state.content(committed_state(peer.snapshot, head.state.materializer))).node
                 )
-                changes.append(scan(peer.snapshot, "changes").node)
+                changes.append(peer.snapshot.relation("changes", cache=True).node)
         except READ_ERRORS as error:
             logger.warning("The replication state of host %s cannot be read: %s", peer.host, short_cause(error))
     return held, changes
@@ -180,10 +180,15 @@ def apply(tables: Tables, materializer: Materializer, remedies: Collection[Remed
         evaluator = Evaluator(tables.session, materializer)
         for name in sorted(repair.lost_commits.keys() - {"content"}):
             unused = table_repair.unused_rows(tables, name)
-            _append(tables, evaluator, name, _absent(unused.node, others=scan(tables.snapshot(), name).node, table=name))
+            _append(
+                tables,
+                evaluator,
+                name,
+                _absent(unused.node, others=tables.snapshot().relation(name, cache=True).node, table=name),
+            )
         if "edits" in repair.lost_commits:
             snapshot = replace(tables.snapshot(), user_table_versions={})
-            changes, receipts, edits = (scan(snapshot, name).node for name in ("changes", "receipts", "edits"))
+            changes, receipts, edits = (snapshot.relation(name, cache=True).node for name in ("changes", "receipts", "edits"))
             deferred = load_state(snapshot, materializer).node("deferred_edits")
             _append(tables, evaluator, "edits", _rebuilt_edits(changes, deferred, receipts=receipts, edits=edits))
 

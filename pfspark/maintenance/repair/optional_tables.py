@@ -14,7 +14,6 @@ from pfspark.model.schemas import IMAP_MAPPING, MICRO_BATCHES, PENDING_PURGES, S
 from pfspark.model.units import counted
 from pfspark.spark.checkpoint import Materializer
 from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
 from pfspark.storage import table_creation, table_repair
 from pfspark.storage.table_repair import Discardable
 from pfspark.storage.tables import Tables
@@ -72,4 +71,4 @@ def apply(tables: Tables, materializer: Materializer, remedies: Collection[Remed
 
 
 def _inconsistent(tables: Tables) -> DataFrame:
-    return mapping_rows.inconsistent(Relation.lazy(tables.read_raw(IMAP_MAPPING)).node)
+    return mapping_rows.inconsistent(tables.stored_rows(IMAP_MAPPING).node)

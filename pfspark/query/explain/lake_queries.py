@@ -20,7 +20,6 @@ from pfspark.query.explain import hops, hosts, reasons, remote_stores, source_ca
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.remote_paths import paths_at_all_stores
 from pfspark.replication import state_rebuild
-from pfspark.replication.loading import scan
 from pfspark.replication.restore_history import last_restores
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.rules import scope
@@ -95,7 +94,7 @@ def _context(reader: SnapshotReader, orgs: Sequence[str]) -> why_queries.Context
     @cache
     def history(name: str) -> Relation:
         if name != "state":
-            return scan(reader.snapshot, name)
+            return reader.snapshot.relation(name, cache=True)
         return state.evaluator.view(
             state_rebuild.since_erased(_since_restored(reader, name), replicas=_since_restored(reader, "replicas"))
         )
@@ -107,7 +106,9 @@ def _context(reader: SnapshotReader, orgs: Sequence[str]) -> why_queries.Context
 
 
 def _since_restored(reader: SnapshotReader, name: str) -> DataFrame:
-    return state_rebuild.since_restored(scan(reader.snapshot, name).node, restored=last_restores(reader.snapshot).node)
+    return state_rebuild.since_restored(
+        reader.snapshot.relation(name, cache=True).node, restored=last_restores(reader.snapshot).node
+    )
 
 
 @rule(why_queries.ROUNDS)
@@ -139,7 +140,7 @@ def trace_item(
         folder_ids = folder_refs.resolve_query_folders(state, org, None, folder)
     questions = subjects.relation((org, "", each, item) for each in folder_ids).node
     folders = evaluator.run(scope.distinct_folders(questions))
-    tables = {name: scan(reader.snapshot, name) for name in trace.SOURCE_TABLES}
+    tables = {name: reader.snapshot.relation(name, cache=True) for name in trace.SOURCE_TABLES}
     committed_rows = {
         name: (rows if name == "rounds" else evaluator.matching(rows, folders)).node for name, rows in tables.items()
     }
@@ -190,7 +191,7 @@ def candidate_sources(reader: SnapshotReader, requests: Sequence[JsonRecord]) ->
     candidates = source_candidates.candidates(
         requested,
         reader.replication.restricted(evaluator.run(scope.distinct_folders(requested))),
-        contacts=state_rebuild.contacts(scan(reader.snapshot, "receipts").node, earlier_events),
+        contacts=state_rebuild.contacts(reader.snapshot.relation("receipts", cache=True).node, earlier_events),
         clock=Relation.of(reader.clock(reader.at), schema_of("clock")).node,
     )
     return list(evaluator.collect(candidates).sort_by("rank").to_pylist())

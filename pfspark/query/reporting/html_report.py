@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 from pyspark.sql import DataFrame
-from pyspark.sql import functions as F
 
 from pfspark import cntext
 from pfspark.config.escaping import terminal_safe
@@ -30,8 +29,7 @@ from pfspark.query.reporting.plots import picture as picture  # re-exported for 
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.spark.evaluator import Evaluator
 from pfspark.spark.relation import Relation
-from pfspark.storage import certificates
-from pfspark.storage.ledger import LEDGER
+from pfspark.storage import certificates, ledger_queries
 from pfspark.storage.snapshot import Snapshot
 
 ReportData = dict[str, Any]
@@ -146,7 +144,7 @@ def last_audit(snapshot: Snapshot) -> JsonRecord | None:
     certificate = certificates.load(snapshot.tables)
     if certificate is None:
         return None
-    rows = snapshot.tables.read_raw(LEDGER).where(F.col("round") == certificate["round"]).select("digest").toArrow().to_pylist()
+    rows = ledger_queries.rows_of_rounds(snapshot.tables, [certificate["round"]], ["digest"]).to_pylist()
     return {
         "at": json_records.format_time(datetime.fromisoformat(certificate["at"])),
         "round": certificate["round"],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import wait
 from typing import Any, TypeVar
 
@@ -92,7 +92,7 @@ def is_local_failure(error: BaseException, local: TableIO, peer: TableIO) -> boo
     if (file := failures.unreadable_file(error)) is not None:
         if _mentions(file, peer.where):
             return False
-        return _mentions(file, local.where) or temp_dirs.contains(file) or any(map(file.startswith, _managed_locations(local)))
+        return _mentions(file, local.where) or temp_dirs.contains(file) or any(map(file.startswith, local.managed_locations()))
     if _mentions(text := failures.error_text(error), peer.where):
         return False
     return _mentions(text, local.where) or any(map(temp_dirs.contains, re.findall(r"/[^\s'\":]+", text)))
@@ -102,14 +102,3 @@ def _mentions(text: str, where: str) -> bool:
     """Return whether a text names a lake or a path in one of its tables. Another lake may be in a subdirectory."""
     in_table = rf"[/.](?:{'|'.join([*TABLES, SCRATCH])})\b"
     return re.search(rf"(?<![\w.-]){re.escape(where)}(?:{in_table}|[.:,]?(?:\s|$))", text) is not None
-
-
-def _managed_locations(tables: TableIO) -> Iterator[str]:
-    """Yield the directories of a catalog lake's tables, whose names need not show the schema or the table."""
-    for name in TABLES if tables.in_schema else ():
-        try:
-            [detail] = tables.spark.sql(f"DESCRIBE DETAIL {tables.name(name)}").collect()
-        except failures.SPARK_ERRORS as error:
-            logger.info("Cannot find the location of table %s: %s", name, failures.short_cause(error))
-        else:
-            yield failures.plain_path(detail["location"]) + "/"

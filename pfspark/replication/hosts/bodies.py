@@ -14,7 +14,6 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.schemas import PENDING_PURGES
-from pfspark.replication.loading import scan
 from pfspark.rules import purges, transfer
 from pfspark.spark import labels, limits
 from pfspark.spark.conversion import struct
@@ -37,7 +36,7 @@ Period = tuple[datetime | None, datetime | None]
 
 def content_of(snapshot: Snapshot) -> Relation:
     """Return the latest version of a lake's `content`, which includes the bodies that were repaired since the last round."""
-    return scan(replace(snapshot, user_table_versions={}), "content")
+    return replace(snapshot, user_table_versions={}).relation("content", cache=True)
 
 
 def offered_content(snapshot: Snapshot) -> Relation:
@@ -52,7 +51,7 @@ def stored_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation) ->
 
 def pending_purges(evaluator: Evaluator, snapshot: Snapshot) -> Relation:
     """Return the `LOCATIONS` of the rows of `content` that maintenance may delete at any moment."""
-    return evaluator.run(purges.purged_rows(scan(replace(snapshot, user_table_versions={}), PENDING_PURGES).node))
+    return evaluator.run(purges.purged_rows(replace(snapshot, user_table_versions={}).relation(PENDING_PURGES, cache=True).node))
 
 
 def lacking_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation, since: datetime | None = None) -> Relation:

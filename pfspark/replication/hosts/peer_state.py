@@ -6,14 +6,11 @@ import logging
 from dataclasses import replace
 from functools import partial
 
-from pyspark.sql import functions as F
-
 from pfspark.replication import state_rebuild
 from pfspark.replication.hosts.polling import READ_ERRORS
-from pfspark.replication.loading import load_state, scan
+from pfspark.replication.loading import load_state
 from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.conversion import to_arrow_together
 from pfspark.spark.relation import Relation
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import short_cause
@@ -44,17 +41,17 @@ def _pending_edits(snapshot: Snapshot, committed: ReplicationState) -> Relation:
     latest = replace(snapshot, user_table_versions={})
     if not _has_new_edits(latest):
         return committed.relation("deferred_edits")
-    pending = state_rebuild.pending_edits(scan(latest, "edits").node, receipts=scan(latest, "receipts").node)
+    pending = state_rebuild.pending_edits(
+        latest.relation("edits", cache=True).node, receipts=latest.relation("receipts", cache=True).node
+    )
     return committed.evaluator.run(pending).select(SCHEMAS["edits"])
 
 
 def _has_new_edits(latest: Snapshot) -> bool:
     """Compare the number of edits with that which the last round has read, so that an idle peer's edits stay where they are."""
-    at_cursor = replace(latest, user_table_versions={"edits": latest.row.cursors["edits"]})
     try:
         with suppress_error_logs():
-            before, now = to_arrow_together([each.read("edits").agg(F.count("*").alias("rows")) for each in (at_cursor, latest)])
+            return latest.count_new_edits() != 0
     except READ_ERRORS as error:
         logger.info("Comparing all edits of %s with their receipts: %s", latest.tables.where, short_cause(error))
         return True
-    return not before.equals(now)

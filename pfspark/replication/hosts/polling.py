@@ -21,8 +21,7 @@ from pfspark.spark.watchdog import Watched
 from pfspark.storage.cursors import Cursor
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
 from pfspark.storage.ledger import LEDGER, LedgerRow
-from pfspark.storage.remote.files import concurrently
-from pfspark.storage.remote.tables import forget, open_peer, require_whole_ledger
+from pfspark.storage.remote.tables import forget, latest_versions, open_peer, reads_committed_directory, require_whole_ledger
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
@@ -96,7 +95,7 @@ class Poller:
         try:
             snapshot = tables.snapshot()
             digests = self._verified_digests(snapshot, cursor)
-            committed = self._committed_directory(snapshot) if is_continuous or not tables.is_directory else None
+            committed = self._committed_directory(snapshot) if reads_committed_directory(tables, is_continuous) else None
             entries = committed or self._latest_directory(snapshot)
         except INVALID_VALUE_ERRORS as error:
             logger.info("Cannot interpret the ledger or directory of host %s", self._host, exc_info=True)
@@ -129,26 +128,25 @@ class Poller:
     def _committed_directory(self, snapshot: Snapshot) -> TablesByName | None:
         """Return the directory as of the peer's last round, or None if the latest must be read, in every poll."""
         try:
-            entries = self._directory(snapshot, snapshot.row.versions)
+            entries = self._directory(snapshot, snapshot.row.versions, is_latest=False)
         except READ_ERRORS as error:
             logger.info("Cannot read the directory of host %s as of its last round: %s", self._host, short_cause(error))
             return None
         return entries if self._is_host(entries) else None
 
     def _latest_directory(self, snapshot: Snapshot) -> TablesByName:
-        """Return the peer's present directory. A catalog needs queries for its versions, and a share refuses them."""
-        if snapshot.tables.in_schema:
+        """Return the peer's present directory."""
+        if (versions := latest_versions(snapshot.tables, [*DIRECTORY])) is None:
             return _validated(directory(replace(snapshot, user_table_versions={})))
-        return self._directory(snapshot, None)
+        return self._directory(snapshot, versions, is_latest=True)
 
-    def _directory(self, snapshot: Snapshot, pinned: Mapping[str, int] | None) -> TablesByName:
-        """Return the directory at the `pinned` versions, or at the latest."""
-        numbers = concurrently(snapshot.tables.version, DIRECTORY) if pinned is None else map(pinned.__getitem__, DIRECTORY)
-        versions = dict(zip(DIRECTORY, numbers, strict=True))
-        key, fingerprint = pinned is None, (snapshot.row.digest, versions)  # versions can repeat after a rollback
-        if key not in self._directories or self._directories[key][0] != fingerprint:
-            self._directories[key] = fingerprint, _validated(directory(replace(snapshot, user_table_versions=versions)))
-        return self._directories[key][1]
+    def _directory(self, snapshot: Snapshot, table_versions: Mapping[str, int], *, is_latest: bool) -> TablesByName:
+        """Return the directory at these versions. The latest directory and the committed one are cached separately."""
+        versions = {name: table_versions[name] for name in DIRECTORY}
+        fingerprint = snapshot.row.digest, versions  # versions can repeat after a rollback
+        if is_latest not in self._directories or self._directories[is_latest][0] != fingerprint:
+            self._directories[is_latest] = fingerprint, _validated(directory(replace(snapshot, user_table_versions=versions)))
+        return self._directories[is_latest][1]
 
 
 def _validated(entries: TablesByName) -> TablesByName:

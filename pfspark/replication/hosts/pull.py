@@ -281,7 +281,7 @@ class Puller:
     def _likely_periods(self, offer: Offer, ranges: Relation) -> Iterator[Period]:
         """Yield the times, by the peer's clock, at which it may have stored some bodies. The first costs no query."""
         source = offer.snapshot
-        if source.tables.is_read_on_driver:
+        if source.relation(LEDGER).can_fetch:
             yield cursors.from_micros(offer.peer.record.read_at), MAX_TIME
         changes = narrowed(source.relation("changes").select(CHANGE_ROUNDS), ranges, BY_RANGES).fetched()
         pulled = self._evaluator.view(in_ranges(changes.node, ranges.node))

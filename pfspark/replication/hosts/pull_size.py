@@ -6,11 +6,10 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import wait
 from functools import partial
 
-import pyarrow.compute as pc
-
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import PATIENCE_S
 from pfspark.replication.hosts.topology import Hosts
+from pfspark.spark.matches import GreaterThan, Matches
 from pfspark.spark.watchdog import in_background
 from pfspark.storage import backlog
 
@@ -30,8 +29,10 @@ def is_large(peers: Sequence[Peer], hosts: Mapping[str, Hosts]) -> bool:
 
 def _unread(peer: Peer, hosts: Hosts) -> tuple[int, int]:
     """Return the number of changes and the size of the bodies, up to a large amount, or zeros if the read needs Spark."""
-    is_unread = (pc.field("org") == peer.org) & (pc.field("round") > peer.unread_after)
-    messages = peer.snapshot.arrow("messages", is_unread, ["recipients", "carries", "bytes"]) if peer.snapshot else None
+    if peer.snapshot is None:
+        return 0, 0
+    unread: Matches = {"org": peer.org, "round": GreaterThan(peer.unread_after)}
+    messages = peer.snapshot.relation("messages", ["recipients", "carries", "bytes"], where=unread).rows
     if messages is None:
         return 0, 0
     local, changes, size = {*hosts.stores_of(hosts.local)}, 0, 0

@@ -25,7 +25,7 @@ from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import READ_ERRORS, REMEDY
 from pfspark.replication.hosts.verification import Rounds, intact_rows, require_intact, require_intact_restores, table_damage
-from pfspark.replication.loading import rebuild, scan
+from pfspark.replication.loading import rebuild
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
 from pfspark.rules import hierarchy, intake, rollback, transitions
 from pfspark.rules.dataframe_ops import in_folders, union_all
@@ -103,7 +103,10 @@ def examine(
     if not has_lost_rounds and not any(peer.withdrawn for peer in peers):
         return None
     evaluator, hosts = head.state.evaluator, head.hosts[org]
-    local_stores, changes = recovery.store_keys({org: hosts.stores_of(hosts.local)}).node, scan(head.snapshot, "changes").node
+    local_stores, changes = (
+        recovery.store_keys({org: hosts.stores_of(hosts.local)}).node,
+        head.snapshot.relation("changes", cache=True).node,
+    )
     found: dict[str, _PeerFindings] = {}
     for peer in [each for each in peers if each.snapshot and (has_lost_rounds or each.withdrawn)]:
         step = partial(_examine_peer, head, peer, local_stores, changes, head.state.node("remote"), has_lost_rounds)
@@ -114,7 +117,7 @@ def examine(
                 raise
             on_failure(peer, error)
     held_by_peers = reduce(Relation.union, (each.held for each in found.values()), Relation.empty(schema_of("changes")))
-    local_changes, edits = rollback.numbered_by(changes, stores=local_stores), scan(head.snapshot, "edits").node
+    local_changes, edits = rollback.numbered_by(changes, stores=local_stores), head.snapshot.relation("edits", cache=True).node
     collided = evaluator.run(rollback.changes_since_collision(local_changes, peer_changes=held_by_peers.node, edits=edits))
     peer_withdrawals = [rows.node for each in found.values() for rows in each.withdrawals]
     withdrawn = evaluator.run(rollback.with_dependents(union_all(collided.node, *peer_withdrawals), changes=changes))
@@ -163,7 +166,7 @@ def _withdrawals(head: Head, peer: Peer, changes: DataFrame) -> Iterator[Relatio
             snapshots = [tables.snapshot(each) for each in (number - 1, number)]
             for each in snapshots:
                 require_intact(head.state.evaluator, each, ["changes"])
-            before, after = (scan(each, "changes").node for each in snapshots)
+            before, after = (each.relation("changes", cache=True).node for each in snapshots)
             yield head.state.evaluator.run(rollback.withdrawn_by_peer(changes, before=before, after=after))
         except READ_ERRORS as error:
             if is_local_failure(error, head.snapshot.tables, tables) or is_inaccessible(error):
@@ -257,8 +260,8 @@ def _resubmit(head: Head, org: str, findings: Findings, now: datetime) -> None:
     """
     snapshot, evaluator = head.snapshot, head.state.evaluator
     changes = evaluator.run(rollback.except_by(findings.collided.node, others=findings.held_by_peers.node, key=EDIT_KEY)).node
-    originals = intake.well_formed(losses.edits_of(changes, edits=scan(snapshot, "edits").node))
-    ids = losses.new_ids(changes, receipts=scan(snapshot, "receipts").node)
+    originals = intake.well_formed(losses.edits_of(changes, edits=snapshot.relation("edits", cache=True).node))
+    ids = losses.new_ids(changes, receipts=snapshot.relation("receipts", cache=True).node)
     edits = evaluator.run(losses.resubmitted(originals, changes=changes, ids=ids, clocks=times({org: now}).node))
     if not edits.is_empty:
         snapshot.tables.append("edits", evaluator.writable(edits))
@@ -267,7 +270,9 @@ def _resubmit(head: Head, org: str, findings: Findings, now: datetime) -> None:
 def _remove_changes(head: Head, withdrawn: Relation) -> str:
     """Rewrite `changes` without the withdrawn rows, and return its digest. The next writer undoes an uncommitted rewrite."""
     snapshot, evaluator = head.snapshot, head.state.evaluator
-    remaining = evaluator.run(rollback.except_by(scan(snapshot, "changes").node, others=withdrawn.node, key=CHANGE_KEY))
+    remaining = evaluator.run(
+        rollback.except_by(snapshot.relation("changes", cache=True).node, others=withdrawn.node, key=CHANGE_KEY)
+    )
     damage = table_damage(evaluator, snapshot, "changes")
     snapshot.tables.rewrite("changes", remaining.frame(evaluator.spark), snapshot.row.round + 1)
     head.state.replace("changes", remaining)

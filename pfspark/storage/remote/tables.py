@@ -55,6 +55,19 @@ def describe_absence(where: str, *, was_read: bool) -> str:
     return "the directory is not mounted, or `pfspark init` has not run at that host"
 
 
+def reads_committed_directory(tables: TableIO, is_continuous: bool) -> bool:
+    """Return whether a poll should use the peer's directory as of its last round, which takes no lookup of versions.
+
+    The lookups are worth their cost only in a single read of a mounted lake.
+    """
+    return is_continuous or tables.local_dir is None
+
+
+def latest_versions(tables: TableIO, names: Sequence[str]) -> dict[str, int] | None:
+    """Return the versions of a peer's tables, or None for a catalog, where they take queries that a share refuses."""
+    return None if tables.in_schema else dict(zip(names, concurrently(tables.version, names), strict=True))
+
+
 def forget(tables: TableIO, *names: str) -> None:
     """Make a later snapshot of a peer read these damaged tables again, because their files may be replaced with intact copies."""
     if isinstance(tables, RemoteTables):
@@ -188,10 +201,12 @@ class RemoteTables(Tables):
         selection, schema = self._select(name, version, pc.scalar(True) if keep is None else keep), arrow_schema_of(name, columns)
         return selection and pa.concat_tables([schema.empty_table(), *selection.pages(schema.names)])
 
-    def scan(self, name: str, version: Callable[[], int | None], committed: pc.Expression, direct: Relation) -> Relation:
+    def add_driver_reader(
+        self, relation: Relation, name: str, version: Callable[[], int | None], row_filter: pc.Expression
+    ) -> Relation:
         """See `TableIO`."""
-        selection = self._select(name, version(), committed)
-        return direct if selection is None else RemoteScan(selection, direct, self._is_staged)
+        selection = self._select(name, version(), row_filter)
+        return relation if selection is None else RemoteScan(selection, relation, self._is_staged)
 
     def _is_staged(self, spark: SparkSession) -> bool:
         return self.local_dir is not None and executors_are_local(spark)

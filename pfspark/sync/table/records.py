@@ -17,7 +17,6 @@ from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLE_RECORDS
-from pfspark.replication.loading import scan
 from pfspark.rules import row_decisions
 from pfspark.rules.row_decisions import RECORD_COLUMNS, Wait
 from pfspark.spark.conversion import schema_of, struct
@@ -114,7 +113,9 @@ class Records:
 
     @cached_property
     def _stored(self) -> Relation:
-        return scan(self._tables.recent_snapshot(), TABLE_RECORDS).where(lambda column: column("pair") == self.pair)
+        return (
+            self._tables.recent_snapshot().relation(TABLE_RECORDS, cache=True).where(lambda column: column("pair") == self.pair)
+        )
 
     @cached_property
     def states(self) -> list[State]:
