@@ -22,7 +22,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pfspark.spark import limits
-from pfspark.storage import bloom_filters, delta_log
+from pfspark.storage import bloom_filters, delta_log, statistics
 from pfspark.storage.delta_rs_cache import open_plain, open_table
 from pfspark.storage.fallback import DeltaRsUnsupportedError, attempt, is_storage_error
 from pfspark.storage.hard_links import require_hard_links
@@ -191,14 +191,18 @@ def read(
     """Read the rows that match the filter `row_filter`, or return None if the table cannot be read.
 
     The result has the given schema. Columns that the table lacks are null.
+
+    This avoids Arrow's dataset scanner and, for small files, Arrow's threads. The scanner submits every batch to a thread pool,
+    and hung with a queued task and eight idle threads because glibc before 2.41 can lose a wake-up (bug 25847). Many files are
+    read by Python threads instead, which use a different wait mechanism.
     """
-    if row_filter is None:
-        with attempt("read", table_dir), open_plain(table_dir, version) as table:
+    with attempt("read", table_dir):
+        if row_filter is not None:
+            return _read_matching(dataset(table_dir, version, row_filter), schema, row_filter)
+        with open_plain(table_dir, version) as table:
             has_columns = any(field.name in schema.names for field in table.schema().fields)
             return _read(lambda path: read_file(path, schema), _paths(table_dir, table), schema) if has_columns else None
-        return None
-    source = dataset(table_dir, version, row_filter)
-    return None if source is None else scan(source, schema, row_filter)
+    return None
 
 
 def paths(table_dir: Path, version: int | None = None) -> list[Path] | None:
@@ -212,42 +216,45 @@ def _paths(table_dir: Path, table: DeltaTable) -> list[Path]:
     return [table_dir / name for name in pa.table(table.get_add_actions(flatten=True))["path"].to_pylist()]
 
 
-def dataset(table_dir: Path, version: int | None = None, row_filter: pc.Expression | None = None) -> ds.Dataset | None:
-    """Open a table as a lazy Arrow dataset, reading only its log. Return None if it cannot be opened.
+def dataset(table_dir: Path, version: int | None, row_filter: pc.Expression) -> ds.Dataset:
+    """List the files of a table from its log, with the statistics by which a filter can skip them. Errors propagate.
 
-    With a `row_filter`, the dataset has only the columns that it references: converting the statistics of all columns takes as
-    long as reading a small file.
+    The dataset has only the columns of the filter: converting the statistics of all takes as long as reading a small file.
     """
+    import pyarrow.dataset as ds
     import pyarrow.fs as fs
 
-    with attempt("open", table_dir), open_plain(table_dir, version) as table:
-        # delta-rs opens files as Python objects. An Arrow thread that releases one during shutdown aborts the process.
-        files = fs.SubTreeFileSystem(str(table_dir), fs.LocalFileSystem())
-        columns = None if row_filter is None else pa.schema(referenced(pa.schema(table.schema().to_arrow()), row_filter))
-        return table.to_pyarrow_dataset(filesystem=files, schema=columns)
-    return None
+    with open_plain(table_dir, version) as table:
+        columns = pa.schema(referenced(pa.schema(table.schema().to_arrow()), row_filter))
+        actions = pa.table(table.get_add_actions(flatten=True))
+    wanted = {"path", *(f"{kind}.{name}" for kind in ("min", "max", "null_count") for name in columns.names)}
+    files = actions.select([name for name in actions.column_names if name in wanted]).to_pylist()
+    # delta-rs would open files as Python objects. An Arrow thread that releases one during shutdown aborts the process.
+    parquet, local = ds.ParquetFileFormat(), fs.LocalFileSystem()
+    fragments = [parquet.make_fragment(str(table_dir / each["path"]), local, _bounds(each, columns)) for each in files]
+    return ds.FileSystemDataset(fragments, columns, parquet, local)
 
 
-def scan(source: ds.Dataset, schema: pa.Schema, row_filter: pc.Expression | None = None) -> pa.Table | None:
-    """Read a dataset like `read`, skipping files and row groups by their statistics.
+def _bounds(file: Mapping[str, Any], columns: pa.Schema) -> pc.Expression:
+    return statistics.guarantee(
+        {
+            each: (file.get(f"min.{each.name}"), file.get(f"max.{each.name}"), file.get(f"null_count.{each.name}"))
+            for each in columns
+        }
+    )
 
-    This avoids Arrow's dataset scanner and, for small files, Arrow's threads. The scanner submits every batch to a thread pool,
-    and hung with a queued task and eight idle threads because glibc before 2.41 can lose a wake-up (bug 25847). Many files are
-    read by Python threads instead, which use a different wait mechanism.
-    """
-    with attempt("scan", source.filesystem.base_path):
-        needed = pa.schema([*schema, *(each for each in referenced(source.schema, row_filter) if each.name not in schema.names)])
-        fragments = [*source.get_fragments(filter=row_filter)]
 
-        def read_one(fragment: ds.ParquetFileFragment) -> pa.Table:
-            path = fragment.filesystem.base_path + fragment.path
-            if row_filter is not None and os.path.getsize(path) > SMALL_SIZE:  # otherwise reading the footer costs more
-                groups = [each.id for each in candidate_row_groups(fragment, row_filter, source.schema)]
-                return filtered(read_file(path, needed, groups), row_filter).select(schema.names)
-            return filtered(read_file(path, needed), row_filter).select(schema.names)
+def _read_matching(source: ds.Dataset, schema: pa.Schema, row_filter: pc.Expression) -> pa.Table:
+    """Read the rows of a `dataset` that match its filter, skipping files and row groups by their statistics."""
+    needed = pa.schema([*schema, *(each for each in source.schema if each.name not in schema.names)])
 
-        return _read(read_one, fragments, schema)
-    return None
+    def read_one(fragment: ds.ParquetFileFragment) -> pa.Table:
+        groups = None
+        if os.path.getsize(fragment.path) > SMALL_SIZE:  # otherwise reading the footer costs more than it saves
+            groups = [each.id for each in candidate_row_groups(fragment, row_filter, source.schema)]
+        return filtered(read_file(fragment.path, needed, groups), row_filter).select(schema.names)
+
+    return _read(read_one, [*source.get_fragments(filter=row_filter)], schema)
 
 
 def candidate_row_groups(

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from pfspark.spark import limits
 from pfspark.spark.relation import Fetched, Unfetched
-from pfspark.storage import delta_rs, statistics
-from pfspark.storage.delta_rs_cache import open_plain
+from pfspark.storage import delta_rs
 from pfspark.storage.fallback import attempt
 
 if TYPE_CHECKING:
-    import pyarrow.dataset as ds
     import pyarrow.parquet as pq
 
 MAX_SEARCHED_ROWS = 1_000_000
@@ -32,7 +30,7 @@ def fetch(table_dir: Path, version: int | None, row_filter: pc.Expression, schem
     import pyarrow.parquet as pq
 
     with attempt("fetch rows of", table_dir):
-        source = _files(table_dir, version, row_filter)
+        source = delta_rs.dataset(table_dir, version, row_filter)
         if not source.schema.names or len(source.files) * len(str(row_filter)) > MAX_PRUNING_COST:
             return Unfetched.NEEDS_SPARK
         searched = matches = decoded = 0
@@ -58,7 +56,7 @@ def fetch(table_dir: Path, version: int | None, row_filter: pc.Expression, schem
 def fetch_pages(table_dir: Path, version: int | None, row_filter: pc.Expression, schema: pa.Schema) -> Iterator[pa.Table]:
     """Yield any number of rows that match a filter, one row group at a time. Rows beyond the limits are left to Spark."""
     with attempt("fetch rows of", table_dir):
-        source, searched = _files(table_dir, version, row_filter), 0
+        source, searched = delta_rs.dataset(table_dir, version, row_filter), 0
         for fragment in source.get_fragments():
             for group in fragment.row_groups:
                 if (searched := searched + group.num_rows) > MAX_SEARCHED_ROWS:
@@ -73,30 +71,6 @@ def fetch_pages(table_dir: Path, version: int | None, row_filter: pc.Expression,
 def _matching_rows(path: str, group: int, row_filter: pc.Expression, filtered: pa.Schema, schema: pa.Schema) -> pa.Table:
     needed = pa.schema([*schema, *(each for each in filtered if each.name not in schema.names)])
     return delta_rs.filtered(delta_rs.read_file(path, needed, [group]), row_filter).select(schema.names)
-
-
-def _files(table_dir: Path, version: int | None, row_filter: pc.Expression) -> ds.Dataset:
-    """Return the files of a table with the bounds of the filter's columns."""
-    import pyarrow.dataset as ds
-    import pyarrow.fs as fs
-
-    with open_plain(table_dir, version) as table:
-        columns = pa.schema(delta_rs.referenced(pa.schema(table.schema().to_arrow()), row_filter))
-        actions = pa.table(table.get_add_actions(flatten=True))
-    wanted = {"path", *(f"{kind}.{name}" for kind in ("min", "max", "null_count") for name in columns.names)}
-    files = actions.select([name for name in actions.column_names if name in wanted]).to_pylist()
-    parquet, local = ds.ParquetFileFormat(), fs.LocalFileSystem()
-    fragments = [parquet.make_fragment(str(table_dir / each["path"]), local, _bounds(each, columns)) for each in files]
-    return ds.FileSystemDataset(fragments, columns, parquet, local)
-
-
-def _bounds(file: Mapping[str, Any], columns: pa.Schema) -> pc.Expression:
-    return statistics.guarantee(
-        {
-            each: (file.get(f"min.{each.name}"), file.get(f"max.{each.name}"), file.get(f"null_count.{each.name}"))
-            for each in columns
-        }
-    )
 
 
 def _size(group: pq.RowGroupMetaData, schema: pa.Schema) -> int:

@@ -44,7 +44,10 @@ def list_opened_rounds(tables: TableIO) -> frozenset[int] | None:
 
 
 def summarize(tables: TableIO, last: int) -> LedgerSummary:
-    """Compute the summary of the rounds up to `last`, except for its `lake` and its `abandoned` rounds."""
+    """Compute the summary of the rounds up to `last`, except for its `lake` and its `abandoned` rounds.
+
+    The Arrow version lets commands that need no JVM open a backup, or a lake that an earlier release wrote last.
+    """
     if (ledger := columns_on_driver(tables, LEDGER, ["round", "kind", "turns", "restored"])) is not None:
         kinds, times, restores = _aggregate(ledger.filter(pc.less_equal(ledger["round"], last)))
     else:
@@ -80,32 +83,13 @@ def _aggregate_with_spark(ledger: DataFrame) -> list[DataFrame]:
     ]
 
 
-def round_at(tables: TableIO, time: datetime, org: str | None) -> int | None:
+def round_at(ledger: DataFrame, time: datetime, org: str | None) -> int | None:
     """Return the last round at or before a time, or None if there is none.
 
     The time is compared with the round times of `org`, or of all organizations. The result is the last round before the first
     one whose time is later. A round in which the organization did not run can change only its user tables, and is included if it
     had ended by then in system time.
     """
-    ledger = columns_on_driver(tables, LEDGER, ["round", "kind", "turns", "ended"])
-    return resolve_time_with_spark(tables.read_ledger(), time, org) if ledger is None else resolve_time(ledger, time, org)
-
-
-def resolve_time(ledger: pa.Table, time: datetime, org: str | None = None) -> int | None:
-    """See `round_at`."""
-    round_times = _round_times(ledger)
-    org_times = round_times if org is None else round_times.filter(pc.equal(round_times["org"], org))
-    latest = org_times.group_by("round").aggregate([("now", "max")])
-    round_time = latest["now_max"].take(pc.index_in(ledger["round"], latest["round"].combine_chunks()))
-    times = pc.coalesce(round_time.combine_chunks(), ledger["ended"].combine_chunks())  # see `requirements.MIN_ARROW_VERSION`
-    candidates = ledger["round"].filter(pc.less_equal(times, time))
-    if (first_later_round := pc.min(ledger["round"].filter(pc.greater(round_time, time)))).is_valid:
-        candidates = candidates.filter(pc.less(candidates, first_later_round))
-    return cast(int | None, pc.max(candidates).as_py())
-
-
-def resolve_time_with_spark(ledger: DataFrame, time: datetime, org: str | None = None) -> int | None:
-    """See `round_at`."""
     org_times = F.filter("turns", lambda turn: turn["org"] == org) if org is not None else F.col("turns")
     round_time = F.array_max(F.transform(org_times, lambda turn: turn["now"]))
     first_later_round = ledger.agg(F.min(F.when(round_time > F.lit(time), F.col("round"))).alias("first_later_round"))

@@ -251,7 +251,8 @@ class Tables(TableIO):
 
     def _row_as_of(self, as_of: int | datetime, org: str | None, last: LedgerRow) -> LedgerRow:
         if isinstance(as_of, datetime):
-            if (number := ledger_scans.round_at(self, as_of if as_of.tzinfo else as_of.replace(tzinfo=UTC), org)) is None:
+            time = as_of if as_of.tzinfo else as_of.replace(tzinfo=UTC)
+            if (number := ledger_scans.round_at(self.read_ledger(), time, org)) is None:
                 raise BeforeFirstRoundError(
                     f"The lake at {self.where} has no round at or before {as_of:%Y-%m-%dT%H:%M:%SZ}. Choose a later time."
                 )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import tomllib
-from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -13,10 +12,8 @@ import pytest
 
 from pfspark.errors import SparkStartError
 from pfspark.lake import Lake
-from pfspark.spark.conversion import rows_of
 from pfspark.spark.runtime.requirements import MIN_ARROW_VERSION, require_arrow
 from pfspark.spark.session import open_session
-from pfspark.storage.ledger_scans import resolve_time
 from pfspark.storage.tables import Tables
 from tests.support.processes import ROOT
 
@@ -47,15 +44,3 @@ def test_unsupported_library_is_rejected(spark, library, version, message, tmp_p
 def test_declared_dependency_matches_minimum_arrow_version() -> None:
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     assert f"pyarrow>={MIN_ARROW_VERSION}" in dependencies
-
-
-@pytest.mark.parametrize("chunk_rows", [1, 2, 3])
-def test_ledger_lookup_does_not_depend_on_chunks(chunk_rows: int) -> None:
-    """A ledger has one chunk per file, which Arrow before version 24 mishandles in `coalesce`."""
-    times = {number: datetime(2026, 1, 5, tzinfo=UTC) + timedelta(hours=number) for number in range(1, 9)}
-    rows = [
-        {"round": number, "ended": time, "turns": [{"org": "main", "now": time}] if number < 4 else []}
-        for number, time in times.items()
-    ]
-    ledger = pa.Table.from_batches(rows_of("rounds", rows).to_batches(chunk_rows))
-    assert [resolve_time(ledger, time) for time in times.values()] == [*times]

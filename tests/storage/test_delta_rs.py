@@ -100,10 +100,9 @@ def test_spark_and_delta_rs_read_each_others_writes(tables: Tables, name: str, m
 @pytest.mark.exhaustive
 def test_dataset_uses_native_arrow_file_system(tables: Tables) -> None:
     """Arrow's threads outlive a read, and one that releases a Python file during shutdown aborts the process."""
-    opened = delta_rs.dataset(Path(tables.where) / LEDGER)
+    opened = delta_rs.dataset(Path(tables.where) / LEDGER, None, pc.field("round") > 0)
     assert isinstance(opened, pyarrow.dataset.FileSystemDataset) and opened.to_table().num_rows > 0
-    assert isinstance(opened.filesystem, pyarrow.fs.SubTreeFileSystem)
-    assert isinstance(opened.filesystem.base_fs, pyarrow.fs.LocalFileSystem)
+    assert isinstance(opened.filesystem, pyarrow.fs.LocalFileSystem)
 
 
 @pytest.mark.integration
@@ -506,8 +505,8 @@ for n in range(3):
     native.append(place, pa.table({"n": [n]}, schema), None)
 opened = native.dataset(place)
 before = len(os.listdir("/proc/self/task"))
-rows = native.scan(opened, schema)
-few = native.scan(opened, schema, pc.field("n") > 1)
+rows = native.read(path, schema)
+few = native.read(path, schema, None, pc.field("n") > 1)
 print(sorted(rows["n"].to_pylist()), few["n"].to_pylist(), len(os.listdir("/proc/self/task")) - before)
 """
 
@@ -525,7 +524,6 @@ def test_small_files_are_read_in_calling_thread(tmp_path: Path) -> None:
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("by_spark", [False, True])
 def test_filter_can_use_columns_that_are_not_selected(tables: Tables, by_spark: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A filter column that older files lack is null in those files."""
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", not by_spark)
     rounds = [{"org": "o", "edit_id": name, "outcome": "refused", "at": AT, "reason": name[-1]} for name in ("ax", "by")]
     tables.append("receipts", rows_of("receipts", rounds, ("round",)), 5 + by_spark)
@@ -533,13 +531,14 @@ def test_filter_can_use_columns_that_are_not_selected(tables: Tables, by_spark: 
     keep = (pc.field("round") == 5 + by_spark) & (pc.field("reason") == "y") & (pc.field("at") >= pa.scalar(AT))
     result = tables.arrow("receipts", keep=keep, columns=["edit_id"])
     assert result is not None and result.to_pylist() == [{"edit_id": "by"}]
-    path = tables.local_path("receipts")
-    assert path is not None
-    opened, schema = delta_rs.dataset(path), pa.schema([("edit_id", pa.string()), ("never", pa.int64())])
-    assert opened is not None
-    later = opened.replace_schema(opened.schema.append(pa.field("later", pa.int64())))
-    with_nulls = delta_rs.scan(later, schema, keep & pc.field("later").is_null())
-    assert with_nulls is not None and with_nulls.to_pylist() == [{"edit_id": "by", "never": None}]
+
+
+def test_filter_column_is_null_in_older_files(tmp_path: Path) -> None:
+    delta_rs.create(tmp_path, NUMBERS, {"n": "a number"}, "a number", {})
+    delta_rs.append(tmp_path, pa.table({"n": [1]}), None)
+    delta_rs.append(tmp_path, pa.table({"n": [2], "later": [2]}), None)
+    rows = delta_rs.read(tmp_path, NUMBERS.append(pa.field("never", pa.int64())), row_filter=pc.field("later").is_null())
+    assert rows.to_pylist() == [{"n": 1, "never": None}]
 
 
 def test_many_files_are_read_concurrently(tmp_path: Path) -> None:

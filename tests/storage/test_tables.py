@@ -287,10 +287,9 @@ def skewed_ledger(spark: SparkSession, tmp_path_factory: pytest.TempPathFactory)
 def test_as_of_timestamp_uses_organization_clock(
     skewed_ledger: pa.Table, spark: SparkSession, org: str | None, as_of: datetime, round: int | None
 ) -> None:
-    """The result ignores the system time and other organizations, and is the same with and without Spark."""
+    """The result ignores the system time and other organizations."""
     ledger = local_frame(spark, skewed_ledger, schema_of("rounds"))
-    assert ledger_scans.resolve_time(skewed_ledger, as_of, org) == round
-    assert ledger_scans.resolve_time_with_spark(ledger, as_of, org) == round
+    assert ledger_scans.round_at(ledger, as_of, org) == round
 
 
 def test_ledger_rows_are_chained_by_digest(lake: Tables) -> None:
