@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
-from pfspark.spark import prepared, scheduler, session, small
+from pfspark.spark import prepared, scheduler, session
 from pfspark.storage import delta_rs
 from tests.support.connect import server, service
 from tests.support.decoded_files import remember_decoded_files
@@ -37,6 +37,7 @@ from tests.support.lake_fixtures import (
     two_hosts,
     two_hosts_template,
 )
+from tests.support.plan_cache import enable_plan_cache
 from tests.support.processes import HUGE_PAGES, TEST_HEAP
 from tests.support.scheduling import FromBothEnds, position
 from tests.support.selection import COLLECTED, RequiredGuards, is_selected
@@ -158,7 +159,7 @@ def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
         started = session.open_session(lasting=True, memory=TEST_HEAP)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
-        small.enable_plan_cache(started)  # so that no test counts the jobs of the self-check
+        enable_plan_cache(started)  # so that no test counts the jobs of the self-check
         if not (pytestconfig.getoption("--exhaustive") or pytestconfig.getoption("--bench")):
             run_tasks_inline(patch, started)
             patch.setattr(scheduler, "MAX_CONCURRENT_STEPS", 2)  # the workers already occupy the cores, so threads only cost

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Literal, overload
 
@@ -297,31 +297,36 @@ def _subtree(batch: FolderBatch, root: str) -> dict[str, str]:
 def _steps(
     lookup: Lookup, org: str, folders: Collection[str], source: str, target: str, name_of: Callable[[str], str] = str
 ) -> dict[str, list[str]]:
-    """Describe the remaining steps of a move by folder, from a state that covers all stores."""
+    """Return, for each folder, what the move of its replica from `source` to `target` still waits for.
 
-    def held(store: str) -> DataFrame:
-        state = lookup.state.copy()
-        for name in ("state", "replicas"):
-            state.replace(name, lookup.where(name, org=org, store=store, folder=folders))
-        return store_state.held(state)
-
-    informed_stores, missing_ranges = defaultdict(set), defaultdict(list)
+    `lookup` must cover all stores. `name_of` formats the name of a store.
+    """
+    all_stores = folder_refs.stores_of(lookup, org)
+    informed_stores = defaultdict(set)
     for row in lookup.records("replica_lists", "store", "folder", org=org, folder=folders, peer=target, listing=Listing.LISTED):
         informed_stores[row["folder"]].add(row["store"])
-    for row in lookup.records(lookup.evaluator.run(_not_copied(held(source), target=held(target)))):
+
+    created_replicas = lookup.values("replicas", "folder", org=org, store=target, folder=folders)
+    not_copied = _not_copied(_held_ranges(lookup, org, source, folders), target=_held_ranges(lookup, org, target, folders))
+    missing_ranges = defaultdict(list)
+    for row in lookup.records(lookup.evaluator.run(not_copied)):
         missing_ranges[row["folder"]].append(row)
-    members, created = (
-        folder_refs.stores_of(lookup, org),
-        lookup.values("replicas", "folder", org=org, store=target, folder=folders),
-    )
 
-    def describe(folder: str) -> Iterator[str]:
-        if uninformed := [each for each in members if each not in informed_stores[folder]]:
-            yield f"the replica list to reach {', '.join(map(name_of, uninformed))}"
-        if missing_ranges[folder] or folder not in created:
-            yield f"{name_of(target)} to get {cntext.show(set_of(missing_ranges[folder])) or 'its replica'}"
+    steps: dict[str, list[str]] = {folder: [] for folder in folders}
+    for folder, remaining in steps.items():
+        if uninformed := [store for store in all_stores if store not in informed_stores[folder]]:
+            remaining.append(f"the replica list to reach {', '.join(map(name_of, uninformed))}")
+        if missing_ranges[folder]:
+            remaining.append(f"{name_of(target)} to get {cntext.show(set_of(missing_ranges[folder]))}")
+        elif folder not in created_replicas:
+            remaining.append(f"{name_of(target)} to get its replica")
+    return steps
 
-    return {folder: list(describe(folder)) for folder in folders}
+
+def _held_ranges(lookup: Lookup, org: str, store: str, folders: Collection[str]) -> DataFrame:
+    """Return the ranges of change numbers that a store holds in these folders."""
+    replicas = ({"org": org, "store": store, "folder": folder} for folder in folders)
+    return store_state.held(lookup.state.restricted(Relation.of(replicas, "org string, store string, folder string")))
 
 
 @rule("org string, folder string, origin string, cn_min bigint, cn_max bigint")

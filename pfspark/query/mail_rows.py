@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 
 from pyspark.sql import DataFrame
@@ -37,23 +38,27 @@ def parsed(items: DataFrame) -> DataFrame:
 
 
 def _parser() -> Callable[..., tuple[object, ...]]:
-    """Return a function that parses a body once for consecutive rows with its hash, and keeps no other result."""
+    """Return the function that computes the `CONTENTS` of one row.
+
+    The replicas of an item have adjacent rows, so it remembers its latest results instead of parsing each copy.
+    """
     from pfspark.mail.contents import Contents, parse_contents
     from pfspark.mail.mbox import message_bytes
     from pfspark.mail.mime import Reason
 
-    results: dict[tuple[str, int], tuple[object, ...]] = {}
+    # One body can yield two messages: with its mbox quoting removed for one item, and unchanged for another.
+    recent: deque[tuple[bytes, tuple[object, ...]]] = deque(maxlen=2)
 
     def parse(digest: str | None, body: bytes | None, is_quoted: bool | None) -> tuple[object, ...]:
         if digest is None or body is None:
             return Contents(unparsed=(Reason.NO_BODY if digest is None else Reason.TOO_LARGE).value)
-        message = message_bytes(bytes(body), b"" if is_quoted else None)
-        key = digest, len(message)  # the same body may be quoted in one item and not in another
-        if key not in results:
-            if results and next(iter(results))[0] != digest:
-                results.clear()
-            *headers, sent_at, text, attachments, unparsed, names = parse_contents(message)
-            results[key] = (*headers, sent_at and int(sent_at.timestamp()), text, attachments, unparsed, names)
-        return results[key]
+        message = message_bytes(bytes(body), envelope=b"" if is_quoted else None)
+        for earlier_message, fields in recent:
+            if earlier_message == message:
+                return fields
+        *headers, sent_at, text, attachments, unparsed, names = parse_contents(message)
+        fields = (*headers, sent_at and int(sent_at.timestamp()), text, attachments, unparsed, names)
+        recent.append((message, fields))
+        return fields
 
     return parse

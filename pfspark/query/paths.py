@@ -24,7 +24,7 @@ def folder_paths(state: ReplicationState) -> DataFrame:
     # Stop when a step completes no path: the remaining folders cannot reach the root.
     while (remaining := run(_incomplete_paths(partial_paths.node)).count) not in (0, previous):
         partial_paths, previous = run(_prepend_ancestor_paths(partial_paths.node)), remaining
-    return _final_paths(partial_paths.node, lists=state.node("replica_lists"))
+    return _final_paths(partial_paths.node, replica_lists=state.node("replica_lists"))
 
 
 @rule(like="rows", adds="path string, id string", inline=True)
@@ -61,12 +61,15 @@ def _prepend_ancestor_paths(partial_paths: DataFrame) -> DataFrame:
 
 
 @rule("keys", adds="path string, id string")
-def _final_paths(partial_paths: DataFrame, *, lists: DataFrame) -> DataFrame:
-    paths = partial_paths.select(
-        *REPLICA_KEY, F.when(F.col("ancestor") == ROOT, F.col("path")).otherwise(F.col("segment")).alias("path")
-    )
-    live = lists.select(*REPLICA_KEY, F.lit(True).alias("live")).distinct()
-    is_shared = F.count("live").over(Window.partitionBy(*STORE_KEY, "path")) > 1
-    return paths.join(live, list(REPLICA_KEY), "left").select(
-        *REPLICA_KEY, "path", F.when(is_shared, F.col("folder")).alias("id")
+def _final_paths(partial_paths: DataFrame, *, replica_lists: DataFrame) -> DataFrame:
+    """Return each folder's path, and its folder ID as `id` if the path alone is ambiguous at its store.
+
+    A path is ambiguous if several live folders have it. A folder is live while it has a replica list.
+    """
+    reaches_root = F.col("ancestor") == ROOT
+    paths = partial_paths.select(*REPLICA_KEY, F.when(reaches_root, F.col("path")).otherwise(F.col("segment")).alias("path"))
+    live_folders = replica_lists.select(*REPLICA_KEY, F.lit(True).alias("live")).distinct()
+    is_ambiguous = F.count("live").over(Window.partitionBy(*STORE_KEY, "path")) > 1
+    return paths.join(live_folders, list(REPLICA_KEY), "left").select(
+        *REPLICA_KEY, "path", F.when(is_ambiguous, F.col("folder")).alias("id")
     )

@@ -53,7 +53,7 @@ def materialized(rows: DataFrame) -> DataFrame:
 
 
 @rule(like="rows", recomputed=True)
-def counted(rows: DataFrame) -> DataFrame:
+def with_known_count(rows: DataFrame) -> DataFrame:
     """Like `materialized`, but a large result is not copied: its readers compute it from the inputs of the `inline` rule."""
     return rows
 

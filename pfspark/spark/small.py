@@ -119,12 +119,6 @@ def collect(spark: SparkSession, step: Step) -> pa.Table:
     return children.collect(step)
 
 
-def enable_plan_cache(spark: SparkSession) -> None:
-    """Run the checks that enable plan reuse in a classic session now. Otherwise its first small step runs them."""
-    with keeping_active_session():
-        _children(spark).reuse.start(spark)
-
-
 def child_session(spark: SparkSession, settings: Mapping[str, str]) -> SparkSession:
     """Create a session with the given SQL settings on the SparkContext of `spark`."""
     from pyspark import RDD

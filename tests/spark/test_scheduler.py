@@ -155,7 +155,7 @@ def test_large_recomputed_result_keeps_its_input_and_is_not_copied(spark: SparkS
 
     monkeypatch.setenv(limits.CACHE_VARIABLE, "2")
     stored = above(source("given"), least=0)
-    outputs = {"rows": dataframe_ops.counted(union_all(stored, stored))}
+    outputs = {"rows": dataframe_ops.with_known_count(union_all(stored, stored))}
     result = evaluate(spark, outputs, {"given": numbers(0, 1, 2, 3)}, Materializer(CHECKPOINTS.session_for, keep))["rows"]
     gc.collect()
     assert (result.count, len(copies), len(result.scratch)) == (6, 1, 1)

@@ -503,10 +503,10 @@ schema, place = pa.schema([("n", pa.int64())]), Path(sys.argv[1])
 native.create(place, schema, {"n": "a number"}, "a number", {})
 for n in range(3):
     native.append(place, pa.table({"n": [n]}, schema), None)
-opened = native.dataset(place)
+native.dataset(place, None, pc.field("n") > 1)  # delta-rs starts its own threads
 before = len(os.listdir("/proc/self/task"))
-rows = native.read(path, schema)
-few = native.read(path, schema, None, pc.field("n") > 1)
+rows = native.read(place, schema)
+few = native.read(place, schema, None, pc.field("n") > 1)
 print(sorted(rows["n"].to_pylist()), few["n"].to_pylist(), len(os.listdir("/proc/self/task")) - before)
 """
 

@@ -24,6 +24,7 @@ from pfspark.spark import small
 from pfspark.spark.session import open_session
 from tests.support import cluster
 from tests.support.hadoop_settings import trim_hadoop_configuration
+from tests.support.plan_cache import enable_plan_cache
 from tests.support.processes import ROOT
 
 MBOX = ROOT / "conf" / "demo.mbox"
@@ -71,7 +72,7 @@ def restart_context():
     spark.stop()
     settings = {"spark.master": "local[1]", "spark.eventLog.enabled": "false", "spark.archives": ""}
     restarted = SparkSession.builder.config(map=settings).getOrCreate()
-    small.enable_plan_cache(restarted)
+    enable_plan_cache(restarted)
     gc.collect()
     is_reused = small._CHILDREN[restarted].reuse.cache is not None
     return {"reused before": was_reused, "reused after": is_reused, "released": plans() is None}

@@ -13,7 +13,7 @@ from pyspark.java_gateway import launch_gateway
 from pyspark.sql import SparkSession
 
 from pfspark.spark.runtime.jvm_lookups import cache_lookups
-from pfspark.spark.small import enable_plan_cache
+from tests.support.plan_cache import enable_plan_cache
 from tests.support.processes import start_python
 
 

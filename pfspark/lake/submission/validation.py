@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
@@ -47,35 +47,52 @@ _SHOWN = ("action", "folder_name", "item", "base", "name", "edit_id")
 
 def targets(context: LakeContext, org: str, store: str, names: Collection[str], at: datetime | None) -> Relation:
     """Return the `TARGETS` row for each folder path or ID: the folder and the default time of its edits, or a problem."""
-    return Relation.of(_targets(context, org, store, names, at) if names else (), TARGETS)
+    if not names:
+        return Relation.of((), TARGETS)
+    lookup, now = context.current(), datetime.now(UTC)
+    candidates = _candidate_folders(lookup, org, store, names)
+    hierarchy = RelatedFolders(lookup, org, store).of_folders({each for ids in candidates.values() for each in ids})
+    problems = _folder_problems(lookup, org, store, StoreView(hierarchy, store), candidates)
+    # An edit must follow the pending edits of its folder. That takes a lookup only if one of them is dated in the future.
+    has_future_edits = (pc.max(hierarchy["edits"]["at"]).as_py() or now) > now
 
-
-def _targets(context: LakeContext, org: str, store: str, names: Collection[str], at: datetime | None) -> Iterator[dict[str, Any]]:
-    lookup, refs = context.current(), {name: folder_refs.normalize(name) for name in names}
-    [first, *others] = refs.values()
-    if others:
-        paths = folder_refs.all_paths(lookup, org, store)
-    else:
-        paths = {first: [*folder_refs.folders_at_path(lookup, org, store, first)]} if first.startswith("/") else {}
-    matches = {
-        name: paths.get(ref, []) if ref.startswith("/") else [pending.resolve(lookup, org, ref) if ref.startswith("@") else ref]
-        for name, ref in refs.items()
-    }
-    hierarchy = RelatedFolders(lookup, org, store).of_folders({each for ids in matches.values() for each in ids})
-    view, now = StoreView(hierarchy, store), datetime.now(UTC)
-    is_behind = (pc.max(hierarchy["edits"]["at"]).as_py() or now) > now
-    unknown = None
-    for name, ids in matches.items():
-        row: dict[str, Any] = {"folder_name": name}
-        if len(ids) > 1:
-            yield row | {"folder_problem": AMBIGUOUS_FOLDER}
-        elif not ids or view.path(ids[0]) is None:
-            unknown = unknown or _unknown_folder(lookup, org, store, name)
-            yield row | {"folder_problem": unknown}
-        elif not view.folders[ids[0]].is_open:
-            yield row | {"folder_problem": NO_REPLICA}
+    rows: list[dict[str, Any]] = []
+    for name, ids in candidates.items():
+        if name in problems:
+            rows.append({"folder_name": name, "folder_problem": problems[name]})
         else:
-            yield row | {"folder": ids[0], "default_at": at or (context.default_time(org, store, ids[0]) if is_behind else now)}
+            default_at = at or (context.default_time(org, store, ids[0]) if has_future_edits else now)
+            rows.append({"folder_name": name, "folder": ids[0], "default_at": default_at})
+    return Relation.of(rows, TARGETS)
+
+
+def _candidate_folders(lookup: Lookup, org: str, store: str, names: Collection[str]) -> dict[str, Sequence[str]]:
+    """Return the IDs of the folders that each path, ID or `@EDIT_ID` may refer to at a store."""
+    all_paths = folder_refs.all_paths(lookup, org, store) if len(names) > 1 else None  # one query, instead of one per path
+
+    def resolve(ref: str) -> Sequence[str]:
+        if ref.startswith("/"):
+            return [*folder_refs.folders_at_path(lookup, org, store, ref)] if all_paths is None else all_paths.get(ref, [])
+        return [pending.resolve(lookup, org, ref) if ref.startswith("@") else ref]
+
+    return {name: resolve(folder_refs.normalize(name)) for name in names}
+
+
+def _folder_problems(
+    lookup: Lookup, org: str, store: str, view: StoreView, candidates: Mapping[str, Sequence[str]]
+) -> dict[str, str]:
+    """Return the problem of each name that does not refer to exactly one folder that accepts edits."""
+    problems, unknown = {}, []
+    for name, ids in candidates.items():
+        if len(ids) > 1:
+            problems[name] = AMBIGUOUS_FOLDER
+        elif not ids or view.path(ids[0]) is None:
+            unknown.append(name)
+        elif not view.folders[ids[0]].is_open:
+            problems[name] = NO_REPLICA
+    if unknown:  # they share one text, so that the error lists them together
+        problems |= dict.fromkeys(unknown, _unknown_folder(lookup, org, store, example=unknown[0]))
+    return problems
 
 
 def _unknown_folder(lookup: Lookup, org: str, store: str, example: str) -> str:

@@ -41,6 +41,12 @@ def declare_utf8(html: str) -> str:
     return _META_CHARSET.sub(r"\1utf-8", html)
 
 
+def _is_byte_oriented(html: bytes) -> bool:
+    """Return whether HTML cannot be UTF-16, which has an even length and a zero byte in each character of its markup."""
+    has_odd_length = len(html) % 2 == 1
+    return has_odd_length and b"\0" not in html[:-1]  # the last byte may be a terminator
+
+
 def _declared_codec(html: bytes) -> str | None:
     if html.startswith(codecs.BOM_UTF8):
         return "utf-8-sig"
@@ -137,8 +143,8 @@ class Properties:
             return self._body_text(Tag.HTML)
         page = self.integer(Tag.INTERNET_CODE_PAGE)
         declared = (codec(page) if page else None) or _declared_codec(value.data)
-        if page == _UTF16 and len(value.data) % 2 and b"\0" not in value.data[:-1]:
-            declared = None
+        if page == _UTF16 and _is_byte_oriented(value.data):
+            declared = None  # the code page is wrong, so `decode_body` must detect the encoding
         if page and not codec(page) and not declared and not value.data.isascii():
             self.problems.append(f"the HTML body has the unknown code page {page}, so some characters may be wrong")
         return decode_body(value.data, declared, self._pages(), self.problems).rstrip("\0")

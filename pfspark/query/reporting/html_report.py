@@ -91,36 +91,57 @@ def _sanitize(value: Any) -> Any:
 
 def report_data(reader: SnapshotReader, org: str) -> ReportData:
     """Return the template variables of the report as JSON-serializable values."""
-    at, row, stores = reader.at[org], reader.snapshot.row, reader.folder_names[org].stores
-    state = reader.replication.restricted(organizations([org]))
-    evaluator = state.evaluator
-    all_hosts = reader.with_peers(PEER_TABLES, organizations([org])) if org in reader.hosts else state
-    gaps = evaluator.run(store_state.gaps(all_hosts)).node
-    replicas = with_paths(store_state.replicas(all_hosts), paths=folder_paths(all_hosts))
-    folders = evaluator.run(overview.folders(replicas, gaps=gaps, unequal=store_state.out_of_sync(all_hosts)))
-    listed = _folders(evaluator, folders.node, stores, at)
-    [totals] = evaluator.collect(store_state.totals(state)).to_pylist() or [store_state.EMPTY_SUMMARY]
-    local_gaps = gaps if all_hosts is state else store_state.gaps(state)
-    since = evaluator.collect(overview.gaps_by_store(local_gaps))["missing_since"].drop_null().to_pylist()
-    why = lake_queries.why_records(reader, lake_queries.why(reader, org))
+    at, row = reader.at[org], reader.snapshot.row
+    local = reader.replication.restricted(organizations([org]))
+    all_hosts = reader.with_peers(PEER_TABLES, organizations([org])) if org in reader.hosts else local
+    gaps = local.evaluator.run(store_state.gaps(all_hosts)).node
+    local_gaps = gaps if all_hosts is local else store_state.gaps(local)
     return {
         "org": org,
         "at": json_records.format_time(at),
         "span": [int(each.timestamp()) for each in (reader.organizations[org]["start"], at)],
         "round": row.round,
         "digest": row.digest,
+        **_status_table(reader, all_hosts, org, gaps),
+        **_totals(reader, local, org, local_gaps),
+        **_problems(reader, org),
+        **_history(reader, local, org),
+        **_hosts(reader, all_hosts, org),
+    }
+
+
+def _status_table(reader: SnapshotReader, all_hosts: ReplicationState, org: str, gaps: DataFrame) -> ReportData:
+    """Return the table of folders by store, and the CNSets that are plotted for its worst folders."""
+    evaluator, stores = reader.replication.evaluator, reader.folder_names[org].stores
+    replicas = with_paths(store_state.replicas(all_hosts), paths=folder_paths(all_hosts))
+    folders = evaluator.run(overview.folders(replicas, gaps=gaps, unequal=store_state.out_of_sync(all_hosts)))
+    listed = _folders(evaluator, folders.node, stores, reader.at[org])
+    return {
         "stores": stores,
         "folders": list(listed.values()),
         "unlisted": (folders.count or 0) - len(listed),
+        "sets": list(_plotted_ranges(evaluator, listed, stores, store_state.held(all_hosts), gaps)),
+    }
+
+
+def _totals(reader: SnapshotReader, local: ReplicationState, org: str, gaps: DataFrame) -> ReportData:
+    """Return whether the organization is in sync, the totals of this lake's replicas, and the age of their oldest gap."""
+    [totals] = local.evaluator.collect(store_state.totals(local)).to_pylist() or [store_state.EMPTY_SUMMARY]
+    gap_times = local.evaluator.collect(overview.gaps_by_store(gaps))["missing_since"].drop_null().to_pylist()
+    return {
         "equal": reader.has_run[org] and totals["equal"] and (org not in reader.hosts or reader.equal_everywhere(org)),
         **{name: totals[name] for name in ("replicas", "missing", "lost", "waiting")},
-        "oldest": show_span(at - min(since)) if since else None,
+        "oldest": show_span(reader.at[org] - min(gap_times)) if gap_times else None,
+    }
+
+
+def _problems(reader: SnapshotReader, org: str) -> ReportData:
+    """Return the problems of syncs, the last audit, and the causes of missing changes."""
+    why = lake_queries.why_records(reader, lake_queries.why(reader, org))
+    return {
         "sync_problems": [*map(sync_health.describe, sync_health.problems(reader.snapshot, org))],
         "audit": last_audit(reader.snapshot),
-        "sets": list(_plotted_ranges(evaluator, listed, stores, store_state.held(all_hosts), gaps)),
         "causes": list(counted(why))[:MAX_CAUSES],
-        **_history(reader, state, org),
-        **_hosts(reader, all_hosts, org),
     }
 
 

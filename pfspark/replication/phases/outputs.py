@@ -15,7 +15,7 @@ from pfspark.replication.phases.send_cycle import Cycle
 from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.status_exchange import StatusRequests, UnsolicitedStatus
 from pfspark.rules import agenda, backfill, intake, receiving, round_invariants, state, status
-from pfspark.rules.dataframe_ops import counted, in_folders, outside_folders, sent_later, union_all
+from pfspark.rules.dataframe_ops import in_folders, outside_folders, sent_later, union_all, with_known_count
 from pfspark.spark.dag import phase
 
 
@@ -55,7 +55,7 @@ def build_receipts(merged: MergedHierarchy, inbox: Inbox, edits: Edits) -> DataF
     counts = receiving.new_per_message(inbox.carried, applied=merged.applied)
     edit_receipts = intake.receipts(edits.received, edits.folder_verdicts, edits.item_verdicts)
     # A copy would compress so well that Spark would read a million receipts in one task.
-    return counted(union_all(receiving.receipts(inbox.validated, new=counts), edit_receipts))
+    return with_known_count(union_all(receiving.receipts(inbox.validated, new=counts), edit_receipts))
 
 
 @phase

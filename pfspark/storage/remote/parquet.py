@@ -75,11 +75,11 @@ class ParquetReader:
             groups = self._row_groups(file)
             return statistics.candidates(groups, _group_bounds, row_filter, columns) if len(groups) > 1 else groups
 
-        def counted(group: RowGroup) -> tuple[RowGroup, int]:
+        def count_matches(group: RowGroup) -> tuple[RowGroup, int]:
             return group, delta_rs.filtered(self._decode(group, columns), row_filter).num_rows if columns.names else group.rows
 
         groups = chain.from_iterable(concurrently(candidates, statistics.candidates(files, _file_bounds, row_filter, columns)))
-        return ((group, matches) for group, matches in concurrently(counted, groups) if matches)
+        return ((group, matches) for group, matches in concurrently(count_matches, groups) if matches)
 
     def pages(self, groups: Sequence[RowGroup], schema: pa.Schema) -> Iterator[pa.Table]:
         """Yield the rows of each row group. Columns that a file lacks are null."""
