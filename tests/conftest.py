@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
-from pfspark.spark import prepared, scheduler, session
-from pfspark.storage import delta_rs
+from pfspark.spark import session
+from pfspark.spark.execution import prepared, scheduler
+from pfspark.storage.delta import delta_rs
 from tests.support.connect import server, service
 from tests.support.decoded_files import remember_decoded_files
 from tests.support.hadoop_settings import trim_hadoop_configuration

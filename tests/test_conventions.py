@@ -53,8 +53,10 @@ IMPURE_SQL = re.compile(
 CLASSIC_API = {"_jdf", "_jsc", "_jsparkSession", "_jvm", "_sc", "rdd", "sparkContext"}
 SESSION_MODULES = {
     *(f"pfspark.spark.runtime.{name}" for name in ("file_systems", "requirements", "tuning")),
+    *(f"pfspark.spark.execution.{name}" for name in ("prepared", "repeatable_query", "small")),
+    *(f"pfspark.spark.jobs.{name}" for name in ("labels", "threads", "watchdog")),
     "pfspark.spark.connect_child",
-    *(f"pfspark.spark.{name}" for name in ("labels", "prepared", "repeatable_query", "session", "small", "threads", "watchdog")),
+    "pfspark.spark.session",
 }
 """The modules that start, inspect and tune sessions. Only they may use the classic API."""
 NOT_IN_CONNECT = "Spark Connect lacks it; use DataFrames and SQL, or move the code to a session module"
@@ -83,7 +85,7 @@ READERS = {"arrow", "read_deferred", "read_if_small", "read_ledger", "read_raw"}
 READER_MODULES = {"delta_log", "delta_rs", "delta_rs_cache", "deltalake", "fetching"}
 READ_WITHOUT_THE_LEDGER = ("pfspark.maintenance", "pfspark.sync.exclusion")
 EDIT_WRITERS = {
-    "pfspark.lake.edit_writer",
+    "pfspark.lake.editing.edit_writer",
     # These are in layers below `lake`, and append no new edit of a user.
     "pfspark.replication.hosts.rejoining",
     "pfspark.replication.redating",
@@ -168,7 +170,10 @@ def code_runs_on_spark_connect(module: str, tree: ast.AST) -> Iterator[str]:
 def code_runs_on_serverless(module: str, tree: ast.AST) -> Iterator[str]:
     if module in SESSION_MODULES or module.startswith(PURE):  # `rules_are_pure` checks the latter
         return
-    if module in ("pfspark.spark.checkpoint", "pfspark.spark.spill"):  # scratch tables replace refused checkpoints
+    if module in (
+        "pfspark.spark.scratch.checkpoint",
+        "pfspark.spark.scratch.spill",
+    ):  # scratch tables replace refused checkpoints
         return
     for call in calls(tree):
         name = callee(call)
@@ -184,8 +189,8 @@ def code_runs_on_serverless(module: str, tree: ast.AST) -> Iterator[str]:
 
 def code_runs_on_oldest_spark(module: str, tree: ast.AST) -> Iterator[str]:
     for line, target in imports(tree):
-        if target == "pyspark.sql.pandas.types.to_arrow_schema" and module != "pfspark.spark.conversion":
-            yield f"line {line} imports {target}: its parameters differ by version; use pfspark.spark.conversion"
+        if target == "pyspark.sql.pandas.types.to_arrow_schema" and module != "pfspark.spark.data.conversion":
+            yield f"line {line} imports {target}: its parameters differ by version; use pfspark.spark.data.conversion"
     for node in ast.walk(tree):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name) and node.value.id == "F":
             since = re.search(r"versionadded:: (\d+)\.(\d+)", getattr(functions, node.attr).__doc__ or "")
@@ -246,7 +251,7 @@ def edits_have_one_writer(module: str, tree: ast.AST) -> Iterator[str]:
     for call in calls(tree):
         appends_edits = callee(call) == "append" and len(call.args) > 1 and getattr(call.args[0], "value", None) == "edits"
         if appends_edits and not ast.unparse(call.func).endswith("state.append"):  # the replication state is in memory
-            yield f"line {call.lineno} appends to `edits`: call `lake.edit_writer.append_edits`, which writes the bodies first"
+            yield f"line {call.lineno} appends to `edits`: call `edit_writer.append_edits`, which writes the bodies first"
 
 
 def only_storage_knows_where_a_lake_is(module: str, tree: ast.AST) -> Iterator[str]:
@@ -304,12 +309,12 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
     ("module", "source", "message"),
     [
         ("pfspark.rules.state", "from pyspark.sql.functions import rand", "functions.rand: derive it"),
-        ("pfspark.query.status", "rows = snapshot.arrow(name)", "calls arrow: use `Snapshot.relation`"),
-        ("pfspark.query.status", "rows = tables.snapshot().read(name)", "calls read: use `Snapshot.relation`"),
-        ("pfspark.query.status", "rows = latest.read('edits')", "calls read: use `Snapshot.relation`"),
-        ("pfspark.query.status", "rows = tables.stored_rows(name)", "calls stored_rows: use `Snapshot.relation`"),
-        ("pfspark.query.status", "from deltalake import DeltaTable", "imports deltalake.DeltaTable"),
-        ("pfspark.query.status", "is_fast = tables.uses_delta_rs", "uses uses_delta_rs: move the decision"),
+        ("pfspark.query.state.status", "rows = snapshot.arrow(name)", "calls arrow: use `Snapshot.relation`"),
+        ("pfspark.query.state.status", "rows = tables.snapshot().read(name)", "calls read: use `Snapshot.relation`"),
+        ("pfspark.query.state.status", "rows = latest.read('edits')", "calls read: use `Snapshot.relation`"),
+        ("pfspark.query.state.status", "rows = tables.stored_rows(name)", "calls stored_rows: use `Snapshot.relation`"),
+        ("pfspark.query.state.status", "from deltalake import DeltaTable", "imports deltalake.DeltaTable"),
+        ("pfspark.query.state.status", "is_fast = tables.uses_delta_rs", "uses uses_delta_rs: move the decision"),
         ("pfspark.rules.state", "from pyspark.sql import SparkSession", "take DataFrames as arguments"),
         ("pfspark.rules.state", "n = frame.count()", "line 1 calls count(): return a DataFrame"),
         ("pfspark.rules.state", "rows = frame.where(x).collect()", "calls collect: return a DataFrame"),
@@ -319,19 +324,23 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.rules.state", "x = F.expr('max(a) + uuid ()')", "calls uuid in SQL: derive it"),
         ("pfspark.rules.state", "x = F.expr('LAST(a)')", "calls last in SQL: the row is arbitrary"),
         ("pfspark.rules.state", "frame.write.save(path)", "uses write: take DataFrames"),
-        ("pfspark.storage.ledger", "spark.sparkContext.setJobGroup('a', 'b')", "uses sparkContext: Spark Connect lacks"),
-        ("pfspark.storage.ledger", "from delta.tables import DeltaTable", "imports delta.tables.DeltaTable: Spark Connect"),
-        ("pfspark.storage.ledger", "x = frame.rdd", "uses rdd: Spark Connect lacks"),
+        ("pfspark.storage.rounds.ledger", "spark.sparkContext.setJobGroup('a', 'b')", "uses sparkContext: Spark Connect lacks"),
+        (
+            "pfspark.storage.rounds.ledger",
+            "from delta.tables import DeltaTable",
+            "imports delta.tables.DeltaTable: Spark Connect",
+        ),
+        ("pfspark.storage.rounds.ledger", "x = frame.rdd", "uses rdd: Spark Connect lacks"),
         ("pfspark.lake.importing.mail", "x = frame.persist()", "serverless compute refuses Caching and checkpoints"),
-        ("pfspark.storage.ledger", "spark.conf.set('spark.a', 'b')", "calls conf.set: serverless compute refuses Session"),
-        ("pfspark.storage.ledger", "spark.sql('CACHE TABLE x')", "in SQL: serverless compute refuses it"),
-        ("pfspark.query.gaps", "x = frame.localCheckpoint()", "serverless compute refuses Caching"),
+        ("pfspark.storage.rounds.ledger", "spark.conf.set('spark.a', 'b')", "calls conf.set: serverless compute refuses Session"),
+        ("pfspark.storage.rounds.ledger", "spark.sql('CACHE TABLE x')", "in SQL: serverless compute refuses it"),
+        ("pfspark.query.state.gaps", "x = frame.localCheckpoint()", "serverless compute refuses Caching"),
         ("pfspark.rules.state", "if policy.generation == 2000: pass", "branches on the Exchange version"),
         ("pfspark.rules.state", "x = F.when(F.col('profile') == 'exchange_2000', 1)", "branches on the Exchange version"),
         ("pfspark.config.policy", "match profile:\n    case 'modern': pass", "line 2 branches on the Exchange version"),
         ("pfspark.replication.phases.delivery", "def f():\n    a = 1\n    a = 2", "line 3 binds a again"),
-        ("pfspark.query.gaps", "x = state.tables['backfill_array']", "reads .tables, which collects a whole table"),
-        ("pfspark.query.gaps", "x = state.node('array')", "names the table 'array': use 'backfill_array'"),
+        ("pfspark.query.state.gaps", "x = state.tables['backfill_array']", "reads .tables, which collects a whole table"),
+        ("pfspark.query.state.gaps", "x = state.node('array')", "names the table 'array': use 'backfill_array'"),
         ("pfspark.lake.rounds", "x = result.made.get('changes')", "reads .made, which collects"),
         ("pfspark.lake.rounds", "x = result.world['in_flight']", "reads .world, which collects"),
         ("pfspark.sim.player", "from pfspark.between import Between", "imports pfspark.between.Between"),
@@ -339,8 +348,12 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.lake.items", "context.tables.append('edits', rows)", "appends to `edits`: call `lake.edit_writer"),
         ("pfspark.lake.rounds", "if tables.local_dir is None: pass", "uses local_dir: move the decision"),
         ("pfspark.replication.runner", "from os.path import isabs", "uses isabs: move the decision"),
-        ("pfspark.query.gaps", "x = F.chr('a')", "line 1 calls F.chr: it needs Spark 4.1"),
-        ("pfspark.storage.ledger", "from pyspark.sql.pandas.types import to_arrow_schema", "use pfspark.spark.conversion"),
+        ("pfspark.query.state.gaps", "x = F.chr('a')", "line 1 calls F.chr: it needs Spark 4.1"),
+        (
+            "pfspark.storage.rounds.ledger",
+            "from pyspark.sql.pandas.types import to_arrow_schema",
+            "use pfspark.spark.data.conversion",
+        ),
     ],
 )
 def test_violation_is_reported(module: str, source: str, message: str) -> None:
@@ -358,7 +371,7 @@ def test_violation_is_reported(module: str, source: str, message: str) -> None:
         ("pfspark.rules.state", "def f():\n    '''The last (highest) number.'''\n    return frame['now']"),
         ("pfspark.spark.session", "from pyspark import SparkContext\nx = SparkContext._jvm"),
         ("pfspark.spark.runtime.tuning", "x = frame.persist()"),
-        ("pfspark.storage.ledger", "x = spark.conf.get('spark.a', None)"),
+        ("pfspark.storage.rounds.ledger", "x = spark.conf.get('spark.a', None)"),
         ("pfspark.cli", "@cache\ndef f(): pass\ng = cache(f)"),
         ("pfspark.cli", "profile: str = 'exchange_2007'"),
     ],

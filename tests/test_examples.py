@@ -20,7 +20,7 @@ from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.schemas import TABLES
 from pfspark.model.state_schemas import VIEWS
 from pfspark.model.units import parse_time
-from pfspark.spark.conversion import arrow, local_frame, struct
+from pfspark.spark.data.conversion import arrow, local_frame, struct
 
 PACKAGE = Path(__file__).parents[1] / "pfspark"
 

@@ -14,8 +14,8 @@ from pfspark.model import schemas
 from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.sim import player
 from pfspark.sim.scenario import read
-from pfspark.spark.conversion import input_schema, schema_of
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import input_schema, schema_of
+from pfspark.spark.data.relation import Relation
 
 STORED = {
     "folders": "hierarchy", "tree": "folder_properties", "lists": "replica_lists", "array": "backfill_array",

@@ -35,7 +35,7 @@ def stores(context: typer.Context) -> list[str]:
 
 def folders(context: typer.Context) -> list[str]:
     """Return the folder paths visible at the `--store` store, or at any store if it is omitted."""
-    from pfspark.query import folder_refs
+    from pfspark.query.folders import folder_refs
 
     paths: list[str] = []
     with suppress(*IGNORED_ERRORS), _lake(context) as lake:

@@ -72,7 +72,7 @@ def match_folders(tree: Tree, root: str, subfolders: Subfolders) -> FolderMatch:
 def _match_names(directories: Sequence[bytes], folders: Sequence[tuple[str, str]]) -> tuple[dict[bytes, str], list[str]]:
     """Return the folder of each directory name that has one, and the folders that no name refers to.
 
-    The precedence is that of `query.documents` for files.
+    The precedence is that of `query.items.documents` for files.
     """
     index: defaultdict[tuple[int, bytes], list[str]] = defaultdict(list)
     stored: defaultdict[str, list[str]] = defaultdict(list)  # `escape_name` may have shortened a directory's name

@@ -18,7 +18,7 @@ from pfspark.mail.files import open_regular
 from pfspark.mail.mime import MIB
 from pfspark.model import blocks
 from pfspark.model.blocks import Block, BlockList, Layout
-from pfspark.spark.conversion import arrow, rows_of, struct
+from pfspark.spark.data.conversion import arrow, rows_of, struct
 
 logger = logging.getLogger(__name__)
 

@@ -22,14 +22,12 @@ from types import TracebackType
 
 from pfspark.aliases import accepts_released_keywords
 from pfspark.errors import PfsparkError
-from pfspark.lake import display
 from pfspark.lake.configuration.directory import Directory
 from pfspark.lake.configuration.organizations import Organizations
 from pfspark.lake.context import LakeContext
 from pfspark.lake.diagnostics import Diagnostics
 from pfspark.lake.exports import Exports
 from pfspark.lake.folders import Folders
-from pfspark.lake.former_members import WithFormerMembers
 from pfspark.lake.hosts import HostQueries
 from pfspark.lake.importing.documents import Documents
 from pfspark.lake.importing.mail import Imports
@@ -37,7 +35,7 @@ from pfspark.lake.items import Items
 from pfspark.lake.maintenance import Maintenance
 from pfspark.lake.publishing import Publishing
 from pfspark.lake.queries import DataFrameQueries
-from pfspark.lake.recent_checks import with_reused_checks
+from pfspark.lake.reading import display
 from pfspark.lake.record_queries import RecordQueries, status_records
 from pfspark.lake.replicas import Replicas
 from pfspark.lake.restores import Restores
@@ -46,16 +44,18 @@ from pfspark.lake.search import Search
 from pfspark.lake.sql import Sql
 from pfspark.lake.submission import Submission
 from pfspark.lake.sync import Sync
-from pfspark.lake.type_checks import type_checked
 from pfspark.lake.undeletion import Undeletion
 from pfspark.lake.whatif import WhatIf
-from pfspark.spark.conversion import Session
+from pfspark.lake.wrappers.former_members import WithFormerMembers
+from pfspark.lake.wrappers.recent_checks import with_reused_checks
+from pfspark.lake.wrappers.type_checks import type_checked
+from pfspark.spark.data.conversion import Session
 from pfspark.spark.lazy_session import LazySession
-from pfspark.spark.leases import with_leases
+from pfspark.spark.scratch.leases import with_leases
 from pfspark.spark.session import open_session
 from pfspark.storage import backlog
+from pfspark.storage.delta.table_io import Hook
 from pfspark.storage.failures import SPARK_ERRORS
-from pfspark.storage.table_io import Hook
 from pfspark.storage.tables import Tables
 
 __all__ = ["Lake"]

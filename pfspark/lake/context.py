@@ -17,26 +17,27 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake.recent_checks import recent
+from pfspark.lake.wrappers.recent_checks import recent
 from pfspark.model.constants import MAX_TIME, REPLICA_PREFIX, REVISION_ACTIONS
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.round_tokens import parse_round
 from pfspark.model.units import TICK, check_not_ahead, did_you_mean, parse_time, unknown_name
-from pfspark.query import folder_refs, pending
+from pfspark.query import pending
+from pfspark.query.folders import folder_refs
 from pfspark.query.lookup import Lookup
 from pfspark.replication.directory import DIRECTORY, entry_errors, latest
 from pfspark.replication.hosts.topology import Hosts, hosts_of
 from pfspark.replication.loading import load_state
 from pfspark.replication.runner import Runner
 from pfspark.replication.state import ReplicationState
-from pfspark.spark import leases
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.scratch import leases
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
 if TYPE_CHECKING:
     from pfspark.replication.head import Head
-    from pfspark.storage.ledger import AsOf
+    from pfspark.storage.rounds.ledger import AsOf
 
 
 When = datetime | str | int | None

@@ -14,21 +14,21 @@ from pfspark import cntext
 from pfspark.errors import LakeError, UsageError
 from pfspark.lake.context import LakeContext, When
 from pfspark.lake.queries import to_dataframe
+from pfspark.lake.reading.snapshots import check_org_exists, check_queryable, open_reader
 from pfspark.lake.record_queries import check_if_empty
-from pfspark.lake.snapshots import check_org_exists, check_queryable, open_reader
 from pfspark.model.constants import HIERARCHY
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.model.units import unknown_name
-from pfspark.query import folder_refs
+from pfspark.query.folders import folder_refs
 from pfspark.query.lookup import Lookup
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.state import organizations, times
-from pfspark.spark.conversion import struct
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
 
 if TYPE_CHECKING:
-    from pfspark.query.event_log import EventLog
+    from pfspark.query.reporting.event_log import EventLog
     from pfspark.query.reporting.html_report import Page
 
 logger = logging.getLogger(__name__)
@@ -128,7 +128,7 @@ class Diagnostics:
             UsageError: If a name is unknown or an argument is invalid.
             LakeError: If the requested round is not available.
         """
-        from pfspark.query.diff import SORT
+        from pfspark.query.state.diff import SORT
 
         return _sorted_plan("diff", SORT, *_diff(self._context, before, after, None, None, org))
 
@@ -173,7 +173,7 @@ def diff_records(
 
     `store` and `folder` limit the result. `folder` is an ID, or the folder's path at either time.
     """
-    from pfspark.query import diff
+    from pfspark.query.state import diff
 
     reader, differences = _diff(context, before, after, store, folder, org)
     return check_if_empty(
@@ -183,7 +183,7 @@ def diff_records(
 
 def event_logs(context: LakeContext, as_of: When = None, *, org: str | None = None) -> Iterator[EventLog]:
     """Return an Exchange-style replication event log for each organization."""
-    from pfspark.query import event_source
+    from pfspark.query.reporting import event_source
 
     return event_source.logs(open_reader(context, as_of, org))
 
@@ -219,8 +219,8 @@ def _candidate_sources(context: LakeContext, org: str, number: int, requests: Se
 def _diff(
     context: LakeContext, before: When, after: When, store: str | None, folder: str | None, org: str | None
 ) -> tuple[SnapshotReader, DataFrame]:
-    from pfspark.query import diff
-    from pfspark.query.paths import folder_paths
+    from pfspark.query.folders.paths import folder_paths
+    from pfspark.query.state import diff
 
     check_queryable(context, store, org)
     old, new = open_reader(context, before, org), open_reader(context, after, org)

@@ -14,22 +14,22 @@ from pyspark.sql import Column, DataFrame, Row
 from pyspark.sql import functions as F
 
 from pfspark import cnset, mail
+from pfspark.content.block_stream import stream_blocks
+from pfspark.content.body_join import CORRUPT
+from pfspark.content.body_stream import stream_bodies
 from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import SUFFIX_PATTERN
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
-from pfspark.lake.item_body import missing_body
 from pfspark.lake.queries import query_items
+from pfspark.lake.reading.item_body import missing_body
 from pfspark.model import paths
 from pfspark.model.constants import ROOT, Action, ReplicaStatus
-from pfspark.query import folder_refs
-from pfspark.query.block_stream import stream_blocks
-from pfspark.query.bodies import CORRUPT
-from pfspark.query.body_stream import stream_bodies
-from pfspark.query.documents import id_order, is_mail
-from pfspark.query.related_folders import RelatedFolders
-from pfspark.query.store_view import StoreView
-from pfspark.spark.relation import Relation
+from pfspark.query.folders import folder_refs
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView
+from pfspark.query.items.documents import id_order, is_mail
+from pfspark.spark.data.relation import Relation
 
 if TYPE_CHECKING:
     from pfspark.documents.writing import Document

@@ -16,24 +16,26 @@ from pfspark import cntext
 from pfspark.config.files.properties import encode_properties
 from pfspark.config.files.values import path_segment
 from pfspark.errors import LakeError, RefusedError, UsageError
-from pfspark.lake import copying, name_warnings
-from pfspark.lake.block_writer import keep_blocks
 from pfspark.lake.configuration.planning import unique_folder
 from pfspark.lake.context import LakeContext, When, round_or_time
-from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.edits import check_edit, start_batch, submit_batch, submit_edit
-from pfspark.lake.snapshots import open_reader
+from pfspark.lake.editing import copying, name_warnings
+from pfspark.lake.editing.block_writer import keep_blocks
+from pfspark.lake.editing.edit_writer import append_edits
+from pfspark.lake.editing.edits import check_edit, start_batch, submit_batch, submit_edit
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.model.constants import HIERARCHY, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
 from pfspark.model.paths import escape_name, slash_path, unescape_name
 from pfspark.model.units import counted, did_you_mean
-from pfspark.query import deleted_folders, folder_refs, refused_posts, store_state
-from pfspark.query.folder_names import FolderNames
-from pfspark.query.item_lookup import SUGGESTED_NAMES
+from pfspark.query.folders import deleted_folders, folder_refs
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.items import refused_posts
+from pfspark.query.items.item_lookup import SUGGESTED_NAMES
+from pfspark.query.state import store_state
 from pfspark.rules import blocks, items
 from pfspark.rules import state as state_rules
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 
 logger = logging.getLogger(__name__)
 

@@ -8,9 +8,9 @@ from dataclasses import replace
 from pfspark.errors import RefusedError
 from pfspark.lake.configuration.host_planning import Hosting
 from pfspark.lake.context import LakeContext
-from pfspark.lake.snapshots import open_reader
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query import hosts as host_queries
+from pfspark.query.state import hosts as host_queries
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.storage.failures import short_cause

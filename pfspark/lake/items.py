@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 from pfspark import aliases
 from pfspark.errors import UsageError
-from pfspark.lake import copying
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.edits import check_base, is_retry, resolve_item, submission_id, submit_edit
-from pfspark.lake.item_body import read_body
+from pfspark.lake.editing import copying
+from pfspark.lake.editing.edit_writer import append_edits
+from pfspark.lake.editing.edits import check_base, is_retry, resolve_item, submission_id, submit_edit
+from pfspark.lake.reading.item_body import read_body
 from pfspark.model import edit_ids
 from pfspark.model.constants import Action
-from pfspark.query.item_lookup import ItemLookup
+from pfspark.query.items.item_lookup import ItemLookup
 
 
 class Items:

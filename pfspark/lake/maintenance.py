@@ -15,7 +15,7 @@ from pfspark.lake.restores import restore_store
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.replication.head import Head
-from pfspark.spark.conversion import Session
+from pfspark.spark.data.conversion import Session
 from pfspark.spark.session import open_session
 from pfspark.storage.tables import Tables
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from pfspark.errors import PfsparkError, RefusedError, UsageError
 from pfspark.lake.context import LakeContext
-from pfspark.lake.snapshots import reader_of
+from pfspark.lake.reading.snapshots import reader_of
 from pfspark.model import round_tokens
 from pfspark.model.constants import RoundKind
 from pfspark.model.output_schemas import JsonRecord
@@ -20,7 +20,7 @@ from pfspark.query.json_records import format_time
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.polling import ledger_digests
 from pfspark.replication.loading import load_state
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.publication import PublicationTarget
 

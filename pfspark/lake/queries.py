@@ -11,15 +11,17 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import LakeError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
+from pfspark.lake.reading.snapshots import check_exists, check_queryable, open_reader, record_filter
 from pfspark.lake.record_queries import query_records
-from pfspark.lake.snapshots import check_exists, check_queryable, open_reader, record_filter
 from pfspark.model import round_tokens
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
-from pfspark.query import folder_refs, item_rows, mail_rows, records
+from pfspark.query import records
+from pfspark.query.folders import folder_refs
+from pfspark.query.items import item_rows, mail_rows
 from pfspark.query.reader import SnapshotReader
-from pfspark.spark.conversion import records_to_arrow, struct
-from pfspark.spark.evaluator import PAGE_ROWS, Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import records_to_arrow, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import PAGE_ROWS, Evaluator
 
 
 class DataFrameQueries:

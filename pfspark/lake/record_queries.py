@@ -9,17 +9,17 @@ from typing import Any
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.snapshots import check_exists, check_queryable, open_reader, record_filter
+from pfspark.lake.reading.snapshots import check_exists, check_queryable, open_reader, record_filter
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import did_you_mean
-from pfspark.query import folder_refs
+from pfspark.query.folders import folder_refs
 from pfspark.query.json_records import RecordFilter
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.directory import directory, policies_of
 
 
 def _events(reader: SnapshotReader) -> Iterator[JsonRecord]:
-    from pfspark.query import event_source  # imported lazily, because most commands do not need it
+    from pfspark.query.reporting import event_source  # imported lazily, because most commands do not need it
 
     return event_source.event_records(reader)
 

@@ -12,20 +12,21 @@ from pyspark.sql import DataFrame
 from pfspark import cnset, cntext
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.edits import check_accepted, start_batch, submit_batch, submit_edit
-from pfspark.lake.folder_batch import FolderBatch
-from pfspark.lake.snapshots import open_reader
+from pfspark.lake.editing.edits import check_accepted, start_batch, submit_batch, submit_edit
+from pfspark.lake.editing.folder_batch import FolderBatch
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.model.constants import REPLICA_PREFIX, ROOT, Action, Listing
 from pfspark.model.keys import ORIGIN_KEY
 from pfspark.model.paths import slash_path
 from pfspark.model.units import counted
-from pfspark.query import folder_refs, hosts, store_state
+from pfspark.query.folders import folder_refs
+from pfspark.query.folders.related_folders import PATH_TABLES, RelatedFolders
+from pfspark.query.folders.store_view import StoreView
 from pfspark.query.json_records import set_of
 from pfspark.query.lookup import Lookup
-from pfspark.query.related_folders import PATH_TABLES, RelatedFolders
-from pfspark.query.store_view import StoreView
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.query.state import hosts, store_state
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 _MAX_LISTED = 10
 

@@ -8,8 +8,8 @@ from functools import partial
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, round_or_time
-from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.snapshots import open_reader
+from pfspark.lake.editing.edit_writer import append_edits
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.maintenance.hosts.copies import read_copies
 from pfspark.maintenance.restore import Losses, RestorePlan
 from pfspark.maintenance.rounds import run_restore_round
@@ -17,7 +17,7 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.replication.head import Head
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.state import ReplicationState
-from pfspark.storage import cursors
+from pfspark.storage.rounds import cursors
 from pfspark.storage.snapshot import Snapshot
 
 

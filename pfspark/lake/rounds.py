@@ -13,19 +13,20 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When, time_of
-from pfspark.lake.deletion_warnings import warn_about_lost_posts
-from pfspark.lake.display import progress_display
+from pfspark.lake.editing.deletion_warnings import warn_about_lost_posts
 from pfspark.lake.publishing import RoundPublisher
-from pfspark.lake.snapshots import open_reader
+from pfspark.lake.reading.display import progress_display
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.keys import STORE_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import NOW, counted
-from pfspark.query import json_records, status, store_state
+from pfspark.query import json_records
+from pfspark.query.state import status, store_state
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.round_times import last_round_times
-from pfspark.spark import round_progress
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.jobs import round_progress
 from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)
@@ -79,7 +80,7 @@ class Rounds:
         Raises:
             UsageError: If `now` is invalid.
         """
-        from pfspark.query import round_plans  # imports every rule, which short commands do not need
+        from pfspark.query.explain import round_plans  # imports every rule, which short commands do not need
 
         return self._context.runner.preview(self._context.checked_time(now), frozenset(disconnected), round_plans.explain)
 

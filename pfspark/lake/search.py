@@ -14,15 +14,16 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.snapshots import check_org_exists, open_reader, readable_folders
+from pfspark.lake.reading.snapshots import check_org_exists, open_reader, readable_folders
 from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.model.units import parse_last_time, parse_time
-from pfspark.query import item_rows, json_records, mail_rows, records
+from pfspark.query import json_records, records
+from pfspark.query.items import item_rows, mail_rows
 from pfspark.query.lookup import Lookup
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import usage_errors
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 Texts = Sequence[str | None]
 

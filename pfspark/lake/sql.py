@@ -10,15 +10,17 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.lake.context import LakeContext, When, round_or_time
-from pfspark.lake.snapshots import reader_of
+from pfspark.lake.reading.snapshots import reader_of
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES, STATE_TABLES, TABLES
-from pfspark.query import imap_mapping, item_rows, mail_rows, store_state
-from pfspark.query.paths import folder_paths
+from pfspark.query.folders.paths import folder_paths
+from pfspark.query.items import item_rows, mail_rows
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.sql import Query, usage_errors
+from pfspark.query.state import store_state
+from pfspark.query.syncs import imap_mapping
 from pfspark.replication.state import ReplicationState
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.snapshot import Snapshot
 
 VIEWS: Mapping[str, Callable[[ReplicationState], DataFrame]] = {

@@ -233,7 +233,7 @@ class Sync:
                 refuses a row, or the store is retired, has no replica or belongs to another host.
             LakeError: If the table or the lake cannot be read or written. The next call resumes.
         """
-        from pfspark.lake.sync_store import open_store
+        from pfspark.lake.editing.sync_store import open_store
         from pfspark.sync.supervision import delegate_reset, starting
         from pfspark.sync.table.run import key_names, synchronize
         from pfspark.sync.table.user_table import TableName
@@ -277,7 +277,7 @@ def _synchronize(
     options: Options, reports: Reports, account: str | None = None,
 ) -> Counts:  # fmt: skip
     """Open the target last, because asking a running sync for a reset needs neither its privileges nor its password."""
-    from pfspark.lake.sync_store import open_store
+    from pfspark.lake.editing.sync_store import open_store
     from pfspark.sync.run import synchronize
     from pfspark.sync.supervision import adopting, delegate_reset, starting
 

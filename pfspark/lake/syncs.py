@@ -9,13 +9,13 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import IMAP_MAPPING
-from pfspark.query import sync_health
 from pfspark.query.json_records import format_time
-from pfspark.query.sync_health import Health
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import presence
-from pfspark.storage.quoting import literal
+from pfspark.query.syncs import sync_health
+from pfspark.query.syncs.sync_health import Health
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.storage.delta.quoting import literal
+from pfspark.storage.sidecars import presence
 from pfspark.sync import holds, requests
 from pfspark.sync.records import digest
 from pfspark.sync.requests import Command

@@ -10,23 +10,24 @@ from datetime import UTC, datetime
 
 from pyspark.sql import DataFrame
 
+from pfspark.content.body_transfer import HASHES, content_of
 from pfspark.errors import BeforeFirstRoundError, RefusedError, UsageError
-from pfspark.lake.block_writer import keep_blocks
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.edits import resolve_item
-from pfspark.lake.snapshots import readable_folders
+from pfspark.lake.editing.block_writer import keep_blocks
+from pfspark.lake.editing.edit_writer import append_edits
+from pfspark.lake.editing.edits import resolve_item
+from pfspark.lake.reading.snapshots import readable_folders
 from pfspark.lake.submission.bulk import writable_org
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query import pending, store_state
-from pfspark.query.folder_names import FolderNames
+from pfspark.query import pending
+from pfspark.query.folders.folder_names import FolderNames
 from pfspark.query.lookup import Lookup
-from pfspark.replication.hosts.bodies import HASHES, content_of
+from pfspark.query.state import store_state
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import items
 from pfspark.rules.blocks import blocks_of
-from pfspark.spark.matches import Contains
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.matches import Contains
+from pfspark.spark.data.relation import Relation
 
 logger = logging.getLogger(__name__)
 
@@ -76,7 +77,7 @@ class Undeletion:
             RefusedError: If the store is retired or has no replica, or `item` is unknown, ambiguous or cannot be restored.
             LakeError: If the round `since` is not available.
         """
-        from pfspark.query import deleted_items, pending_items  # imports rules that short commands do not need
+        from pfspark.query.items import deleted_items, pending_items  # imports rules that short commands do not need
 
         if (item, since, batch) == (None, None, None):
             raise UsageError("Nothing is selected. Specify an item, --since or --batch. Use --since 0 for all deleted items.")

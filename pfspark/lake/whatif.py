@@ -12,18 +12,19 @@ from pyspark.sql import functions as F
 from pfspark.config.files.documents import Document
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When, time_of
-from pfspark.lake.holdings import Holdings, drain_at_host, pending_edits
 from pfspark.lake.queries import to_dataframe
-from pfspark.lake.snapshots import check_org_exists, open_reader
+from pfspark.lake.reading.holdings import Holdings, drain_at_host, pending_edits
+from pfspark.lake.reading.snapshots import check_org_exists, open_reader
 from pfspark.model.constants import HIERARCHY, MAX_TIME
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query import folder_refs, store_state
-from pfspark.query.paths import folder_paths, with_paths
+from pfspark.query.folders import folder_refs
+from pfspark.query.folders.paths import folder_paths, with_paths
 from pfspark.query.reader import SnapshotReader
+from pfspark.query.state import store_state
 from pfspark.replication.head import Head
 from pfspark.replication.state import organizations
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 if TYPE_CHECKING:
     from pfspark.sim.whatif import Progress
@@ -99,7 +100,7 @@ class WhatIf:
             UsageError: If the store is unknown or `until` is not after the last round.
             RefusedError: If the store is retired and still has replicas.
         """
-        from pfspark.lake import whatif_baseline
+        from pfspark.lake.reading import whatif_baseline
 
         context = self._context
         org = context.resolve_org(org, store)
@@ -142,7 +143,7 @@ def whatif_records(
             f"{', '.join(peers)}. Describe the change in a scenario file and run `pfspark play`."
         )
     end = _end_time(context, reader, org, until)
-    from pfspark.lake import whatif_baseline
+    from pfspark.lake.reading import whatif_baseline
 
     documents = {**({} if steps is None else {WITH_STEPS: steps}), **(variants or {})}
     return whatif_baseline.simulate(reader, org, end, documents, label=label, head=_head(context, as_of), progress=progress)

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from pfspark.mail import delivery
 from pfspark.model.constants import Action
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 
 ENVELOPE = "envelope"
 """The item property for the mbox envelope. It is stored per item because items with equal bodies share a `content` row."""

@@ -24,13 +24,13 @@ from pfspark.model.schemas import IMAP_MAPPING, STATE_TABLES, STORED_TABLES, TAB
 from pfspark.model.table import STABLE_JSON
 from pfspark.rules import invariants
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.threads import inheriting_thread_pool
-from pfspark.storage import table_creation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.jobs.threads import inheriting_thread_pool
+from pfspark.spark.scratch.checkpoint import Materializer
+from pfspark.storage.delta import table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
-from pfspark.storage.ledger import HISTORY_TABLES, AsOf, LedgerRow
+from pfspark.storage.rounds.ledger import HISTORY_TABLES, AsOf, LedgerRow
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

@@ -17,12 +17,12 @@ from pfspark.replication.state import SCHEMAS, ReplicationState, organizations
 from pfspark.replication.state_rebuild import accepted_messages, creation_rounds, without_undone
 from pfspark.rules import blocks, history_invariants, invariants, items, state
 from pfspark.rules.transfer import INTACT
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage.ledger import LEDGER
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.scratch.checkpoint import Materializer
+from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
 
 Frames = Mapping[str, DataFrame]

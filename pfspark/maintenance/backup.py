@@ -14,12 +14,13 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import OPTIONAL_TABLES
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.polling import ledger_digests
-from pfspark.spark.checkpoint import Materializer
-from pfspark.storage import backup_rows, copy_access, table_creation
-from pfspark.storage.backup_files import FileCopy, Manifest
+from pfspark.spark.scratch.checkpoint import Materializer
+from pfspark.storage.backup import backup_rows, copy_access
+from pfspark.storage.backup.backup_files import FileCopy, Manifest
+from pfspark.storage.delta import table_creation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, short_cause
-from pfspark.storage.ledger import LEDGER
-from pfspark.storage.round_commit import LedgerWriter
+from pfspark.storage.rounds.ledger import LEDGER
+from pfspark.storage.rounds.round_commit import LedgerWriter
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

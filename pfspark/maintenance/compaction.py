@@ -24,13 +24,13 @@ from pfspark.replication.restore_history import last_restores
 from pfspark.replication.state_rebuild import backfill_array, creation_rounds, pending_tasks, per_store_rows
 from pfspark.rules import transitions
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import ledger_queries
-from pfspark.storage.digests import table_digests
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta.table_io import MAX_ROWS_PER_FILE
+from pfspark.storage.rounds import ledger_queries
+from pfspark.storage.rounds.digests import table_digests
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import MAX_ROWS_PER_FILE
 
 BODY_GRACE = timedelta(days=1)
 """The minimum age of a body to delete. A body is written before its edit, so a newer one may not be referenced yet."""

@@ -12,14 +12,14 @@ from pyspark.sql import functions as F
 
 from pfspark.query.paging import ALL_ROUNDS, paged
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import legacy_digests, sha256_digests
-from pfspark.storage.digests import EMPTY_DIGEST, digests, last_rewrites, row_hashes
-from pfspark.storage.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.rounds import legacy_digests, sha256_digests
+from pfspark.storage.rounds.digests import EMPTY_DIGEST, digests, last_rewrites, row_hashes
+from pfspark.storage.rounds.ledger import LEDGER, REWRITTEN_TABLES, ROUND_TABLES
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import TableIO
 
 TABLE_ROUND = "table string, round bigint"
 MISMATCHES = f"{TABLE_ROUND}, rounds bigint"

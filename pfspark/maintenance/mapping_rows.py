@@ -8,15 +8,15 @@ from __future__ import annotations
 from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 
+from pfspark.content.body_transfer import content_of
 from pfspark.maintenance.audit_invariants import Invariant
 from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
-from pfspark.query.imap_mapping import KEY, current_rows
-from pfspark.replication.hosts.bodies import content_of
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
+from pfspark.query.syncs.imap_mapping import KEY, current_rows
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta.table_io import TableIO
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import TableIO
 
 MAILBOX_KEY = ("org", "store", "endpoint", "id")
 """The columns that a message shares with its mailbox."""

@@ -20,19 +20,20 @@ from datetime import UTC, datetime, timedelta
 
 from pyspark.sql import DataFrame
 
+from pfspark.content.body_transfer import LOCATIONS, content_of, pending_purges, renew_bodies
+from pfspark.content.stored_blocks import LISTS
 from pfspark.maintenance import retention
 from pfspark.maintenance.hosts.outbox import unpulled_bodies
 from pfspark.maintenance.retention import hashes_except
 from pfspark.model.schemas import PENDING_PURGES
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.bodies import LOCATIONS, content_of, pending_purges, renew_bodies
 from pfspark.replication.state_rebuild import pending_edits
-from pfspark.replication.stored_blocks import LISTS
 from pfspark.rules import blocks, purges
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.relation import Relation
-from pfspark.storage import content_batches, table_creation
-from pfspark.storage.ledger import LEDGER
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.storage import content_batches
+from pfspark.storage.delta import table_creation
+from pfspark.storage.rounds.ledger import LEDGER
 
 SECOND = timedelta(seconds=1)
 

@@ -13,15 +13,15 @@ from pfspark.errors import RefusedError
 from pfspark.maintenance import restore_checks
 from pfspark.maintenance.hosts.copies import PeerCopies
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query import store_state
-from pfspark.query.folder_names import FolderNames
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.state import store_state
 from pfspark.replication import losses
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import ReplicationState, organizations, times
 from pfspark.rules import intake
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 
 class Losses(list[JsonRecord]):

@@ -10,7 +10,7 @@ from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, PARENT, Replic
 from pfspark.model.keys import FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, STORE_KEY
 from pfspark.replication.losses import is_creation
 from pfspark.rules.history_invariants import edit_mismatches
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 _NUMBERS = "folder string, numbers string"
 _REFERENCE = "edit_id string, action string, object string"

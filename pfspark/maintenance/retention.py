@@ -8,9 +8,9 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import LIVE, TRANSFER_REFUSALS, Action
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY
-from pfspark.query import refused_posts
+from pfspark.query.items import refused_posts
 from pfspark.rules import blocks, items, state
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 PROPERTY = "deleted_item_retention"
 """The folder property that overrides the policy, in seconds."""

@@ -13,8 +13,8 @@ from pfspark.replication.head import Head
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
 from pfspark.replication.state import ReplicationState
-from pfspark.storage.ledger import ROUND_TABLES, LedgerRow, RestoredStore
-from pfspark.storage.round_commit import Purpose
+from pfspark.storage.rounds.ledger import ROUND_TABLES, LedgerRow, RestoredStore
+from pfspark.storage.rounds.round_commit import Purpose
 
 T = TypeVar("T")
 

@@ -23,9 +23,9 @@ from pfspark.replication.round_times import reconfigured_since_last_round
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.replication.state_rebuild import pending_edits
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.scratch.checkpoint import Materializer
 from pfspark.storage.snapshot import Snapshot
 
 

@@ -1,7 +1,8 @@
 """The order of the steps of `maintain`, which lets rounds and edits continue between them.
 
 Each step leaves a valid lake, so maintenance may be killed at any point. It takes the writer role twice: for a moment before it
-deletes anything, and to rewrite the tables that it has compacted in advance. Other writers wait for it (`storage.round_commit`).
+deletes anything, and to rewrite the tables that it has compacted in advance. Other writers wait for it
+(`storage.rounds.round_commit`).
 """
 
 from __future__ import annotations
@@ -22,10 +23,12 @@ from pfspark.maintenance.rounds import fence_writers, run_maintenance_round
 from pfspark.model.schemas import IMAP_MAPPING, TABLES
 from pfspark.replication.head import Head
 from pfspark.replication.runner import Runner
-from pfspark.storage import abandoned_rounds, cleanup, scratch, table_creation
+from pfspark.storage import cleanup, scratch
+from pfspark.storage.delta import table_creation
 from pfspark.storage.failures import is_write_conflict
-from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES
-from pfspark.storage.round_commit import Purpose
+from pfspark.storage.rounds import abandoned_rounds
+from pfspark.storage.rounds.ledger import LEDGER, ROUND_TABLES, USER_TABLES
+from pfspark.storage.rounds.round_commit import Purpose
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

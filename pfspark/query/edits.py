@@ -12,11 +12,11 @@ from pfspark.model.constants import HIERARCHY, NAME, Action, Reason
 from pfspark.model.keys import EDIT_KEY
 from pfspark.query import json_records
 from pfspark.rules import edit_refs, intake
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 if TYPE_CHECKING:
-    from pfspark.query.folder_names import FolderNames
-    from pfspark.spark.evaluator import Evaluator
+    from pfspark.query.folders.folder_names import FolderNames
+    from pfspark.spark.execution.evaluator import Evaluator
 
 SOURCES = ("edits", "receipts", "changes")
 WAITING = "waiting"

@@ -16,13 +16,13 @@ from pfspark.model.constants import Flag, Outcome
 from pfspark.model.keys import EDIT_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import records
-from pfspark.query.folder_names import FolderNames
-from pfspark.query.paths import with_paths
-from pfspark.query.remote_paths import local_viewers, paths_at_all_stores
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.folders.paths import with_paths
+from pfspark.query.folders.remote_paths import local_viewers, paths_at_all_stores
 from pfspark.replication.state import ReplicationState
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 TYPE_ORDER = {kind: index for index, kind in enumerate(("0x2", "0x4", "0x8", "0x80000002", "0x80000004", "0x10", "0x20"))}
 

@@ -9,11 +9,11 @@ import pyarrow as pa
 from pyspark.sql import functions as F
 
 from pfspark.replication.state import ReplicationState
-from pfspark.spark import limits
-from pfspark.spark.conversion import empty_table, to_arrow
-from pfspark.spark.evaluator import PAGE_ROWS
-from pfspark.spark.matches import Match, matching_rows
-from pfspark.spark.relation import Relation, conformed
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import empty_table, to_arrow
+from pfspark.spark.data.matches import Match, matching_rows
+from pfspark.spark.data.relation import Relation, conformed
+from pfspark.spark.execution.evaluator import PAGE_ROWS
 
 if TYPE_CHECKING:
     from pfspark.replication.head import Head

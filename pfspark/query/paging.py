@@ -10,8 +10,8 @@ import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
 from pfspark.replication.state import organizations
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.snapshot import Snapshot
 
 ALL_ROUNDS = range(-sys.maxsize - 1, sys.maxsize)

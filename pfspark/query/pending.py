@@ -10,12 +10,12 @@ from pyspark.sql import DataFrame
 
 from pfspark.model.constants import HIERARCHY_ACTIONS, PARENT
 from pfspark.model.keys import EDIT_KEY
-from pfspark.query import store_state
 from pfspark.query.lookup import Lookup
+from pfspark.query.state import store_state
 from pfspark.rules import intake, scheduling
-from pfspark.spark.dag import rule
-from pfspark.spark.matches import Match
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.matches import Match
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 
 def edits(lookup: Lookup, org: str, **matches: Match) -> Relation:

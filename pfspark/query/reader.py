@@ -20,16 +20,18 @@ from pfspark.config.resources import conf_folder
 from pfspark.config.schedules import RoundGrid
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import time_before
-from pfspark.query import edits, gaps, hosts, json_records, peer_status, records, status, store_state, sync_health
-from pfspark.query.folder_names import FolderNames
+from pfspark.query import edits, json_records, records
+from pfspark.query.folders.folder_names import FolderNames
 from pfspark.query.paging import history, paged
+from pfspark.query.state import gaps, hosts, peer_status, status, store_state
+from pfspark.query.syncs import sync_health
 from pfspark.replication.directory import clock_columns
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.replication.state import ReplicationState, organizations
-from pfspark.spark.conversion import rows_of, schema_of
-from pfspark.spark.relation import Relation
-from pfspark.storage.ledger import LedgerRow
+from pfspark.spark.data.conversion import rows_of, schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.storage.rounds.ledger import LedgerRow
 from pfspark.storage.snapshot import Snapshot
 
 PEER_SUMMARY = ("host", "reachable", "read_until", "lag_rounds", "lag_s", "awaited", "error")

@@ -13,15 +13,15 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, Entry, Listing, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY, PEER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
-from pfspark.query import store_state
-from pfspark.query.paths import folder_paths, with_paths
+from pfspark.query.folders.paths import folder_paths, with_paths
+from pfspark.query.state import store_state
 from pfspark.replication.state import ReplicationState, organizations, times
 from pfspark.rules import referral, status
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import in_folders, keys_of, materialized, union_all
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
 
 _LABEL = "at timestamp, path string, id string"
 _BY_PATH = (*STORE_KEY, "path", "folder")

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
 
+from pfspark.content.body_join import as_body_error
 from pfspark.errors import UsageError
 from pfspark.model.units import did_you_mean
-from pfspark.query.bodies import as_body_error
-from pfspark.spark.checkpoint import rebound
+from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.failures import as_damage_error
 
 _TOKEN = re.compile(r"""--[^\r\n]*|/\*|[rR]'[^']*'|[rR]"[^"]*"|'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|(?:`[^`]*`)+|\w+|\S""", re.S)

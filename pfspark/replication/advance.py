@@ -15,10 +15,10 @@ from pfspark.replication.recovery import follow_merge_policy
 from pfspark.replication.state import BY_FOLDER, SCHEMAS, Clocks, ReplicationState, organizations
 from pfspark.rules import intake, receiving, scope, transfer, transitions
 from pfspark.rules.dataframe_ops import in_folders, in_ranges, union_all
-from pfspark.spark.conversion import schema_of, struct
-from pfspark.spark.dag import phase, source
-from pfspark.spark.relation import ArrowTables, Relation
-from pfspark.spark.threads import inheriting_thread_pool
+from pfspark.spark.data.conversion import schema_of, struct
+from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.graph.dag import phase, source
+from pfspark.spark.jobs.threads import inheriting_thread_pool
 
 UNSCOPED_ROWS = 2_000
 """If no table has more rows than this, a round reads all folders: that costs less than computing its scope."""

@@ -23,7 +23,7 @@ from pfspark.errors import UsageError
 from pfspark.model.constants import BIGINT_LIMIT, MAX_DURATION_S, MAX_TIME, MIN_TIME, SCHEDULE_PATTERN
 from pfspark.model.keys import STORE_KEY
 from pfspark.replication.hosts.topology import hosts_of
-from pfspark.spark.arrow_keys import TablesByName
+from pfspark.spark.data.arrow_keys import TablesByName
 from pfspark.storage.snapshot import Snapshot
 
 DIRECTORY = {"organizations": ("org",), "stores": STORE_KEY, "links": ("org", "from_site", "to_site")}

@@ -16,7 +16,7 @@ from pfspark.replication.head import Head
 from pfspark.replication.recovery import admit
 from pfspark.replication.state import ReplicationState
 from pfspark.replication.state_table import combine_updates
-from pfspark.spark.relation import ArrowTables, Relation
+from pfspark.spark.data.relation import ArrowTables, Relation
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, error_text, short_cause
 
 

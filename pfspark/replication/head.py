@@ -22,10 +22,10 @@ from pfspark.replication.loading import COMMITTED, INGESTED, SCANNED, Loader, of
 from pfspark.replication.round_times import last_round_times, reconfigured_since_last_round
 from pfspark.replication.state import SCHEMAS, ReplicationState, Work, times
 from pfspark.rules import scheduling
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.evaluator import PUSHED_KEYS
-from pfspark.spark.relation import Relation
-from pfspark.storage.ledger import LedgerRow
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import PUSHED_KEYS
+from pfspark.spark.scratch.checkpoint import Materializer
+from pfspark.storage.rounds.ledger import LedgerRow
 from pfspark.storage.snapshot import Snapshot
 
 
@@ -166,7 +166,7 @@ class Head:
         """Return the IDs of pending edits that were already ingested within their organization's `edit_memory`.
 
         An edit that another host ingested has no receipt here. It is recognized once `state` has its change. A search for
-        a few IDs skips files by time, and row groups by `storage.bloom_filters`.
+        a few IDs skips files by time, and row groups by `storage.delta.bloom_filters`.
         """
         evaluator, ids = state.evaluator, state.relation("edits").select(SCHEMAS["ingested_edit_ids"])
         if ids.is_empty:

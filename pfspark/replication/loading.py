@@ -25,15 +25,15 @@ from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.replication.state_table import current_rows
 from pfspark.rules import intake, transitions
 from pfspark.rules import state as state_rules
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.conversion import struct
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.graph.traversal import steps
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.spark.traversal import steps
-from pfspark.storage import cursors
+from pfspark.spark.scratch.checkpoint import Materializer
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error
+from pfspark.storage.rounds import cursors
 from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ from pfspark.model.constants import HIERARCHY, LIVE, PARENT, REINGESTED_PREFIX, 
 from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.rules import state
 from pfspark.rules.edit_refs import as_base, bases_of
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 _RANGE = (*ORIGIN_KEY, "cn_min", "cn_max")
 _PREFIXES = f"^({REINGESTED_PREFIX})+"

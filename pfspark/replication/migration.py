@@ -12,10 +12,10 @@ from pfspark.model.schemas import STATE_TABLES
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.peers import Peer
-from pfspark.storage import table_creation
-from pfspark.storage.ledger import FORMAT, LedgerRow
-from pfspark.storage.round_commit import LedgerWriter
-from pfspark.storage.round_writer import append_round
+from pfspark.storage.delta import table_creation
+from pfspark.storage.rounds.ledger import FORMAT, LedgerRow
+from pfspark.storage.rounds.round_commit import LedgerWriter
+from pfspark.storage.rounds.round_writer import append_round
 
 
 def migrate(head: Head, writer: LedgerWriter) -> LedgerRow:

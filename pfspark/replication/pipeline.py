@@ -1,8 +1,8 @@
 """The replication round: its phases, in order.
 
-`build_round` connects the rules into a graph. It performs no I/O and runs no Spark job; `pfspark.spark.scheduler` executes the
-graph. The order follows the Exchange documentation: receive messages, ingest edits, update the replication state, request missing
-changes, answer requests, and send.
+`build_round` connects the rules into a graph. It performs no I/O and runs no Spark job; `pfspark.spark.execution.scheduler`
+executes the graph. The order follows the Exchange documentation: receive messages, ingest edits, update the replication state,
+request missing changes, answer requests, and send.
 
 One DataFrame holds the rows of many stores, so every join includes `org` and `store`. Only `deliver_messages` moves rows between
 stores, and only the guard against erasing the last copy of a change reads the holdings of other stores.
@@ -26,8 +26,8 @@ from pfspark.replication.phases.replica_lifecycle import advance_replicas
 from pfspark.replication.phases.send_cycle import answer_requests, plan_send_cycle
 from pfspark.replication.phases.state_update import compare_cnsets, select_dirty_replicas
 from pfspark.replication.phases.status_exchange import report_status, request_status
-from pfspark.spark import traversal
-from pfspark.spark.dag import source
+from pfspark.spark.graph import traversal
+from pfspark.spark.graph.dag import source
 
 
 def build_round(inputs: RoundInputs, clock: DataFrame) -> RoundOutputs:

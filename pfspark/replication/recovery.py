@@ -14,8 +14,8 @@ from pfspark.replication import tree_rebuild
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
 from pfspark.rules import restore, startup, transfer, transitions
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 
 def admit(state: ReplicationState, round_times: Mapping[str, datetime], reconfigured: Mapping[str, Iterable[str]]) -> Relation:

@@ -16,8 +16,8 @@ from pfspark.model.schemas import TABLES
 from pfspark.model.units import MAX_AHEAD, TICK, counted
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.head import Head
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 logger = logging.getLogger(__name__)
 

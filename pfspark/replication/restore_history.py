@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.storage.snapshot import Snapshot
 
 RESTORES = "org string, store string, restored bigint, to bigint"

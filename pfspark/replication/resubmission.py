@@ -15,7 +15,7 @@ from pfspark.model.edit_ids import REINGESTED_PATTERN, RETRY_PATTERN
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, ORIGIN_KEY
 from pfspark.replication import losses
 from pfspark.rules.dataframe_ops import in_ranges, union_all
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 def original_id(edit_id: str | Column) -> Column:

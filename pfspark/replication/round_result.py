@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from pfspark.replication.state import ReplicationState
-from pfspark.spark.arrow_keys import TablesByName
-from pfspark.spark.relation import ArrowTables, Relation
-from pfspark.storage.round_writer import row_counts
+from pfspark.spark.data.arrow_keys import TablesByName
+from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.storage.rounds.round_writer import row_counts
 
 
 @dataclass(frozen=True)

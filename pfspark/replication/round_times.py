@@ -8,9 +8,9 @@ from datetime import datetime
 
 from pfspark.errors import LakeError
 from pfspark.replication.directory import DIRECTORY, changed_organizations, directory
-from pfspark.spark.arrow_keys import TablesByName
+from pfspark.spark.data.arrow_keys import TablesByName
 from pfspark.storage.failures import SPARK_ERRORS
-from pfspark.storage.ledger import LedgerRow
+from pfspark.storage.rounds.ledger import LedgerRow
 from pfspark.storage.snapshot import Snapshot
 
 

@@ -23,15 +23,15 @@ from pfspark.replication.redating import corrected_edits, redate_edits
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.scheduling import PeerWork, round_times_at, round_times_of_flush, round_times_on_grid
 from pfspark.replication.state import Clocks, ReplicationState
-from pfspark.spark import labels
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.jobs import labels
 from pfspark.spark.runtime.requirements import validate_session
-from pfspark.storage import cursors
+from pfspark.spark.scratch.checkpoint import Materializer
 from pfspark.storage.failures import SPARK_ERRORS
-from pfspark.storage.ledger import ROUND_TABLES, LedgerRow, RestoredStore
-from pfspark.storage.round_commit import LedgerWriter, Purpose, YieldedToMaintenanceError
-from pfspark.storage.round_writer import append_round
+from pfspark.storage.rounds import cursors
+from pfspark.storage.rounds.ledger import ROUND_TABLES, LedgerRow, RestoredStore
+from pfspark.storage.rounds.round_commit import LedgerWriter, Purpose, YieldedToMaintenanceError
+from pfspark.storage.rounds.round_writer import append_round
 from pfspark.storage.scratch import Scratch
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables

@@ -20,10 +20,10 @@ from pfspark.model.schemas import STATE_TABLES, SUBMISSION_COLUMNS
 from pfspark.model.state_schemas import REPLACEMENT_KEYS
 from pfspark.replication.state_table import StateTable, combine_updates
 from pfspark.rules import scheduling
-from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
-from pfspark.spark.conversion import Session, input_schema, struct
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import ArrowTables, Relation
+from pfspark.spark.data.conversion import Session, input_schema, struct
+from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer
 
 _UNUSED_COLUMNS = {
     "stores": ("at",),

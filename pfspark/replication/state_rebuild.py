@@ -14,9 +14,9 @@ from pfspark.model.keys import MESSAGE_KEY, PEER_KEY, REPLICA_KEY, REPLICA_ORIGI
 from pfspark.replication import tree_rebuild
 from pfspark.replication.directory import newest
 from pfspark.rules import backfill, hierarchy, intake, state, transfer, transitions
-from pfspark.spark.conversion import input_schema
-from pfspark.spark.dag import rule, source
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import input_schema
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule, source
 
 HIERARCHY_TABLES = ("folder_properties", "hierarchy", "replica_lists")
 """The tables that are built together from the changes of the hierarchy."""

@@ -16,10 +16,10 @@ import pyarrow.compute as pc
 from pfspark.model.keys import FOLDER_KEY
 from pfspark.rules import transitions
 from pfspark.rules.dataframe_ops import upsert
-from pfspark.spark import limits
-from pfspark.spark.arrow_keys import anti_join, semi_join
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.arrow_keys import anti_join, semi_join
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 
 MAX_LAYERS = 3
 """Maximum number of updates layered over an uncached table before it is materialized. Each one lengthens every plan."""

@@ -10,9 +10,9 @@ from pfspark.model.keys import STORE_KEY
 from pfspark.model.round_data import Hierarchy
 from pfspark.rules import hierarchy, items, state
 from pfspark.rules.dataframe_ops import materialized
-from pfspark.spark.conversion import input_schema
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import input_schema
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 
 def rebuild(changes: DataFrame, *, state_table: DataFrame, replicas: DataFrame, by_object: DataFrame) -> Hierarchy:

@@ -11,7 +11,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, MAX_DURATION_S, Flag, MessageType, Reason
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.model.table import RANGE, STATUS_RANGE
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 def as_drafts(rows: DataFrame, *, type: str | Column) -> DataFrame:

@@ -10,7 +10,7 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import ReplicaStatus, TaskKind
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY, TASK_KEY
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule(drives=("conditions",), amends="agenda")

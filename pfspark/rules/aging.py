@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, LIVE, MAX_DURATION_S, Action
 from pfspark.model.keys import ITEM_KEY, REPLICA_KEY
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 AGE_LIMIT = "age_limit"
 """The folder property that holds the age limit of its items."""

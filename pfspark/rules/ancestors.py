@@ -11,7 +11,7 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import MAX_FOLDER_DEPTH, ROOT
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 MAX_DEPTH = 2 * MAX_FOLDER_DEPTH
 """The number of levels that are traversed.

@@ -12,7 +12,7 @@ from pfspark.model.constants import LIVE, BackfillStep, Listing
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
 from pfspark.rules.suspension import is_suspended_content
 from pfspark.rules.timeouts import TIMEOUTS, timeout
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 TIMING_COLUMNS = ("heard", "attempt", "asked")
 

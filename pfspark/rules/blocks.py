@@ -9,7 +9,7 @@ from pfspark.model.blocks import CHECKSUM, INTACT_LIST
 from pfspark.model.constants import Action
 from pfspark.model.schemas import TABLES
 from pfspark.model.table import BLOCK_LIST
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 LISTS = f"hash string, size bigint, at timestamp, blocks {BLOCK_LIST}"
 """The columns of `content` that the rules here read. None of them reads a body."""

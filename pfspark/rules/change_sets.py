@@ -11,7 +11,7 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.constants import ROW_BATCH
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 START = -1
 """The `previous` number of a writer's first change set."""

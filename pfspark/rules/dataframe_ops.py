@@ -9,7 +9,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.keys import ORIGIN_KEY, REPLICA_KEY
-from pfspark.spark.dag import Between, Pushdown, rule
+from pfspark.spark.graph.dag import Between, Pushdown, rule
 
 BY_RANGES = Pushdown("changes", "ranges", ORIGIN_KEY, {"cn": lambda row: Between(row["cn_min"], row["cn_max"])})
 

@@ -10,7 +10,7 @@ from pfspark.model.constants import Action
 from pfspark.model.edit_ids import REINGESTED_PATTERN
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, REPLICA_KEY
 from pfspark.rules import edit_refs, predecessors, undeletions
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 _ITEM = (*REPLICA_KEY, "item")
 

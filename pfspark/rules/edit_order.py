@@ -24,7 +24,7 @@ from pfspark.model.constants import BIGINT_LIMIT, Action, Reason
 from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, REPLICA_KEY
 from pfspark.rules import edit_refs, edit_steps, predecessors
 from pfspark.rules.items import precedence
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 _ITEM, _QUEUE = ([*REPLICA_KEY, column] for column in ("item", "queue"))
 _POSITION = "struct<at:timestamp,place:bigint,edit_id:string>"

@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import Action
 from pfspark.model.keys import REPLICA_KEY
 from pfspark.rules import edit_refs
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 _ITEM, _NAME = ([*REPLICA_KEY, column] for column in ("item", "name"))
 

@@ -14,7 +14,7 @@ from pfspark.model.constants import DELETED, HIERARCHY, PARENT, REPLICA_PREFIX, 
 from pfspark.model.keys import STORE_KEY
 from pfspark.model.table import PREDECESSOR
 from pfspark.rules import edit_refs
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 VERDICTS = "array<struct<position:int,reason:string,is_listed:boolean>>"
 BEFORE_ROUND = -(2**31)

@@ -27,7 +27,7 @@ from pfspark.model.constants import (
 )
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.rules import ancestors, edit_refs
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule(like="folder_properties", probed=True)

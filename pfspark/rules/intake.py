@@ -38,7 +38,7 @@ from pfspark.model.constants import (
 from pfspark.model.keys import EDIT_ORDER, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.model.table import CHANGE_COUNTS
 from pfspark.rules import edit_refs
-from pfspark.spark.dag import Pushdown, rule
+from pfspark.spark.graph.dag import Pushdown, rule
 
 BITS = 64
 """The number of change numbers in one bitmap word."""

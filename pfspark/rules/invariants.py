@@ -16,7 +16,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, Action, Entry, Listing, ReplicaStatus, TaskKind
 from pfspark.model.keys import CHANGE_KEY, FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
-from pfspark.spark.dag import rule, source
+from pfspark.spark.graph.dag import rule, source
 
 
 @dataclass(frozen=True)

@@ -15,8 +15,8 @@ from pfspark import cnset
 from pfspark.model.constants import AFTER_ALL, HIERARCHY, Action, Reason, ReplicaStatus
 from pfspark.model.keys import EDIT_ORDER, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.rules import edit_refs, predecessors
-from pfspark.spark import dag
-from pfspark.spark.dag import Pushdown, rule
+from pfspark.spark.graph import dag
+from pfspark.spark.graph.dag import Pushdown, rule
 
 SAMPLES_PER_BLOCK = 128
 """The sampled edits from which the start of one block is chosen. More of them make the blocks more even."""

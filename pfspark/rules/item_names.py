@@ -12,7 +12,7 @@ from pfspark import cnset
 from pfspark.model.constants import Action, Reason
 from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY
 from pfspark.rules import edit_refs, edit_steps, predecessors
-from pfspark.spark.dag import Pushdown, rule
+from pfspark.spark.graph.dag import Pushdown, rule
 
 _NAME, _OBJECT = ([*REPLICA_KEY, column] for column in ("name", "object"))
 

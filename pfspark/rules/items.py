@@ -14,7 +14,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, Action, ReplicaStatus
 from pfspark.model.keys import ITEM_KEY, ORIGIN_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
 from pfspark.rules import predecessors, undeletions
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule(like="replicas", inline=True)

@@ -17,8 +17,8 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, UNLIMITED
 from pfspark.model.keys import QUEUE_KEY, REPLICA_KEY, STORE_KEY
-from pfspark.spark import dag
-from pfspark.spark.dag import rule
+from pfspark.spark.graph import dag
+from pfspark.spark.graph.dag import rule
 
 LOW_BITS = 31
 """The number of bits in the low part of a total. The sums of both parts fit a bigint for any queue that fits a row."""

@@ -12,7 +12,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import MAX_FOLDER_DEPTH, PARENT, ROOT, Action
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.rules import ancestors
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule("resolved_folders", probed=True)

@@ -6,7 +6,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.schemas import OPTIONAL_TABLES, PENDING_PURGES
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 REQUEST = "written_before timestamp, after_round bigint, now timestamp"
 

@@ -9,7 +9,7 @@ from pfspark import cnset
 from pfspark.model.constants import CHANGE_MESSAGE_TYPES, LIVE, TRANSFER_REFUSALS, MessageType, Outcome, Reason
 from pfspark.model.keys import REPLICA_ORIGIN_KEY
 from pfspark.model.table import CHANGE_COUNTS
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule("carried", inline=True)

@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import AFTER_ALL, BEFORE_ALL, LIVE, REPLICA_PREFIX, Action, Entry, Flag, Listing, ReplicaStatus
 from pfspark.model.keys import FOLDER_KEY, MESSAGE_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule("acknowledgements")

@@ -11,7 +11,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, BackfillStep, ReplicaStatus, TaskKind
 from pfspark.model.keys import PEER_KEY, REPLICA_KEY, REPLICA_RANGE_KEY, STORE_KEY
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 NIGHTLY = (TaskKind.ERASE, TaskKind.EXPIRE)
 DAY_MICROS = 86_400 * 10**6

@@ -13,7 +13,7 @@ from pfspark import cnset
 from pfspark.model.constants import HIERARCHY, PARENT, Outcome, Reason, ReplicaStatus
 from pfspark.model.keys import CHANGE_KEY, EDIT_KEY, FOLDER_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, STORE_KEY
 from pfspark.model.table import CHANGE_COUNTS, EXACT_JSON
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 CONTENT_COLUMNS = ("object", "action", "name", "properties", "predecessors", "size", "hash", "made_at", "edit_id")
 """The columns of a change that are equal in every lake that has it."""

@@ -13,7 +13,7 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.keys import ORIGIN_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
-from pfspark.spark.dag import Between, Pushdown, rule
+from pfspark.spark.graph.dag import Between, Pushdown, rule
 
 _LATEST = Pushdown("changes", "issued", ORIGIN_KEY, {"cn": lambda row: Between(row["cn_min"] - 1, sys.maxsize)})
 

@@ -16,7 +16,7 @@ from pyspark.sql import functions as F
 from pfspark.model.table import ROW_VERSION
 from pfspark.rules import predecessors, row_versions
 from pfspark.rules.row_versions import or_empty, or_null
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 NULL_KEY = ""
 """Stands for all keys that have a null column."""

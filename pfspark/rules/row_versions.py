@@ -17,7 +17,7 @@ from pfspark.model.constants import Action
 from pfspark.model.table import ROW_VERSION
 from pfspark.rules import predecessors
 from pfspark.rules.items import precedence
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 FIELDS = ("origin", "cn", "made_at", "rank", "hash")
 IDENTITY = ("key", "origin", "cn")

@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import MessageType, TaskKind
 from pfspark.model.keys import EDIT_KEY, STORE_KEY
 from pfspark.rules.suspension import is_suspended_content
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 PROMPT_TASKS = (TaskKind.SEND, TaskKind.ASK, TaskKind.NEWS)
 """The tasks that are not timeouts: no reply from a peer can make them unnecessary."""

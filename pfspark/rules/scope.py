@@ -15,7 +15,7 @@ from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, REPLICA_KEY
 from pfspark.rules import agenda as tasks
 from pfspark.rules import ancestors, intake
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.dag import Pushdown, rule
+from pfspark.spark.graph.dag import Pushdown, rule
 
 FOLDERS = "org string, folder string"
 MENTIONS = f"{FOLDERS}, may_move boolean, changes_hierarchy boolean"

@@ -22,7 +22,7 @@ from pfspark.model.constants import (
 )
 from pfspark.model.keys import CHANGE_KEY, OBJECT_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.rules.suspension import is_suspended_content
-from pfspark.spark.dag import Pushdown, rule
+from pfspark.spark.graph.dag import Pushdown, rule
 
 LIMITS = ("schedule", "size_limit", "priority")
 """The folder properties that govern its replication messages."""

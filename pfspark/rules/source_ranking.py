@@ -24,7 +24,7 @@ from pfspark.model.constants import (
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.keys import PEER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
 from pfspark.rules import edit_refs, sites
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule("offers")

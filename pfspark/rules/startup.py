@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import HIERARCHY, LIVE, ReplicaStatus, TaskKind
 from pfspark.model.keys import REPLICA_KEY, STORE_KEY
 from pfspark.rules import hierarchy
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule("timed_transitions")

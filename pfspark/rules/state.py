@@ -20,7 +20,7 @@ from pfspark.model.keys import (
     STATUS_RANGE_KEY,
 )
 from pfspark.rules import sites
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule("received_reports", inline=True)

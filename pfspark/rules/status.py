@@ -13,7 +13,7 @@ from pfspark.model.constants import LIVE, Entry, Flag, Listing, MessageType, Rep
 from pfspark.model.keys import MESSAGE_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY
 from pfspark.rules import sites
 from pfspark.rules.timeouts import MAX_STATUS_RETRIES, TIMEOUTS, timeout
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 INQUIRY_KEY = (*REPLICA_KEY, "peer")
 """The key of an inquiry: the requesting replica and the peer."""

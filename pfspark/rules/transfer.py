@@ -36,7 +36,7 @@ from pfspark.model.keys import (
     STORE_KEY,
 )
 from pfspark.model.table import RANGE
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 HASHES = "hash string"
 INTACT_BODY = "sha2(body, 256) = hash AND octet_length(body) = size"

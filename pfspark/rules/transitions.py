@@ -16,7 +16,7 @@ from pfspark.model.constants import ReplicaStatus
 from pfspark.model.keys import CNSET_KEY, EDIT_KEY, MESSAGE_KEY, REPLICA_KEY
 from pfspark.model.state_schemas import VIEWS
 from pfspark.model.table import EXACT_JSON
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 DELETED = "deleted boolean"
 

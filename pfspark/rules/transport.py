@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import Flag, MessageType, Reason, ReplicaStatus
 from pfspark.model.keys import STORE_KEY
 from pfspark.rules.suspension import is_suspended_content
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 HASH_VALUES = 2**32
 """The number of possible values of a pseudorandom draw, which is the first 32 bits of a hash."""

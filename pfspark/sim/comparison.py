@@ -9,7 +9,7 @@ from pfspark import cnset
 from pfspark.model.constants import Entry, Flag, Outcome, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule("org string, size bigint")

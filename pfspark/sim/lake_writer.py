@@ -20,14 +20,14 @@ from pfspark.replication.execution import stored_outputs
 from pfspark.replication.head import Head
 from pfspark.replication.state import SCHEMAS, ReplicationState
 from pfspark.sim.scenario import Scenario
-from pfspark.spark.arrow_keys import TablesByName
-from pfspark.spark.conversion import rows_of, schema_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import ArrowTables, Relation
-from pfspark.spark.spill import FILE_MATERIALIZER
-from pfspark.storage.ledger import LEDGER, LedgerRow, RestoredStore
-from pfspark.storage.round_commit import LedgerWriter
-from pfspark.storage.round_writer import append_round
+from pfspark.spark.data.arrow_keys import TablesByName
+from pfspark.spark.data.conversion import rows_of, schema_of
+from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
+from pfspark.storage.rounds.ledger import LEDGER, LedgerRow, RestoredStore
+from pfspark.storage.rounds.round_commit import LedgerWriter
+from pfspark.storage.rounds.round_writer import append_round
 from pfspark.storage.tables import Tables
 
 if TYPE_CHECKING:

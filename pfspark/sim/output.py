@@ -11,13 +11,14 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import Outcome
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query import json_records, store_state
+from pfspark.query import json_records
+from pfspark.query.state import store_state
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import invariants
 from pfspark.sim import initial_state
 from pfspark.sim.run_state import ScenarioRun
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 
 def refusals(state: ReplicationState, receipts: Relation) -> Iterator[JsonRecord]:

@@ -20,7 +20,7 @@ from pfspark import aliases
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import TICK as TICK  # re-exported for compatibility
 from pfspark.query import json_records
-from pfspark.query.folder_names import FolderNames
+from pfspark.query.folders.folder_names import FolderNames
 from pfspark.replication import recovery
 from pfspark.replication.advance import advance
 from pfspark.replication.state import SCHEMAS, ReplicationState, due_times
@@ -30,11 +30,11 @@ from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario
 from pfspark.sim.steps import Step
 from pfspark.sim.why_steps import WhyHistory
-from pfspark.spark import labels
-from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import ArrowTables
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.data.relation import ArrowTables
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.jobs import labels
+from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer
 
 if not TYPE_CHECKING:
     __getattr__ = partial(aliases.renamed, __name__)

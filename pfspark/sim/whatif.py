@@ -16,8 +16,9 @@ from pfspark.model.constants import BackfillStep, MessageType, Outcome, ReplicaS
 from pfspark.model.keys import REPLICA_KEY
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import TICK
-from pfspark.query import json_records, store_state
-from pfspark.query.folder_names import FolderNames
+from pfspark.query import json_records
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.state import store_state
 from pfspark.replication import recovery
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations
 from pfspark.rules.dataframe_ops import materialized
@@ -27,9 +28,9 @@ from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario
 from pfspark.sim.steps import Step
 from pfspark.sim.why_steps import WhyHistory
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 BASELINE_NAME = "as it is"
 """The name of the baseline."""

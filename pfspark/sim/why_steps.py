@@ -19,9 +19,9 @@ from pfspark.rules.dataframe_ops import materialized
 from pfspark.sim import initial_state
 from pfspark.sim.scenario import Scenario
 from pfspark.sim.steps import Step
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import ArrowTables, Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.graph.dag import rule
 
 TABLES = ("state", "backfill", "receipts", "messages")
 """The outputs of a round that `why` reads later."""

@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary, ref
 
 from pyspark.errors import PySparkException
 
-from pfspark.spark.small import SINGLE_PARTITION
+from pfspark.spark.execution.small import SINGLE_PARTITION
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

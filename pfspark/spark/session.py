@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 from pfspark.config import capabilities
 from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
-from pfspark.spark.labels import CALL_SITE
+from pfspark.spark.jobs.labels import CALL_SITE
 from pfspark.spark.runtime import private_api
 from pfspark.spark.runtime.external_session import external_session_variable, is_classic
 from pfspark.spark.runtime.installation import class_archive, delta_jars, find_java, last_lines, require_pyspark, spark_home

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import NoReturn
 
 from pfspark.errors import LakeError
-from pfspark.storage import delta_rs, locations
+from pfspark.storage import locations
+from pfspark.storage.delta import delta_rs
 
 LARGE_BACKLOG = 400_000
 """Number of pending edits from which a fully optimizing JVM finishes a round sooner than a JVM tuned for startup.

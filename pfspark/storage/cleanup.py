@@ -6,10 +6,12 @@ import shutil
 from collections.abc import Collection
 
 from pfspark.model.schemas import TABLES
-from pfspark.storage import log_files, sidecar_files, table_creation
-from pfspark.storage.ledger import LEDGER
+from pfspark.storage.delta import table_creation
+from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.recovery import log_files
+from pfspark.storage.rounds.ledger import LEDGER
+from pfspark.storage.sidecars import sidecar_files
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import TableIO
 
 OLD_SNAPSHOT, OLD_SNAPSHOT_COLUMNS = "base", ("digest", "name", "piece", "rows")
 """The table in which format 3 saved the state of a remote lake."""

@@ -9,7 +9,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.spark.runtime.tuning import local_iterator
-from pfspark.storage.table_io import TableIO
+from pfspark.storage.delta.table_io import TableIO
 
 BATCH_BYTES = 128 << 20
 """The size of the files after which a batch ends."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from pfspark.storage.table_io import TableIO
+from pfspark.storage.delta.table_io import TableIO
 
 LAKE_RESERVE = 64 << 20
 """The space that a large file must leave on the disk of a lake, for rounds and small files."""

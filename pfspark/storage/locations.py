@@ -16,7 +16,7 @@ from pfspark.spark.runtime.external_session import EXTERNAL_SESSION_VARIABLES
 from pfspark.spark.runtime.file_systems import files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.temp_dirs import contains
-from pfspark.storage import quoting
+from pfspark.storage.delta import quoting
 
 REMOTE = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
 PART = re.compile(r"`((?:[^`]|``)+)`|([^./\\:`]+)")

@@ -16,16 +16,17 @@ from pyspark.sql import functions as F
 from pfspark.errors import DamageError, LakeError, RefusedError, UsageError
 from pfspark.model.published_schemas import PUBLICATIONS, PUBLISHED_TABLES
 from pfspark.model.table import EXACT_JSON, Table
-from pfspark.spark.checkpoint import rebound
-from pfspark.spark.conversion import to_arrow, to_arrow_together
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import to_arrow, to_arrow_together
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.spark.threads import inheriting_thread_pool
-from pfspark.storage import delta_log, durability, quoting, table_creation, torn_commits
+from pfspark.spark.scratch.checkpoint import rebound
+from pfspark.storage.delta import delta_log, quoting, table_creation
+from pfspark.storage.delta.table_io import THREADS, TableIO
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, is_missing, read_cause
-from pfspark.storage.ledger import LEDGER
-from pfspark.storage.locks import append_lock
-from pfspark.storage.table_io import THREADS, TableIO
+from pfspark.storage.recovery import durability, torn_commits
+from pfspark.storage.rounds.ledger import LEDGER
+from pfspark.storage.sidecars.locks import append_lock
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)

@@ -23,13 +23,14 @@ from weakref import ref
 
 from pyspark.errors import PySparkException
 
-from pfspark.spark import row_groups, spill
-from pfspark.spark.checkpoint import Materialized, Materializer, fetch_if_small, unpersist_released
+from pfspark.spark.data import row_groups
 from pfspark.spark.runtime import file_systems, tuning
 from pfspark.spark.runtime.requirements import STRICT_READ
+from pfspark.spark.scratch import spill
+from pfspark.spark.scratch.checkpoint import Materialized, Materializer, fetch_if_small, unpersist_released
+from pfspark.storage.delta.table_io import TableIO
 from pfspark.storage.failures import SPARK_ERRORS
-from pfspark.storage.sidecar_files import SCRATCH
-from pfspark.storage.table_io import TableIO
+from pfspark.storage.sidecars.sidecar_files import SCRATCH
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame

@@ -19,16 +19,18 @@ from pyspark.sql import functions as F
 from pfspark.aliases import WithAliases
 from pfspark.errors import LakeError
 from pfspark.model.schemas import OPTIONAL_TABLES, STORED_TABLES, TABLES
-from pfspark.spark import connect, limits
-from pfspark.spark.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow_together
-from pfspark.spark.matches import Matches, arrow_filter, matches_nothing, matching_rows
-from pfspark.spark.relation import Relation, Unfetched, conformed
+from pfspark.spark import connect
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import arrow_schema_of, empty_frame, local_frame, rows_of, schema_of, struct, to_arrow_together
+from pfspark.spark.data.matches import Matches, arrow_filter, matches_nothing, matching_rows
+from pfspark.spark.data.relation import Relation, Unfetched, conformed
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage import delta_log, delta_rs, fetching, ledger_queries, ledger_scans, table_creation
+from pfspark.storage.delta import delta_log, delta_rs, fetching, table_creation
+from pfspark.storage.delta.table_io import TableIO, projection
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, damage_error, is_missing, read_error, short_cause
-from pfspark.storage.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow, RestoredStore
-from pfspark.storage.ledger_summary import LedgerSummary
-from pfspark.storage.table_io import TableIO, projection
+from pfspark.storage.rounds import ledger_queries, ledger_scans
+from pfspark.storage.rounds.ledger import LEDGER, ROUND_TABLES, USER_TABLES, LedgerRow, RestoredStore
+from pfspark.storage.rounds.ledger_summary import LedgerSummary
 
 logger = logging.getLogger(__name__)
 

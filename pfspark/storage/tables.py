@@ -22,30 +22,23 @@ from pfspark.errors import BeforeFirstRoundError, LakeError, NewerFormatError, N
 from pfspark.model.constants import BIGINT_LIMIT, RoundKind
 from pfspark.model.round_tokens import TEMPLATE, RoundToken
 from pfspark.model.schemas import OPTIONAL_TABLES, STATE_TABLES, TABLES
-from pfspark.spark.conversion import Session
+from pfspark.spark.data.conversion import Session
 from pfspark.spark.lazy_session import Check, LazySession
-from pfspark.storage import (
-    backup_files,
-    certificates,
-    damage,
-    delta_log,
-    delta_rs,
-    ledger_queries,
-    ledger_scans,
-    locations,
-    locks,
-    table_creation,
-    torn_commits,
-)
+from pfspark.storage import locations
+from pfspark.storage.backup import backup_files
+from pfspark.storage.delta import delta_log, delta_rs, table_creation
+from pfspark.storage.delta.known_commits import KnownCommits
+from pfspark.storage.delta.table_io import Hook, TableIO
 from pfspark.storage.failures import damage_error
-from pfspark.storage.known_commits import KnownCommits
-from pfspark.storage.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow
-from pfspark.storage.ledger_summary import LedgerSummary
-from pfspark.storage.locks import UNKNOWN_VERSION, recorded_ledger_version
-from pfspark.storage.round_commit import LedgerWriter, Purpose
+from pfspark.storage.recovery import damage, torn_commits
+from pfspark.storage.rounds import ledger_queries, ledger_scans
+from pfspark.storage.rounds.ledger import FORMAT, LEDGER, USER_TABLES, AsOf, LedgerRow
+from pfspark.storage.rounds.ledger_summary import LedgerSummary
+from pfspark.storage.rounds.round_commit import LedgerWriter, Purpose
 from pfspark.storage.session_checks import storage_risk
+from pfspark.storage.sidecars import certificates, locks
+from pfspark.storage.sidecars.locks import UNKNOWN_VERSION, recorded_ledger_version
 from pfspark.storage.snapshot import INITIAL_VERSION, Snapshot
-from pfspark.storage.table_io import Hook, TableIO
 
 logger = logging.getLogger(__name__)
 

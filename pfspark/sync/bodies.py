@@ -11,13 +11,13 @@ from contextlib import closing
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
 
+from pfspark.content.block_stream import UnreadableBodyError, stream_blocks
+from pfspark.content.body_stream import stream_bodies
+from pfspark.content.body_transfer import offered_content
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query.block_stream import UnreadableBodyError, stream_blocks
-from pfspark.query.body_stream import stream_bodies
-from pfspark.replication.hosts.bodies import offered_content
-from pfspark.spark import limits
-from pfspark.spark.evaluator import PAGE_ROWS
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import PAGE_ROWS
 from pfspark.sync.sync_pass import SyncPass
 
 UNREADABLE = "its body is missing or damaged. Run `pfspark audit`"

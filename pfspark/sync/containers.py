@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from pfspark.model.constants import MappingKind
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync.decisions import SyncAction
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.pairing import Pairing

@@ -11,8 +11,8 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import MappingKind
-from pfspark.query.imap_mapping import Recorded, recorded_state
-from pfspark.spark.dag import rule
+from pfspark.query.syncs.imap_mapping import Recorded, recorded_state
+from pfspark.spark.graph.dag import rule
 
 KEY = ["pair", "identity", "occurrence"]
 """Identifies an entry on both sides. The `identity` of a file is its name."""

@@ -11,7 +11,7 @@ from pfspark.model.constants import Action
 from pfspark.model.edit_ids import APPROVED_TAG, SYNC_DELETION_PREFIX
 from pfspark.model.edit_rows import EditRow
 from pfspark.model.units import counted
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync import decisions, sources
 from pfspark.sync.activity import Event
 from pfspark.sync.decisions import Decision, ItemRef, SyncAction

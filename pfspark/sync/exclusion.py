@@ -14,10 +14,10 @@ from pfspark.errors import OtherWriterError
 from pfspark.model.constants import MIN_TIME, MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.model.units import MAX_AHEAD, TICK
-from pfspark.query.imap_mapping import current_rows
-from pfspark.query.sync_health import MAX_SILENCE
-from pfspark.spark.conversion import rows_of, to_arrow
-from pfspark.storage import table_creation
+from pfspark.query.syncs.imap_mapping import current_rows
+from pfspark.query.syncs.sync_health import MAX_SILENCE
+from pfspark.spark.data.conversion import rows_of, to_arrow
+from pfspark.storage.delta import table_creation
 from pfspark.storage.tables import Tables
 from pfspark.sync.records import LeaseRecord
 

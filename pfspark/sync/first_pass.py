@@ -1,11 +1,11 @@
-"""Hold back the first pass of a tree or a pair until the store has caught up. See `query.readiness`."""
+"""Hold back the first pass of a tree or a pair until the store has caught up. See `query.state.readiness`."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
 from pfspark.model.constants import HIERARCHY
-from pfspark.query.readiness import Lag, lags
+from pfspark.query.state.readiness import Lag, lags
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.options import Options
 from pfspark.sync.pairing import Pairing, is_first_pass

@@ -9,8 +9,8 @@ from pfspark.errors import RefusedError
 from pfspark.model.constants import MAX_FOLDER_DEPTH
 from pfspark.model.paths import unescape_name
 from pfspark.query import pending
-from pfspark.query.related_folders import RelatedFolders
-from pfspark.query.store_view import StoreView
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView
 from pfspark.sync.spellings import Spellings
 from pfspark.sync.survey import FolderPath
 from pfspark.sync.sync_pass import SyncPass

@@ -8,8 +8,8 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import HIERARCHY, NAME, PARENT
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.sync.folders import FolderTree
 from pfspark.sync.records import PairRecord
 from pfspark.sync.survey import FolderPath, Survey

@@ -1,4 +1,4 @@
-"""Record how a sync is doing, for `query.sync_health`. Only a change is written, so an idle pass commits nothing."""
+"""Record how a sync is doing, for `query.syncs.sync_health`. Only a change is written, so an idle pass commits nothing."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from pfspark.errors import LakeError, PfsparkError
 from pfspark.model.constants import MIN_TIME, MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.model.units import TICK
-from pfspark.query.sync_health import Health, LastPass
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import table_creation
+from pfspark.query.syncs.sync_health import Health, LastPass
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.storage.delta import table_creation
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
 from pfspark.storage.tables import Tables
 from pfspark.sync.options import Options

@@ -15,13 +15,13 @@ from pyspark.sql import functions as F
 
 from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
-from pfspark.query.imap_mapping import current_rows
-from pfspark.query.sync_health import Health, Hold
+from pfspark.query.syncs.imap_mapping import current_rows
+from pfspark.query.syncs.sync_health import Health, Hold
 from pfspark.rules.row_decisions import Wait
-from pfspark.spark.conversion import schema_of, struct
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
 from pfspark.storage.snapshot import Snapshot
 from pfspark.sync.health import HealthRecorder
 from pfspark.sync.options import Options

@@ -15,12 +15,12 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import MIN_TIME, MappingKind
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.model.units import TICK
-from pfspark.query.imap_mapping import current_rows
 from pfspark.query.lookup import Lookup
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
-from pfspark.storage import table_creation
+from pfspark.query.syncs.imap_mapping import current_rows
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta import table_creation
 from pfspark.storage.tables import Tables
 from pfspark.sync import decisions
 from pfspark.sync.records import Record, Tombstone

@@ -14,8 +14,8 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
 from pfspark.replication.resubmission import original_id
 from pfspark.rules.row_decisions import Wait
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.sync import decisions
 from pfspark.sync.decisions import SyncAction
 from pfspark.sync.holds import HELD, REMEDY, STILL_HELD

@@ -13,10 +13,10 @@ from typing import NamedTuple
 from pfspark.model.constants import MIN_TIME
 from pfspark.model.schemas import SYNC_REQUESTS
 from pfspark.model.units import TICK
-from pfspark.query.sync_health import Health, latest_rows
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import table_creation
-from pfspark.storage.quoting import literal
+from pfspark.query.syncs.sync_health import Health, latest_rows
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage.delta import table_creation
+from pfspark.storage.delta.quoting import literal
 from pfspark.storage.snapshot import Snapshot
 
 

@@ -8,7 +8,7 @@ from contextlib import closing
 from dataclasses import replace
 
 from pfspark.model.units import counted
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync import decisions, first_pass
 from pfspark.sync.activity import Event
 from pfspark.sync.clock import ClockWarnings

@@ -1,4 +1,4 @@
-"""The interface between a sync and the lake. `lake.sync_store` implements it with the operations of the `Lake` API."""
+"""The interface between a sync and the lake. `lake.editing.sync_store` implements it with the operations of the `Lake` API."""
 
 from __future__ import annotations
 

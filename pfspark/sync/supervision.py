@@ -15,9 +15,9 @@ from pfspark.config.process import process_name
 from pfspark.errors import LakeError, OtherWriterError, PfsparkError, RefusedError
 from pfspark.model.constants import MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
-from pfspark.query import sync_health
-from pfspark.query.sync_health import Health, Reset
-from pfspark.storage import presence
+from pfspark.query.syncs import sync_health
+from pfspark.query.syncs.sync_health import Health, Reset
+from pfspark.storage.sidecars import presence
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync import activity, requests

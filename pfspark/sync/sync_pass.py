@@ -15,9 +15,9 @@ import pyarrow as pa
 from pfspark.model.constants import Action, MappingKind
 from pfspark.model.edit_rows import EditRow, edit_row
 from pfspark.model.units import TICK
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.sync import decisions
 from pfspark.sync.activity import COUNTED_AS, Activity, Event
 from pfspark.sync.decisions import Decision, ItemRef, RecordKey, SyncAction

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pyspark.sql import DataFrame
 
 from pfspark.errors import PfsparkError
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync.decisions import Decision, ItemRef
 from pfspark.sync.records import PairRecord
 from pfspark.sync.survey import Container, FolderPath, Pair, Survey

@@ -11,7 +11,7 @@ from typing import NamedTuple, NoReturn, Protocol
 from pfspark.errors import OtherWriterError, PfsparkError
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
-from pfspark.storage import locks
+from pfspark.storage.sidecars import locks
 from pfspark.sync import activity
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.options import Counts, Reports

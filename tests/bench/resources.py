@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from pfspark.spark.prepared import PlanCache
-from pfspark.storage import delta_log
+from pfspark.spark.execution.prepared import PlanCache
+from pfspark.storage.delta import delta_log
 from pfspark.storage.remote.log import FollowedLog
 from pfspark.storage.remote.parquet import ParquetReader
 

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import count
 from statistics import median
 
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from tests.bench.test_lakes import report_ratio, time_command
 from tests.bench.test_queries import timed
 from tests.hosts.test_long_ledgers import jobs_of_one_mail, stages_of_one_mail

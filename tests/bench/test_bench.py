@@ -23,9 +23,9 @@ from pfspark.model.constants import HIERARCHY
 from pfspark.replication.state import ReplicationState
 from pfspark.sim import initial_state
 from pfspark.sim.scenario import Scenario, parse
-from pfspark.spark.arrow_keys import TablesByName
-from pfspark.spark.conversion import local_frame
-from pfspark.spark.spill import FILE_MATERIALIZER
+from pfspark.spark.data.arrow_keys import TablesByName
+from pfspark.spark.data.conversion import local_frame
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.support.mutation import forget_plans
 from tests.support.processes import start_python
 

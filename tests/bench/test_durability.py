@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from statistics import median
 
 from pfspark.lake import Lake
-from pfspark.storage import durability
+from pfspark.storage.recovery import durability
 from tests.support.lakes import two_stores
 
 WARM_UP, ROUNDS = 6, 20

@@ -31,9 +31,10 @@ import pytest
 from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.rules.transfer import INTACT
-from pfspark.spark import row_groups
+from pfspark.spark.data import row_groups
 from pfspark.spark.runtime import tuning
-from pfspark.storage import durability, quoting
+from pfspark.storage.delta import quoting
+from pfspark.storage.recovery import durability
 from tests.support import dovecot, postgres
 from tests.support.hosts import THREE, Sites, declaration
 from tests.support.job_history import Stage, completed_stages

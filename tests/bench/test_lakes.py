@@ -20,8 +20,8 @@ from pfspark.replication.state import ReplicationState
 from pfspark.sim import initial_state
 from pfspark.sim.player import play_on
 from pfspark.sim.run_state import ScenarioRun
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.spill import FILE_MATERIALIZER
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from pfspark.storage.tables import Tables
 from tests.bench.test_bench import report, scenario
 from tests.bench.test_commands import MAIN, time_process

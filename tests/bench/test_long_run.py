@@ -10,7 +10,8 @@ does not run. The last sample is compared with the one after a sixth of the burs
 
 import json
 
-from pfspark.spark import limits, prepared
+from pfspark.spark.data import limits
+from pfspark.spark.execution import prepared
 from tests.bench.resources import MB, Sample
 from tests.support.hosts import TWO
 from tests.support.processes import kill, start_python

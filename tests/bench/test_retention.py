@@ -16,10 +16,13 @@ import pytest
 
 from pfspark.lake import Lake
 from pfspark.model.schemas import TABLES
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import backup_files, cleanup, delta_rs_cache, durability
-from pfspark.storage.delta_log import SYNCED
-from pfspark.storage.sidecar_files import BACKUP
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage import cleanup
+from pfspark.storage.backup import backup_files
+from pfspark.storage.delta import delta_rs_cache
+from pfspark.storage.delta.delta_log import SYNCED
+from pfspark.storage.recovery import durability
+from pfspark.storage.sidecars.sidecar_files import BACKUP
 from tests.support.golden_lakes import golden_lake
 from tests.support.lakes import failed_checks
 from tests.support.retained_files import add_saves, without_spark

@@ -12,8 +12,8 @@ import pytest
 from pfspark import cli
 from pfspark.errors import LakeError, RefusedError
 from pfspark.lake import Lake
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import delta_rs
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage.delta import delta_rs
 from tests.support.lakes import GOLDEN_LAKES
 
 pytestmark = pytest.mark.integration

@@ -25,9 +25,9 @@ from pfspark.lake import Lake
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.model.units import TICK
 from pfspark.query import edits
-from pfspark.spark.conversion import rows_of, schema_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import rows_of, schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from tests.support.lakes import GOLDEN_LAKES
 from tests.support.output_validation import assert_declared
 

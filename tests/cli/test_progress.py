@@ -13,7 +13,7 @@ import time
 from datetime import timedelta
 from pfspark.cli.output import screen
 from pfspark.cli.output import progress
-from pfspark.lake.display import progress_display
+from pfspark.lake.reading.display import progress_display
 
 with progress.activity("starting"):
     time.sleep(0.3)

@@ -20,12 +20,14 @@ from pfspark.errors import DamageError, LakeError
 from pfspark.lake import Lake
 from pfspark.model.constants import RoundKind
 from pfspark.replication import loading, runner
-from pfspark.spark.checkpoint import CHECKPOINTS
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import cursors, locations, quoting, scratch, table_creation
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.scratch.checkpoint import CHECKPOINTS
+from pfspark.storage import locations, scratch
 from pfspark.storage import tables as delta_tables
-from pfspark.storage.ledger import HISTORY_TABLES, LedgerRow
-from pfspark.storage.ledger_summary import LedgerSummary
+from pfspark.storage.delta import quoting, table_creation
+from pfspark.storage.rounds import cursors
+from pfspark.storage.rounds.ledger import HISTORY_TABLES, LedgerRow
+from pfspark.storage.rounds.ledger_summary import LedgerSummary
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from tests.support import mail_generator

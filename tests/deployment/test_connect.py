@@ -122,8 +122,8 @@ CHILD_SESSION = """
 import gc, json, sys, threading, time, weakref
 from pyspark.sql import SparkSession
 from pfspark.spark import connect_child
-from pfspark.spark.relation import Relation
-from pfspark.spark.small import SINGLE_PARTITION
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.small import SINGLE_PARTITION
 spark = SparkSession.builder.remote(sys.argv[1]).getOrCreate()
 name = "spark.sql.autoBroadcastJoinThreshold"
 spark.conf.set(name, "7")

@@ -16,7 +16,7 @@ from pfspark.maintenance.audit import content_violations
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
 from pfspark.spark.runtime.tuning import BULK_SETTINGS
-from pfspark.storage.delta_log import Log
+from pfspark.storage.delta.delta_log import Log
 from pfspark.storage.tables import Tables
 from tests.support import imap_server, reads
 from tests.support.blocks import noise

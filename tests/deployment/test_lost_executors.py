@@ -15,9 +15,9 @@ from pyspark.sql.types import StructType
 
 from pfspark.errors import LakeError
 from pfspark.lake import Lake
-from pfspark.spark import spill
-from pfspark.spark.conversion import rows_of
-from pfspark.storage.ledger import HISTORY_TABLES
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.scratch import spill
+from pfspark.storage.rounds.ledger import HISTORY_TABLES
 from tests.support.lakes import DAY, LakeCopier, failed_checks, history_rows, ledger_rows
 from tests.support.processes import python
 from tests.support.selection import only
@@ -114,7 +114,7 @@ import logging
 import sys
 from pfspark.spark.session import open_session
 from pfspark.errors import LakeError
-from pfspark.spark.scheduler import Execution
+from pfspark.spark.execution.scheduler import Execution
 from pfspark.lake import Lake
 
 logging.getLogger().addHandler(logging.NullHandler())  # as in the CLI: py4j logs calls to a dead JVM

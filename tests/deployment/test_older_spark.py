@@ -28,7 +28,7 @@ from pfspark import Lake
 from pfspark.config.resources import conf_folder
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
-from pfspark.spark import small
+from pfspark.spark.execution import small
 from pfspark.spark.runtime.installation import delta_jars, find_java
 
 jars = os.pathsep.join(map(str, delta_jars(find_java().path)))

@@ -13,7 +13,7 @@ from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.model.blocks import MAX_FILE_BYTES
 from pfspark.model.constants import ROW_BATCH
-from pfspark.spark import limits
+from pfspark.spark.data import limits
 from tests.support.documents import MTIME, contents, write_files
 from tests.support.hosts import START
 from tests.support.lakes import DAY
@@ -285,8 +285,8 @@ def test_export_keeps_its_order_across_pages_and_uses_any_intact_body(sales, tmp
     content = sales._context.tables.name("content")
     damaged = "hash, X'00', envelope, size, at + INTERVAL 1 DAY, blocks"
     spark.sql(f"INSERT INTO {content} SELECT {damaged} FROM {content} WHERE body = X'310A'")
-    monkeypatch.setattr("pfspark.query.body_stream.PAGE_BYTES", 5000)
-    monkeypatch.setattr("pfspark.query.body_stream.BROADCAST_ROWS", 10)
+    monkeypatch.setattr("pfspark.content.body_stream.PAGE_BYTES", 5000)
+    monkeypatch.setattr("pfspark.content.body_stream.BROADCAST_ROWS", 10)
     sales.export_mail("PFS1", "/Sales", tmp_path / "mbox")
     lines = (tmp_path / "mbox").read_bytes().splitlines(keepends=True)
     assert b"".join(line for line in lines if line[:1].isdigit()) == b"".join(bodies)

@@ -15,8 +15,8 @@ import pytest
 from pfspark import Lake, cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
-from pfspark.query import sync_health
-from pfspark.storage import locks
+from pfspark.query.syncs import sync_health
+from pfspark.storage.sidecars import locks
 from pfspark.sync.files import entries, monitor
 from tests.support.file_sync import contents, put
 from tests.support.output_validation import assert_declared

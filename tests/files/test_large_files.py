@@ -9,13 +9,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from pfspark.content import body_transfer
 from pfspark.errors import LakeError
-from pfspark.lake import Lake, sync_store
+from pfspark.lake import Lake
+from pfspark.lake.editing import sync_store
 from pfspark.maintenance import compaction, purging
 from pfspark.model import blocks
-from pfspark.replication.hosts import bodies
-from pfspark.storage import delta_rs, disk_space
-from pfspark.storage.ledger import FORMAT
+from pfspark.storage import disk_space
+from pfspark.storage.delta import delta_rs
+from pfspark.storage.rounds.ledger import FORMAT
 from pfspark.storage.tables import Tables
 from tests.support.blocks import BLOCK_BYTES, digest, noise, small_blocks, stored_blocks
 from tests.support.golden_lakes import golden_lake
@@ -158,8 +160,8 @@ def test_killed_pass_and_killed_pull_resume_after_maintenance(sites, shares, spa
     killed("redmond", lambda lake: sync(lake, shares.redmond, "PFS1"))
     assert run_pass(sites, "redmond") == {"pulled": 1, "known": 3}
     flush(sites, "redmond")
-    monkeypatch.setattr(bodies, "FETCHED_BYTES", BLOCK_BYTES)
-    monkeypatch.setattr(bodies, "COMMIT_BYTES", 2 * BLOCK_BYTES)
+    monkeypatch.setattr(body_transfer, "FETCHED_BYTES", BLOCK_BYTES)
+    monkeypatch.setattr(body_transfer, "COMMIT_BYTES", 2 * BLOCK_BYTES)
     killed("paris", lambda lake: lake.run(flush=True))
     assert sites["paris"].items("PFS2", "/Shared").count() == 3
     flush(sites, "paris")

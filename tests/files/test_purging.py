@@ -11,8 +11,8 @@ from pfspark.lake import Lake
 from pfspark.maintenance import purging
 from pfspark.maintenance.rounds import fence_writers
 from pfspark.model.schemas import PENDING_PURGES
-from pfspark.replication.hosts import bodies, pull
-from pfspark.storage import round_commit
+from pfspark.replication.hosts import pull
+from pfspark.storage.rounds import round_commit
 from tests.support.blocks import noise, small_blocks, stored_blocks
 from tests.support.documents import write_files
 from tests.support.hosts import TWO, Sites, declaration

@@ -11,7 +11,7 @@ import tomlkit
 from pfspark.errors import RefusedError, ScenarioError, UsageError
 from pfspark.lake import Lake
 from pfspark.replication.directory import directory, policies_of
-from pfspark.storage import cursors
+from pfspark.storage.rounds import cursors
 from tests.support.hosts import THREE, TWO, declaration
 from tests.support.processes import NO_JAVA, run_batch
 

@@ -19,10 +19,10 @@ from pfspark.lake import Lake
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.exchange import Exchange
 from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact, table_damage
-from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.session import open_session
-from pfspark.storage import delta_rs
-from pfspark.storage.delta_log import commit_name, latest_version
+from pfspark.storage.delta import delta_rs
+from pfspark.storage.delta.delta_log import commit_name, latest_version
 from pfspark.storage.remote import tables as remote_tables
 from tests.support.connect_story import logged
 from tests.support.golden_lakes import golden_lake

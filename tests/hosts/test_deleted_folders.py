@@ -12,12 +12,13 @@ from pathlib import Path
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.lake import Lake, deletion_warnings
+from pfspark.lake import Lake
+from pfspark.lake.editing import deletion_warnings
 from pfspark.maintenance import compaction, purging
-from pfspark.query import lost_posts
-from pfspark.spark.conversion import input_schema
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.query.items import lost_posts
+from pfspark.spark.data.conversion import input_schema
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from tests.support.hosts import START, TWO, Sites, declaration, named
 from tests.support.lakes import DAY, LakeCopier
 

@@ -11,7 +11,7 @@ from pfspark.query import json_records
 from pfspark.query.explain.reasons import counted
 from pfspark.query.json_records import format_time
 from pfspark.replication.hosts.polling import TIMEOUT_VARIABLE
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from tests.support.output_validation import assert_declared
 from tests.support.peers import replace_body
 

@@ -15,14 +15,14 @@ from statistics import median
 import pyarrow.parquet as pq
 import pytest
 
-from pfspark.replication.hosts.bodies import HASHES, copy_bodies
-from pfspark.spark import limits
-from pfspark.spark.conversion import arrow_schema_of, rows_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.content.body_transfer import HASHES, copy_bodies
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import arrow_schema_of, rows_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime import tuning
 from pfspark.spark.session import open_session
-from pfspark.storage import delta_rs
+from pfspark.storage.delta import delta_rs
 from pfspark.storage.tables import Tables
 from tests.support.hosts import START, TWO, Sites, declaration
 from tests.support.lakes import failed_checks

@@ -14,7 +14,7 @@ from pfspark import Lake
 from pfspark.replication.hosts.polling import TIMEOUT_VARIABLE
 from pfspark.spark.runtime.installation import jar_files
 from pfspark.spark.session import open_session
-from pfspark.storage import table_io
+from pfspark.storage.delta import table_io
 from tests.support import s3
 from tests.support.hosts import TWO, Sites, declaration, named
 from tests.support.job_history import completed_stages

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from pfspark import Lake
-from pfspark.spark import limits
+from pfspark.spark.data import limits
 from tests.support.aged_lakes import lengthen_ledger
 from tests.support.hosts import TWO, named
 from tests.support.job_history import executed_queries

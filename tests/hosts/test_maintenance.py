@@ -12,7 +12,7 @@ from pfspark.cli import run
 from pfspark.errors import RefusedError
 from pfspark.maintenance import compaction
 from pfspark.maintenance.audit import LOCAL_SCOPE
-from pfspark.storage import delta_rs
+from pfspark.storage.delta import delta_rs
 from tests.support.host_mail import import_mail, write_mailbox
 from tests.support.hosts import TWO, Sites, declaration, named
 from tests.support.lakes import failed_checks

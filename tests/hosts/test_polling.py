@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from pfspark.replication.hosts import exchange
-from pfspark.storage.delta_log import commit_name, latest_version
+from pfspark.storage.delta.delta_log import commit_name, latest_version
 from pfspark.storage.remote.files import MountedFiles
 from tests.support.hosts import named
 from tests.support.job_history import completed_stages

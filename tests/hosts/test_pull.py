@@ -11,17 +11,17 @@ from datetime import timedelta
 import pyarrow.compute as pc
 import pytest
 
+from pfspark.content.body_transfer import HASHES, copy_bodies
 from pfspark.errors import DamageError, LakeError
 from pfspark.lake import Lake
 from pfspark.replication.execution import reporting_failures
 from pfspark.replication.hosts.access import PeerError, read_peer
-from pfspark.replication.hosts.bodies import HASHES, copy_bodies
-from pfspark.spark.conversion import rows_of, schema_of
-from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.spark.spill import materialize_in_files
-from pfspark.storage.ledger import FORMAT
+from pfspark.spark.data.conversion import rows_of, schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import PUSHED_KEYS, Evaluator
+from pfspark.spark.scratch.spill import materialize_in_files
 from pfspark.storage.remote.tables import open_peer
+from pfspark.storage.rounds.ledger import FORMAT
 from pfspark.storage.tables import Tables
 from tests.support.hosts import START, THREE, TWO, Sites, declaration, named
 from tests.support.lakes import assert_state_is_consistent, failed_checks, small_disk

@@ -14,8 +14,8 @@ import pytest
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.maintenance.hosts.comparison import compare
-from pfspark.query import store_state
-from pfspark.query.hosts import undrained
+from pfspark.query.state import store_state
+from pfspark.query.state.hosts import undrained
 from pfspark.rules.dataframe_ops import in_ranges
 from tests.support.hosts import FEW_ROUNDS, THREE, assert_one_meaning_per_number, named
 from tests.support.lakes import SimulatedCrash

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pyarrow.compute as pc
 import pytest
 
-from pfspark.spark import limits
-from pfspark.storage import delta_rs
+from pfspark.spark.data import limits
+from pfspark.storage.delta import delta_rs
 from tests.support.hosts import TWO
 from tests.support.job_history import completed_stages
 from tests.support.lakes import SimulatedCrash, crash_at

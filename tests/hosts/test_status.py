@@ -15,7 +15,7 @@ from pfspark.cli.commands import inspection
 from pfspark.cli.output import formatting
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError
-from pfspark.lake import display
+from pfspark.lake.reading import display
 from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, Metrics, samples
 from tests.support.hosts import Sites, declaration, named
 from tests.support.output_validation import assert_declared

@@ -10,7 +10,7 @@ from pfspark import Lake, cli
 from pfspark.errors import ImapError, ImapUnavailableError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import MappingKind
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from pfspark.sync.imap import items as imap_items
 from tests.support import imap_server
 from tests.support.syncs import (

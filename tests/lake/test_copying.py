@@ -11,7 +11,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.errors import UsageError
-from pfspark.lake import Lake, copying
+from pfspark.lake import Lake
+from pfspark.lake.editing import copying
 from tests.support.lakes import DAY, LakeCopier
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)

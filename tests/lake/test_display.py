@@ -10,7 +10,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.errors import UsageError
-from pfspark.lake import Lake, display
+from pfspark.lake import Lake
+from pfspark.lake.reading import display
 
 STATUS = {
     "org": "ma<in>\x1b[1m", "at": "2026-01-05T08:00:00Z", "replicas": 6, "played": True, "suspended": False, "equal": False,

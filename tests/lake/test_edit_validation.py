@@ -18,16 +18,16 @@ from pyspark.sql import functions as F
 from pfspark import cli
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake, context
-from pfspark.lake.edits import validate_edit
+from pfspark.lake.editing.edits import validate_edit
 from pfspark.lake.importing import mail as imports
 from pfspark.lake.importing.mail_history import stable_names
 from pfspark.model.constants import MAX_FOLDER_DEPTH, PARENT
-from pfspark.query.folder_names import FolderNames
-from pfspark.query.folder_refs import all_paths
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.folders.folder_refs import all_paths
 from pfspark.query.lookup import Lookup
 from pfspark.replication.round_times import last_round_times
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import delta_rs
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage.delta import delta_rs
 from pfspark.storage.snapshot import Snapshot
 from tests.query.test_related_folders import whole_view, without_spark
 from tests.support import mail_generator

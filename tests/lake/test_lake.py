@@ -11,7 +11,7 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import NameWarning, RefusedError, UsageError, ViolationError
 from pfspark.lake import Lake
-from pfspark.spark.dag import RULES
+from pfspark.spark.graph.dag import RULES
 from tests.support.lakes import DAY, LakeCopier
 from tests.support.mutation import replace_rule
 

@@ -13,7 +13,7 @@ from pfspark import Lake
 from pfspark.errors import LakeError, RefusedError, UsageError
 from pfspark.model.published_schemas import PUBLISHED_TABLES
 from pfspark.storage import publication
-from pfspark.storage.delta_log import commit_name
+from pfspark.storage.delta.delta_log import commit_name
 from pfspark.storage.publication import ALL_TABLES
 from tests.support.lakes import DAY, registered, run_at
 from tests.support.peers import unchanged

@@ -2,9 +2,10 @@
 
 import pytest
 
-from pfspark.lake import Lake, recent_checks
-from pfspark.lake.recent_checks import reusing_checks
-from pfspark.spark.conversion import rows_of
+from pfspark.lake import Lake
+from pfspark.lake.wrappers import recent_checks
+from pfspark.lake.wrappers.recent_checks import reusing_checks
+from pfspark.spark.data.conversion import rows_of
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY
 

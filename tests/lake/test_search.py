@@ -16,7 +16,7 @@ from pfspark.lake import Lake
 from pfspark.lake.search import Criteria
 from pfspark.mail import contents
 from pfspark.mail.mime import MAIL_BYTES
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from tests.support.hosts import Sites
 from tests.support.lakes import DAY
 from tests.support.syncs import post_row_batch

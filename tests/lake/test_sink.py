@@ -11,8 +11,8 @@ from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.lake.submission import bulk
 from pfspark.lake.submission import sink as sink_module
-from pfspark.spark.conversion import rows_of
-from pfspark.storage.table_creation import add_tables
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage.delta.table_creation import add_tables
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from pfspark.lake import Lake
 from pfspark.model.constants import HIERARCHY
 from pfspark.model.output_schemas import RECORD_SCHEMAS
 from pfspark.sim import whatif
-from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
+from pfspark.storage.rounds.ledger import HISTORY_TABLES, LEDGER
 from tests.support.output_validation import assert_declared
 
 pytestmark = pytest.mark.integration

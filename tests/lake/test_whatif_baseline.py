@@ -10,9 +10,9 @@ import pyarrow as pa
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.lake import whatif_baseline
+from pfspark.lake.reading import whatif_baseline
 from pfspark.replication.state import ReplicationState
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 
 pytestmark = pytest.mark.exhaustive
 

@@ -16,7 +16,7 @@ from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.maintenance.integrity import mismatches
 from pfspark.model.schemas import TABLES
-from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.execution.evaluator import Evaluator
 from tests.support.lakes import DAY, LakeCopier, failed_checks
 
 pytestmark = pytest.mark.integration

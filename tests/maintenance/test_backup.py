@@ -14,8 +14,9 @@ from pyarrow import parquet
 from pfspark.errors import DamageError, LakeError, RefusedError, UsageError, ViolationError
 from pfspark.lake import Lake
 from pfspark.maintenance.backup import back_up
-from pfspark.storage import backup_files, backup_rows, table_creation
-from pfspark.storage.delta_log import Log
+from pfspark.storage.backup import backup_files, backup_rows
+from pfspark.storage.delta import table_creation
+from pfspark.storage.delta.delta_log import Log
 from pfspark.storage.tables import Tables
 from tests.support.lakes import (
     DAY,

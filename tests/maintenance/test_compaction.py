@@ -17,11 +17,11 @@ from pfspark.lake import Lake
 from pfspark.maintenance import compaction, retention
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.replication.runner import Runner
-from pfspark.spark.conversion import input_schema, rows_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import delta_rs, table_creation, table_io
-from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
+from pfspark.spark.data.conversion import input_schema, rows_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.storage.delta import delta_rs, table_creation, table_io
+from pfspark.storage.rounds.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import golden_lake
 from tests.support.lakes import (

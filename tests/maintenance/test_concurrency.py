@@ -10,10 +10,13 @@ import pytest
 
 from pfspark import Lake
 from pfspark.errors import OtherWriterError
-from pfspark.spark import limits
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import content_batches, delta_rs, locks, round_commit
-from pfspark.storage.round_commit import Purpose
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage import content_batches
+from pfspark.storage.delta import delta_rs
+from pfspark.storage.rounds import round_commit
+from pfspark.storage.rounds.round_commit import Purpose
+from pfspark.storage.sidecars import locks
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, assert_same_state, failed_checks, registered, run_at, stored_state
 from tests.support.selection import only

@@ -12,8 +12,8 @@ from pfspark.cli.output import screen
 from pfspark.errors import DamageError, RefusedError
 from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs, tables_for_audit
-from pfspark.storage import file_repair
-from pfspark.storage.delta_log import Log, commit_name
+from pfspark.storage.delta.delta_log import Log, commit_name
+from pfspark.storage.recovery import file_repair
 from pfspark.storage.tables import Tables
 from tests.support.hosts import named
 from tests.support.lakes import DAY, history_rows

@@ -18,10 +18,11 @@ from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.maintenance import mapping_rows
 from pfspark.maintenance.repair import optional_tables
 from pfspark.model.schemas import IMAP_MAPPING, OPTIONAL_TABLES
-from pfspark.spark.checkpoint import CHECKPOINTS
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import backup_files, table_creation
-from pfspark.storage.delta_log import LOG, Log, commit_name
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.scratch.checkpoint import CHECKPOINTS
+from pfspark.storage.backup import backup_files
+from pfspark.storage.delta import table_creation
+from pfspark.storage.delta.delta_log import LOG, Log, commit_name
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, SimulatedCrash, crash_at, failed_checks, two_stores
 

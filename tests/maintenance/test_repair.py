@@ -9,7 +9,7 @@ import pytest
 
 from pfspark.errors import LakeError
 from pfspark.lake import Lake
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from tests.support.lakes import DAY
 
 pytestmark = pytest.mark.integration

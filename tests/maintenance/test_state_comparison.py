@@ -14,9 +14,9 @@ from pfspark.maintenance.compaction import rewrite
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.maintenance.state_comparison import Disagreement, compare, disagreements
 from pfspark.replication.state import ReplicationState
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.relation import Relation
-from pfspark.storage.ledger import FORMAT
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.storage.rounds.ledger import FORMAT
 from tests.support.golden_lakes import golden_lake
 from tests.support.lakes import DAY, failed_checks
 

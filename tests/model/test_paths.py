@@ -13,7 +13,7 @@ from pfspark.cli import run
 from pfspark.config.files import values
 from pfspark.errors import NameWarning, RefusedError, ScenarioError, UsageError
 from pfspark.lake import Lake
-from pfspark.lake.edits import start_batch
+from pfspark.lake.editing.edits import start_batch
 from pfspark.lake.folders import ensure_folders
 from pfspark.model.constants import MAX_FOLDER_DEPTH
 from pfspark.model.paths import escape_name, unescape_name

@@ -8,12 +8,12 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.model.constants import STORE_GENERATED, WHOLE_OBJECT
-from pfspark.query import diff
-from pfspark.query.paths import folder_paths
+from pfspark.query.folders.paths import folder_paths
+from pfspark.query.state import diff
 from pfspark.replication.state import ReplicationState, times
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 
 pytestmark = pytest.mark.exhaustive
 

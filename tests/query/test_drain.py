@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from pfspark.query.drain import planned_replicas
+from pfspark.query.state.drain import planned_replicas
 from pfspark.replication.state import ReplicationState
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 
 pytestmark = pytest.mark.exhaustive
 

@@ -11,12 +11,12 @@ from pyspark.sql import SparkSession
 
 from pfspark.eventlog import DeletionEntry, Event, FolderEntry, ItemEntry, describe, read, write
 from pfspark.model.constants import HIERARCHY, MessageType
-from pfspark.query.event_log import EventLog, replids
-from pfspark.query.event_source import SOURCES, read_events
-from pfspark.query.folder_names import FolderNames
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.reporting.event_log import EventLog, replids
+from pfspark.query.reporting.event_source import SOURCES, read_events
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.usefixtures("spark")]
 

@@ -22,13 +22,13 @@ from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError
 from pfspark.lake.configuration import planning
 from pfspark.model.constants import DELETED, HIERARCHY, MAX_FOLDER_DEPTH, NAME, PARENT, ROOT, Action, Listing, Reason
-from pfspark.query.store_view import StoreView
+from pfspark.query.folders.store_view import StoreView
 from pfspark.replication import pipeline
 from pfspark.replication.advance import preview
 from pfspark.replication.directory import clock_columns
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import hierarchy
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 
 Row = dict[str, Any]
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.query.gaps import gaps
-from pfspark.spark.conversion import input_schema
-from pfspark.spark.relation import Relation
+from pfspark.query.state.gaps import gaps
+from pfspark.spark.data.conversion import input_schema
+from pfspark.spark.data.relation import Relation
 
 pytestmark = pytest.mark.integration
 

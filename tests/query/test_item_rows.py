@@ -13,7 +13,7 @@ from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.errors import LakeError, UsageError
 from pfspark.lake import Lake
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from pfspark.storage.failures import SPARK_ERRORS
 from tests.support.lakes import DAY, vacuum_local_history
 

@@ -10,7 +10,7 @@ from pyspark.sql import SparkSession
 from pfspark.config.policy import load_profile
 from pfspark.config.resources import conf_folder
 from pfspark.query import json_records
-from pfspark.query.folder_names import FolderNames
+from pfspark.query.folders.folder_names import FolderNames
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.state import ReplicationState
 from pfspark.storage.snapshot import Snapshot

@@ -25,7 +25,7 @@ from pfspark.query.explain.source_candidates import deciding_key
 from pfspark.sim.lake_writer import open_lake_writer
 from pfspark.sim.player import play
 from pfspark.sim.scenario import read
-from pfspark.spark import limits
+from pfspark.spark.data import limits
 from tests.support.output_validation import assert_declared
 
 
@@ -449,7 +449,7 @@ def test_logs_are_read_in_pages(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> 
     texts = [text for log in lake.event_logs() for _, text in log.lines()]
     assert len(whole["messages"]) > 4 and len(whole["events"]) > 4
     monkeypatch.setenv("PFSPARK_CACHE_ROWS", "0")
-    monkeypatch.setattr("pfspark.spark.evaluator.PAGE_ROWS", 4)
+    monkeypatch.setattr("pfspark.spark.execution.evaluator.PAGE_ROWS", 4)
     reader = lake.answers()
     parts = [page["round"].to_pylist() for page in paging.paged(reader.snapshot, reader.replication.evaluator, "receipts")]
     assert len(parts) > 2 and max(map(len, parts)) <= 4

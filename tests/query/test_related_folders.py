@@ -12,17 +12,17 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.errors import RefusedError
-from pfspark.lake.edits import validate_edit
+from pfspark.lake.editing.edits import validate_edit
 from pfspark.model.constants import HIERARCHY_ACTIONS, Action
-from pfspark.query import folder_refs
-from pfspark.query.folder_names import FolderNames
+from pfspark.query.folders import folder_refs
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView
 from pfspark.query.lookup import Lookup
-from pfspark.query.related_folders import RelatedFolders
-from pfspark.query.store_view import StoreView
 from pfspark.replication.state import ReplicationState
-from pfspark.spark import limits
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.data.relation import Relation
 
 STORE = {"org": "main", "store": "P1"}
 NAMES = ("a", "b", "c", "a/b")

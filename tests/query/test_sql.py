@@ -18,8 +18,9 @@ from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.model.schemas import TABLES
 from pfspark.query.sql import Query
-from pfspark.spark import evaluator, limits
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.execution import evaluator
 from tests.support.lakes import DAY
 
 

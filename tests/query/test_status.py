@@ -9,7 +9,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.model.constants import NAME, PARENT, ROOT
-from pfspark.query import json_records, status
+from pfspark.query import json_records
+from pfspark.query.state import status
 from pfspark.replication.state import ReplicationState
 
 pytestmark = pytest.mark.integration

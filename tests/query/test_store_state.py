@@ -9,9 +9,9 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.cntext import label
-from pfspark.query import store_state
-from pfspark.query.folder_names import FolderNames
-from pfspark.query.paths import folder_paths
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.folders.paths import folder_paths
+from pfspark.query.state import store_state
 from pfspark.replication.state import ReplicationState
 from tests.query.test_item_lookup import change, replica, span
 

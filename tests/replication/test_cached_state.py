@@ -19,7 +19,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.aliases import released_table
 from pfspark.lake import Lake
-from pfspark.storage.ledger import HISTORY_TABLES
+from pfspark.storage.rounds.ledger import HISTORY_TABLES
 from tests.support.lakes import DAY, assert_same_state, stored_state
 
 pytestmark = pytest.mark.integration

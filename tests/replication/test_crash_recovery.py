@@ -15,7 +15,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import RefusedError
 from pfspark.lake import Lake
-from pfspark.storage.ledger import ROUND_TABLES
+from pfspark.storage.rounds.ledger import ROUND_TABLES
 from tests.support.lakes import (
     DAY,
     CommitPoint,

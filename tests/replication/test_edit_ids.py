@@ -12,8 +12,8 @@ from pyspark.sql import SparkSession
 from pfspark.errors import UsageError
 from pfspark.model import edit_ids
 from pfspark.replication import resubmission
-from pfspark.spark.conversion import input_schema
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import input_schema
+from pfspark.spark.data.relation import Relation
 
 IDS = ("mail:@f:ab:1", "mail:@f:ab:2", "mine", "mine~x", "~2")
 PREFIXES = ("", "again:", "again:again:")

@@ -10,7 +10,7 @@ import pytest
 from pfspark.model.state_schemas import VIEWS
 from pfspark.replication import state_rebuild
 from pfspark.rules import transitions
-from pfspark.spark.conversion import local_frame, rows_of, schema_of
+from pfspark.spark.data.conversion import local_frame, rows_of, schema_of
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

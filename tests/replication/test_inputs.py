@@ -8,7 +8,7 @@ import pytest
 from pfspark.lake import Lake
 from pfspark.model.keys import STORE_KEY
 from pfspark.replication.directory import latest_per_key
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from tests.support.frames import values
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)

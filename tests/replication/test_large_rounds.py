@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pfspark.model.constants import MessageType
-from pfspark.spark import dag, limits, spill
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.small import child_session
+from pfspark.spark.graph import dag
 from pfspark.spark.runtime import tuning
-from pfspark.spark.small import child_session
+from pfspark.spark.scratch import spill
+from pfspark.spark.scratch.checkpoint import Materializer
 from tests.bench.test_bench import Outputs, RoundDriver, scenario
 from tests.support.mutation import forget_plans
 from tests.support.task_metrics import executed_stages

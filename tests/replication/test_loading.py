@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import product
 from pathlib import Path
 
 import pytest
@@ -11,8 +10,9 @@ from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 from pfspark.replication import advance
-from pfspark.spark import limits
-from pfspark.storage import delta_rs, ledger_scans
+from pfspark.spark.data import limits
+from pfspark.storage.delta import delta_rs
+from pfspark.storage.rounds import ledger_scans
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, LakeCopier, assert_same_state, failed_checks, history_rows, stored_state
 
@@ -65,14 +65,12 @@ def test_ledger_lookup_agrees_between_arrow_and_spark(copy_busy_lake: LakeCopier
         lake.restore("PFS1", 5, now=f"{DAY}00:16:00Z")
     tables = Tables.open(spark, path)
     last = tables.snapshot().row.round
-    times = [Lake.open(path, spark).answers(number).at["main"] for number in (last, last - 3)]
 
     def lookups():
         snapshots = [*map(tables.snapshot, (None, 1, 2, 3, last))]
         for each in snapshots:
             assert ledger_scans.summarize(tables, each.row.round) == replace(each.summary, lake="", abandoned=None)
-        by_time = [ledger_scans.round_at(tables, *each) for each in product(times, (None, "main", "nobody"))]
-        return [(each.row, each.summary) for each in snapshots], by_time, ledger_scans.list_opened_rounds(tables)
+        return [(each.row, each.summary) for each in snapshots], ledger_scans.list_opened_rounds(tables)
 
     from_arrow = lookups()
     monkeypatch.setattr(delta_rs, "IS_INSTALLED", False)

@@ -15,9 +15,9 @@ from pfspark.replication import losses
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import ReplicationState, times
 from pfspark.rules import restore
-from pfspark.spark.conversion import input_schema
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import input_schema
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 

@@ -33,13 +33,13 @@ from pfspark.replication.state import ROUND_INPUTS, SCHEMAS, ReplicationState
 from pfspark.sim import player
 from pfspark.sim.run_state import ScenarioRun
 from pfspark.sim.scenario import Scenario, parse
-from pfspark.spark import limits
-from pfspark.spark.conversion import local_frame, schema_of
-from pfspark.spark.dag import Node
-from pfspark.spark.relation import ArrowTables, Relation
-from pfspark.spark.scheduler import MAX_CONCURRENT_STEPS, Execution
-from pfspark.spark.spill import FILE_MATERIALIZER
-from pfspark.spark.traversal import steps
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import local_frame, schema_of
+from pfspark.spark.data.relation import ArrowTables, Relation
+from pfspark.spark.execution.scheduler import MAX_CONCURRENT_STEPS, Execution
+from pfspark.spark.graph.dag import Node
+from pfspark.spark.graph.traversal import steps
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.sim.oracle_comparison import without_org
 from tests.support.selection import only
 

@@ -11,7 +11,7 @@ from pyspark.sql import SparkSession
 from pfspark.lake import Lake
 from pfspark.replication import runner
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 
 pytestmark = pytest.mark.integration
 

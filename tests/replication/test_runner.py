@@ -18,7 +18,7 @@ from pfspark.lake import Lake
 from pfspark.replication import head, runner
 from pfspark.replication.head import Head
 from pfspark.replication.round_times import last_round_times
-from pfspark.storage import delta_rs
+from pfspark.storage.delta import delta_rs
 from tests.support.lakes import DAY, assert_state_is_consistent, small_disk
 from tests.support.selection import only
 

@@ -11,7 +11,7 @@ import pytest
 from pfspark.replication.advance import clock_rows, find_scope
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations
 from pfspark.rules import ancestors, scope
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from tests.support.frames import values
 
 if TYPE_CHECKING:

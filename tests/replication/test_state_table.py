@@ -4,10 +4,10 @@ import pytest
 
 from pfspark.model.keys import FOLDER_KEY
 from pfspark.replication.state_table import MAX_LAYERS, StateTable, current_rows
-from pfspark.spark import limits
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.spark.spill import FILE_MATERIALIZER
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.support.frames import values
 from tests.support.job_history import executed_queries
 

@@ -15,7 +15,7 @@ from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.query.json_records import RecordFilter
 from pfspark.replication.loading import Loader
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 
 pytestmark = pytest.mark.exhaustive
 

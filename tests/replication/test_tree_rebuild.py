@@ -14,7 +14,7 @@ from pfspark.replication.state import ReplicationState, organizations
 from pfspark.replication.tree_rebuild import outdated
 from pfspark.sim import initial_state
 from pfspark.sim.scenario import parse
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from tests.support.frames import values
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from pyspark.sql import SparkSession
 from pfspark import cntext
 from pfspark.config.resources import conf_folder
 from pfspark.model.constants import Entry
-from pfspark.query import store_state
+from pfspark.query.state import store_state
 from pfspark.replication.advance import advance
 from pfspark.replication.state import ReplicationState
 from pfspark.sim import initial_state

@@ -11,9 +11,9 @@ import pytest
 from pfspark.model.constants import MAX_FOLDER_DEPTH, Action, Listing, Reason
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.rules import folder_edits, placement
-from pfspark.spark.conversion import arrow, input_schema, local_frame, struct
-from pfspark.spark.dag import source
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import arrow, input_schema, local_frame, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import source
 from tests.support.frames import collected, frame_of
 
 if TYPE_CHECKING:

@@ -12,10 +12,10 @@ from pyspark.sql.types import StringType, StructField, StructType
 
 from pfspark.model.constants import STORE_GENERATED, WHOLE_OBJECT
 from pfspark.rules import hierarchy
-from pfspark.spark.conversion import input_schema, schema_of
-from pfspark.spark.dag import source
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import input_schema, schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import source
 from tests.support.frames import by_org, collected, frame_of
 
 if TYPE_CHECKING:

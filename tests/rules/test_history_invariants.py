@@ -8,8 +8,8 @@ import pytest
 from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.rules import history_invariants
-from pfspark.spark.conversion import input_schema, local_frame, rows_of, schema_of
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import input_schema, local_frame, rows_of, schema_of
+from pfspark.spark.data.relation import Relation
 
 ORG = "main"
 

@@ -10,7 +10,7 @@ import pytest
 from pfspark.model.constants import PARENT
 from pfspark.model.table import STAMP
 from pfspark.rules import aging, hierarchy, intake, sending, source_ranking
-from pfspark.spark.conversion import arrow, input_schema, local_frame, schema_of
+from pfspark.spark.data.conversion import arrow, input_schema, local_frame, schema_of
 from tests.support.frames import frame_of
 
 if TYPE_CHECKING:

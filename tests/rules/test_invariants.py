@@ -11,8 +11,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.rules import invariants
-from pfspark.spark.conversion import input_schema
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import input_schema
+from pfspark.spark.data.relation import Relation
 from tests.support.frames import frame_of
 
 Tables = dict[str, list[dict[str, Any]]]

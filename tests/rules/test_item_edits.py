@@ -11,7 +11,7 @@ import pytest
 
 from pfspark.model.constants import AFTER_ALL, BEFORE_ALL, Reason
 from pfspark.rules import item_edits
-from pfspark.spark import dag
+from pfspark.spark.graph import dag
 from tests.support.frames import frame_of
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from pfspark.model.keys import REPLICA_KEY
 from pfspark.replication.phases import item_validation
 from pfspark.replication.state import SCHEMAS
 from pfspark.rules import edit_queues, edit_refs, intake, item_edits, items
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from tests.support.frames import collected
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]

@@ -11,7 +11,7 @@ import pytest
 
 from pfspark.model.constants import BIGINT_LIMIT, HIERARCHY
 from pfspark.rules import packing
-from pfspark.spark import dag
+from pfspark.spark.graph import dag
 from tests.support.frames import frame_of
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ import pytest
 from pfspark.model.constants import Action
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.rules import placement
-from pfspark.spark.conversion import arrow, input_schema, local_frame, struct
-from pfspark.spark.dag import source
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import arrow, input_schema, local_frame, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import source
 from tests.rules.test_folder_edits import Edit, create, delete, resolved, update, view_rows
 from tests.support.frames import collected, frame_of
 

@@ -9,7 +9,7 @@ import pytest
 
 from pfspark.model.constants import HIERARCHY
 from pfspark.rules.referral import MAX_COST, refer
-from pfspark.spark.conversion import arrow, input_schema, local_frame, struct
+from pfspark.spark.data.conversion import arrow, input_schema, local_frame, struct
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession

@@ -9,9 +9,9 @@ import pytest
 
 from pfspark.rules import change_sets, row_decisions, row_versions
 from pfspark.rules.row_decisions import CHANGED, ROWS, SETTINGS, TARGETS, Mode
-from pfspark.spark.conversion import struct
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 
 pytestmark = pytest.mark.data_loss
 

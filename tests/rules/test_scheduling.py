@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 from pfspark.replication.state import SCHEMAS, ReplicationState, Work, times
 from pfspark.rules import scheduling
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
 from tests.support.frames import values
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)

@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 import pytest
 
 from pfspark.rules import transfer
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.relation import Relation
-from pfspark.storage.cursors import to_micros
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.storage.rounds.cursors import to_micros
 
 BEGAN = datetime(2026, 1, 5, 12, tzinfo=UTC)
 KEY = {"org": "o", "folder": "A:1"}

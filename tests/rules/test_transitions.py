@@ -6,8 +6,8 @@ import pytest
 
 from pfspark.replication.state import SCHEMAS
 from pfspark.rules import intake, transitions
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
 from tests.support.frames import values
 
 NOW = datetime(2026, 1, 5, tzinfo=UTC)

@@ -38,7 +38,7 @@ from pfspark.rules import (
     status,
     transport,  # fmt: skip
 )
-from pfspark.spark.dag import Node
+from pfspark.spark.graph.dag import Node
 from tests.sim.random_scenarios import conflict_scenario, expiry_scenario
 from tests.support.mutation import affect_plan, replace_rule, separate_plans
 

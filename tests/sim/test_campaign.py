@@ -32,7 +32,7 @@ from pfspark.replication import advance
 from pfspark.sim import player
 from pfspark.sim.scenario import Scenario, parse
 from pfspark.sim.steps import Step
-from pfspark.spark.spill import FILE_MATERIALIZER
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.sim import oracle
 from tests.sim.mutations import MUTATIONS, Mutation, with_mutations
 from tests.sim.oracle_comparison import by_org, first_difference, without_org

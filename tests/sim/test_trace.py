@@ -14,7 +14,7 @@ from pfspark.config.resources import conf_folder
 from pfspark.model.constants import Hop
 from pfspark.query.explain import trace
 from pfspark.sim.scenario import Scenario, read
-from pfspark.spark.conversion import arrow, local_frame, rows_of, schema_of, struct
+from pfspark.spark.data.conversion import arrow, local_frame, rows_of, schema_of, struct
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession

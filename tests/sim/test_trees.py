@@ -17,8 +17,8 @@ from pfspark.config.resources import conf_folder
 from pfspark.replication import advance
 from pfspark.rules import scope
 from pfspark.sim.scenario import Scenario, parse, read
-from pfspark.spark.dag import RULES
-from pfspark.spark.evaluator import Evaluator
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import RULES
 from tests.sim import oracle
 from tests.sim.oracle_comparison import first_difference
 

@@ -9,12 +9,12 @@ from pyspark.sql import SparkSession
 
 from pfspark.config.files.topology import Link
 from pfspark.config.resources import conf_folder
-from pfspark.query import store_state
+from pfspark.query.state import store_state
 from pfspark.replication.state import ReplicationState
 from pfspark.sim import comparison, initial_state, whatif
 from pfspark.sim.scenario import parse
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
 
 TWO_SITES = """
 name = "here"

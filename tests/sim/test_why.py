@@ -21,7 +21,7 @@ from pfspark.query.explain import causes, evidence, why_queries
 from pfspark.query.json_records import set_of
 from pfspark.sim.scenario import Scenario, parse
 from pfspark.sim.steps import Step
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from tests.sim import oracle
 from tests.sim.mutations import Mutation, no_rows, set_column, with_inputs, with_mutations, with_output
 from tests.sim.random_scenarios import random_scenario

@@ -6,7 +6,7 @@ import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pfspark.spark.arrow_keys import anti_join, semi_join
+from pfspark.spark.data.arrow_keys import anti_join, semi_join
 
 
 def test_lookups_keep_order_and_nested_columns():

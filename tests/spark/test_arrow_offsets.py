@@ -3,9 +3,9 @@
 import pyarrow as pa
 import pytest
 
-from pfspark.spark.arrow_offsets import repairer
-from pfspark.spark.conversion import struct
-from pfspark.spark.relation import conformed
+from pfspark.spark.data.arrow_offsets import repairer
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import conformed
 
 SCHEMA = struct("outer array<struct<inner:array<string>>>, n bigint")
 

@@ -4,10 +4,11 @@ import pytest
 
 from pfspark.errors import LakeError, UsageError
 from pfspark.rules.dataframe_ops import materialized
-from pfspark.spark import evaluator, limits
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.spark.spill import FILE_MATERIALIZER
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution import evaluator
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 
 pytestmark = pytest.mark.integration
 

@@ -9,10 +9,11 @@ from weakref import WeakSet
 import pytest
 from pyspark.sql import DataFrame
 
-from pfspark.spark import leases, limits, spill
-from pfspark.spark.checkpoint import CHECKPOINTS
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.scratch import leases, spill
+from pfspark.spark.scratch.checkpoint import CHECKPOINTS
 from pfspark.storage import scratch
 from pfspark.storage.failures import SPARK_ERRORS
 from pfspark.storage.tables import Tables

@@ -11,7 +11,9 @@ from py4j.java_gateway import JVMView
 from pyspark.errors import PySparkException, utils
 from pyspark.sql import SparkSession
 
-from pfspark.spark import connect, session, small, threads
+from pfspark.spark import connect, session
+from pfspark.spark.execution import small
+from pfspark.spark.jobs import threads
 from pfspark.spark.runtime import jvm_lookups, own_threads, private_api
 
 

@@ -5,8 +5,8 @@ from weakref import ref
 
 from pfspark.model.constants import MessageType
 from pfspark.rules.receiving import of_types
-from pfspark.spark.dag import source
-from pfspark.spark.probes import plan_probes
+from pfspark.spark.graph.dag import source
+from pfspark.spark.graph.probes import plan_probes
 
 
 def filters_of(rows, *types):

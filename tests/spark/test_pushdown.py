@@ -5,9 +5,9 @@ from pyspark.sql.connect import functions as connect
 
 from pfspark.rules import round_invariants
 from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges
-from pfspark.spark import pushdown
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph import pushdown
 
 pytestmark = pytest.mark.integration
 

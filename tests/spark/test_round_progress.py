@@ -9,9 +9,9 @@ import pytest
 
 from pfspark import Lake
 from pfspark.errors import UsageError
-from pfspark.lake.display import progress_display
-from pfspark.spark import labels, round_progress
-from pfspark.spark.threads import inheriting_thread_pool
+from pfspark.lake.reading.display import progress_display
+from pfspark.spark.jobs import labels, round_progress
+from pfspark.spark.jobs.threads import inheriting_thread_pool
 from tests.support.lakes import DAY, two_stores
 
 

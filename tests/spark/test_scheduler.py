@@ -14,20 +14,21 @@ from pyspark.errors import AnalysisException
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 
-import pfspark.spark.scheduler
+import pfspark.spark.execution.scheduler
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.table import Column, Table
 from pfspark.rules import dataframe_ops
 from pfspark.rules.dataframe_ops import append, materialized, sent_now, union_all
 from pfspark.sim.player import play
-from pfspark.spark import dag, limits
-from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
-from pfspark.spark.conversion import struct
-from pfspark.spark.dag import RULES, node, rule, source
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.scheduler import MAX_CONCURRENT_STEPS, Execution, collect, evaluate
+from pfspark.spark.graph import dag
+from pfspark.spark.graph.dag import RULES, node, rule, source
 from pfspark.spark.runtime import file_systems
-from pfspark.spark.scheduler import MAX_CONCURRENT_STEPS, Execution, collect, evaluate
-from pfspark.spark.spill import FILE_MATERIALIZER
+from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.sim.organizations import organization
 from tests.support.frames import collected
 
@@ -176,7 +177,7 @@ def test_inline_rule_is_fused_into_its_readers(spark: SparkSession) -> None:
 
 def test_session_is_chosen_by_input_size(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
     """The size propagates through inline rules. A small result of a large input is read in the default session again."""
-    monkeypatch.setattr(pfspark.spark.scheduler, "SINGLE_PARTITION_ROWS", 2)
+    monkeypatch.setattr(pfspark.spark.execution.scheduler, "SINGLE_PARTITION_ROWS", 2)
     bulk = spark.newSession()
     seen = []
 
@@ -203,7 +204,7 @@ def test_session_is_chosen_by_input_size(spark: SparkSession, monkeypatch: pytes
 
 
 def test_materializer_chooses_a_session_only_for_large_steps(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pfspark.spark.scheduler, "SINGLE_PARTITION_ROWS", 69)
+    monkeypatch.setattr(pfspark.spark.execution.scheduler, "SINGLE_PARTITION_ROWS", 69)
     row_counts = []
 
     def counting(session: SparkSession, rows: int) -> SparkSession:

@@ -26,15 +26,16 @@ from pyspark.sql import SparkSession
 from pfspark.cli import exit_codes
 from pfspark.errors import SparkStartError
 from pfspark.lake import Lake
-from pfspark.spark import session, small
-from pfspark.spark.conversion import SINGLE_PARTITION_ROWS, local_frame, struct
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark import session
+from pfspark.spark.data.conversion import SINGLE_PARTITION_ROWS, local_frame, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution import small
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.execution.small import child_session
+from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.spark.runtime import installation, temp_dirs, tuning
 from pfspark.spark.runtime.jvm_lookups import cache_lookups_in_own_threads
-from pfspark.spark.small import child_session
-from pfspark.spark.spill import FILE_MATERIALIZER
-from pfspark.spark.threads import inheriting_thread_pool
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.support.processes import DELTA, TEST_HEAP, environment, kill, python, start_python, with_delta
 
 pytestmark = pytest.mark.integration

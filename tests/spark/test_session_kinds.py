@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.spark import small
+from pfspark.spark.execution import small
+from pfspark.spark.graph.step import Input, Step
 from pfspark.spark.runtime import tuning
-from pfspark.spark.step import Input, Step
 
 
 def test_connect_client_that_offers_new_session_is_used_as_it_is(spark: SparkSession) -> None:

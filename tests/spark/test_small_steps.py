@@ -14,10 +14,10 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import SparkStartError
 from pfspark.rules.dataframe_ops import append, materialized
-from pfspark.spark import plan_reuse, prepared, small
-from pfspark.spark.conversion import arrow, rows_of, schema_of, struct
-from pfspark.spark.dag import RULES, node, rule, source
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import arrow, rows_of, schema_of, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution import plan_reuse, prepared, small
+from pfspark.spark.graph.dag import RULES, node, rule, source
 from tests.spark.test_spill import CHANGES, sorted_rows
 from tests.support.frames import collected
 from tests.support.job_history import executed_queries
@@ -203,7 +203,7 @@ def count_builds(session, runs=2):
 
 
 def test_supplied_session_reuses_plans_unless_switched_off_and_is_not_changed(supplied, caplog):
-    caplog.set_level("INFO", plan_reuse.__name__)
+    caplog.set_level("INFO", plan_reuse.logger.name)
     before = supplied.conf.getAll, SparkSession.getActiveSession(), RDD.toDF
     assert count_builds(supplied) == 1
     supplied.conf.set(plan_reuse.SETTING, "False")
@@ -236,7 +236,7 @@ def call_missing_method(parameter, _rows):
     ],
 )
 def test_reuse_stays_off_and_logs_why(supplied, monkeypatch, caplog, sabotage, cause):
-    caplog.set_level("INFO", plan_reuse.__name__)
+    caplog.set_level("INFO", plan_reuse.logger.name)
     sabotage(monkeypatch)
     assert count_builds(supplied) == 2
     [message] = caplog.messages

@@ -15,10 +15,11 @@ from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 
 from pfspark.rules import dataframe_ops
-from pfspark.spark import limits, spill
-from pfspark.spark.conversion import rows_of, schema_of
-from pfspark.spark.dag import source
-from pfspark.spark.relation import Relation, conformed
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import rows_of, schema_of
+from pfspark.spark.data.relation import Relation, conformed
+from pfspark.spark.graph.dag import source
+from pfspark.spark.scratch import spill
 from tests.support.frames import collected
 
 pytestmark = pytest.mark.integration

@@ -2,7 +2,7 @@
 
 from threading import Event, get_ident
 
-from pfspark.spark import threads
+from pfspark.spark.jobs import threads
 
 
 def test_pool_survives_a_thread_that_cannot_reach_the_jvm(spark, monkeypatch):

@@ -9,8 +9,8 @@ from concurrent.futures import CancelledError
 
 import pytest
 
-from pfspark.spark.threads import inheriting_thread_pool
-from pfspark.spark.watchdog import Watched, report_progress
+from pfspark.spark.jobs.threads import inheriting_thread_pool
+from pfspark.spark.jobs.watchdog import Watched, report_progress
 from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.integration
@@ -49,7 +49,7 @@ def test_interrupt_cancels_the_work(spark, monkeypatch):
             time.sleep(0.01)
 
     watched = Watched(spark, work)
-    monkeypatch.setattr("pfspark.spark.watchdog.wait", interrupt)
+    monkeypatch.setattr("pfspark.spark.jobs.watchdog.wait", interrupt)
     with pytest.raises(KeyboardInterrupt):
         watched.wait(60)
     assert isinstance(watched.future.exception(60), CancelledError)
@@ -59,7 +59,7 @@ def test_process_exits_while_a_pool_of_background_work_is_blocked():
     script = """
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
-from pfspark.spark.watchdog import in_background
+from pfspark.spark.jobs.watchdog import in_background
 in_background(lambda: ThreadPoolExecutor(1).submit(Event().wait)).result()
 """
     assert subprocess.run([sys.executable, "-c", script], cwd=ROOT, timeout=60).returncode == 0

@@ -18,7 +18,7 @@ from pfspark.cli import options
 from pfspark.cli.daemon import client
 from pfspark.lake import Lake
 from pfspark.spark import session
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from pfspark.storage import backlog
 from pfspark.storage.tables import Tables
 from tests.support.hosts import Sites

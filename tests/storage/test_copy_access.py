@@ -8,7 +8,7 @@ import pytest
 
 from pfspark.mail import write_eml
 from pfspark.mail.staging import staged
-from pfspark.storage import copy_access
+from pfspark.storage.backup import copy_access
 from tests.support.file_sync import acl
 from tests.support.unprivileged import IS_ROOT, NOBODY, temporary_home
 

@@ -27,11 +27,12 @@ from pyspark.sql.types import ArrayType, BinaryType, BooleanType, DataType, Long
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.lake import Lake
 from pfspark.model.schemas import IMAP_MAPPING, TABLES
-from pfspark.spark import limits
-from pfspark.spark.conversion import rows_of, schema_of
-from pfspark.storage import delta_rs, delta_rs_cache, hard_links, round_commit, table_creation, table_io
-from pfspark.storage.ledger import LEDGER
-from pfspark.storage.sidecar_files import WRITER_LOCK
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import rows_of, schema_of
+from pfspark.storage.delta import delta_rs, delta_rs_cache, hard_links, table_creation, table_io
+from pfspark.storage.rounds import round_commit
+from pfspark.storage.rounds.ledger import LEDGER
+from pfspark.storage.sidecars.sidecar_files import WRITER_LOCK
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, LakeCopier
 
@@ -497,7 +498,7 @@ import os, sys
 import pyarrow as pa
 import pyarrow.compute as pc
 from pathlib import Path
-from pfspark.storage import delta_rs as native
+from pfspark.storage.delta import delta_rs as native
 
 schema, place = pa.schema([("n", pa.int64())]), Path(sys.argv[1])
 native.create(place, schema, {"n": "a number"}, "a number", {})

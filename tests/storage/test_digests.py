@@ -12,13 +12,13 @@ import pyarrow as pa
 import pytest
 from pyspark.sql import SparkSession
 
-from pfspark.spark.conversion import local_frame, rows_of, schema_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.spark.small import child_session, keeping_active_session
-from pfspark.storage import legacy_digests, sha256_digests
-from pfspark.storage.digests import digests, row_hashes, table_digests
-from pfspark.storage.ledger import HISTORY_TABLES
+from pfspark.spark.data.conversion import local_frame, rows_of, schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.execution.small import child_session, keeping_active_session
+from pfspark.storage.rounds import legacy_digests, sha256_digests
+from pfspark.storage.rounds.digests import digests, row_hashes, table_digests
+from pfspark.storage.rounds.ledger import HISTORY_TABLES
 
 Digest = Callable[..., str]
 """Returns the digest of rows of `changes`, or of the table `name`."""

@@ -8,8 +8,8 @@ from pyspark.errors import PySparkException
 
 from pfspark.cli.exit_codes import translate
 from pfspark.replication.hosts.peers import Peer, unreachable
-from pfspark.storage.cursors import PeerRecord
 from pfspark.storage.failures import as_damage_error, is_process_failure, read_error
+from pfspark.storage.rounds.cursors import PeerRecord
 
 FILE = "s3a://mail/Forbidden/content/part-0.parquet"
 

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from pfspark.storage import delta_rs
+from pfspark.storage.delta import delta_rs
 
 SCHEMA = pa.schema([("n", pa.int64())])
 

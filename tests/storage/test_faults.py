@@ -15,8 +15,8 @@ from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError, OtherWriterError
 from pfspark.lake import Lake
-from pfspark.storage import round_commit
-from pfspark.storage.ledger import FORMAT
+from pfspark.storage.rounds import round_commit
+from pfspark.storage.rounds.ledger import FORMAT
 from tests.support.lakes import (
     DAY,
     CommitPoint,

@@ -6,9 +6,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from pfspark.spark import limits
-from pfspark.spark.relation import Unfetched
-from pfspark.storage import delta_rs, fetching
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Unfetched
+from pfspark.storage.delta import delta_rs, fetching
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
 

@@ -19,11 +19,12 @@ from pfspark.maintenance.integrity import mismatches
 from pfspark.maintenance.rounds import run_maintenance_round
 from pfspark.maintenance.state_comparison import disagreements
 from pfspark.model.schemas import STATE_TABLES, TABLES
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.storage import content_files, delta_rs, table_creation
-from pfspark.storage.ledger import FORMAT
-from pfspark.storage.legacy_digests import digests_by_round
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.storage.delta import delta_rs, table_creation
+from pfspark.storage.recovery import content_files
+from pfspark.storage.rounds.ledger import FORMAT
+from pfspark.storage.rounds.legacy_digests import digests_by_round
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import MAIL, golden_lake
 from tests.support.lakes import DAY, GOLDEN_LAKES, SimulatedCrash, crash_at, failed_checks

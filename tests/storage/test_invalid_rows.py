@@ -10,7 +10,7 @@ import pytest
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.replication.directory import policies_of
-from pfspark.spark.conversion import local_frame, rows_of, schema_of
+from pfspark.spark.data.conversion import local_frame, rows_of, schema_of
 from tests.support.lakes import DAY
 
 if TYPE_CHECKING:

@@ -3,7 +3,7 @@
 import pyarrow as pa
 import pytest
 
-from pfspark.storage.known_commits import KnownCommits
+from pfspark.storage.delta.known_commits import KnownCommits
 
 pytestmark = pytest.mark.data_loss
 

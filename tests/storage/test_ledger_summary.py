@@ -9,12 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pfspark.replication.hosts.polling import ledger_digests
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import abandoned_rounds, cursors, delta_rs, ledger_scans
-from pfspark.storage.ledger import LEDGER, LedgerRow, RestoredStore
-from pfspark.storage.ledger_summary import LedgerSummary
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage.delta import delta_rs
 from pfspark.storage.remote.tables import open_peer
-from pfspark.storage.round_commit import LedgerWriter
+from pfspark.storage.rounds import abandoned_rounds, cursors, ledger_scans
+from pfspark.storage.rounds.ledger import LEDGER, LedgerRow, RestoredStore
+from pfspark.storage.rounds.ledger_summary import LedgerSummary
+from pfspark.storage.rounds.round_commit import LedgerWriter
 from pfspark.storage.tables import Tables
 
 MONDAY = datetime(2026, 1, 5, tzinfo=UTC)

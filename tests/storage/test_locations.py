@@ -17,11 +17,12 @@ from pfspark.cli import options
 from pfspark.errors import DamageError, LakeError, NoLakeError, OtherWriterError
 from pfspark.lake import Lake
 from pfspark.spark import session
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.small import child_session
-from pfspark.storage import locations, table_creation
-from pfspark.storage.round_commit import LedgerWriter
-from pfspark.storage.sidecar_files import APPEND_LOCK, WRITER_LOCK
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.execution.small import child_session
+from pfspark.storage import locations
+from pfspark.storage.delta import table_creation
+from pfspark.storage.rounds.round_commit import LedgerWriter
+from pfspark.storage.sidecars.sidecar_files import APPEND_LOCK, WRITER_LOCK
 from pfspark.storage.tables import Tables
 from tests.support.lakes import small_disk
 

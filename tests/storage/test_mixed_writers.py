@@ -17,7 +17,7 @@ from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
 from pfspark.model.constants import Reason
-from pfspark.storage import delta_rs
+from pfspark.storage.delta import delta_rs
 from tests.support import mail_generator
 from tests.support.lakes import DAY, LakeCopier, SimulatedCrash, crash_at, failed_checks, history_rows
 

@@ -8,12 +8,12 @@ import pytest
 
 from pfspark.errors import LakeError
 from pfspark.replication.hosts.peers import Peer, unreachable
-from pfspark.storage.cursors import PeerRecord
 from pfspark.storage.remote import files
 from pfspark.storage.remote.descriptors import SharedDescriptors
 from pfspark.storage.remote.files import PIECE_BYTES, MountedFiles, concurrently
 from pfspark.storage.remote.parquet import PART_BYTES
 from pfspark.storage.remote.tables import open_peer
+from pfspark.storage.rounds.cursors import PeerRecord
 from tests.support.golden_lakes import golden_lake
 from tests.support.slow_link import Link
 

@@ -13,10 +13,11 @@ import pytest
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.model.schemas import TABLES
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import delta_rs, durability, table_io
-from pfspark.storage.delta_log import Log
-from pfspark.storage.sidecar_files import DAMAGED
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage.delta import delta_rs, table_io
+from pfspark.storage.delta.delta_log import Log
+from pfspark.storage.recovery import durability
+from pfspark.storage.sidecars.sidecar_files import DAMAGED
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, committed_rows, failed_checks
 from tests.support.power import LOSSES, Disk, ext4, mixed_loss

@@ -14,10 +14,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from pfspark.errors import DamageError
-from pfspark.spark.conversion import rows_of, schema_of
-from pfspark.spark.relation import Relation
-from pfspark.spark.watchdog import Watched
-from pfspark.storage.delta_log import commit_name, parse_commit
+from pfspark.spark.data.conversion import rows_of, schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.jobs.watchdog import Watched
+from pfspark.storage.delta.delta_log import commit_name, parse_commit
 from pfspark.storage.remote import log as remote_log
 from pfspark.storage.remote import parquet, scan
 from pfspark.storage.remote.files import DataFile, HadoopFiles, IncompleteViewError, MountedFiles

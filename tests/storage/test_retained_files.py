@@ -10,9 +10,11 @@ import pytest
 from pfspark.errors import DamageError, LakeError, UsageError
 from pfspark.maintenance.backup import back_up
 from pfspark.model.schemas import IMAP_MAPPING, TABLES
-from pfspark.spark.conversion import rows_of
-from pfspark.storage import backup_files, cleanup, damage, delta_rs, durability, log_files, table_creation
-from pfspark.storage.delta_log import (
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage import cleanup
+from pfspark.storage.backup import backup_files
+from pfspark.storage.delta import delta_rs, table_creation
+from pfspark.storage.delta.delta_log import (
     LAST_CHECKPOINT,
     LOG,
     SYNCED,
@@ -22,9 +24,10 @@ from pfspark.storage.delta_log import (
     hinted_checkpoint,
     latest_version,
 )
-from pfspark.storage.ledger import LEDGER
+from pfspark.storage.recovery import damage, durability, log_files
 from pfspark.storage.remote.files import MountedFiles
 from pfspark.storage.remote.log import FollowedLog
+from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import golden_lake
 from tests.support.peers import opened_paths

@@ -15,15 +15,16 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.lake import Lake
-from pfspark.spark import limits
-from pfspark.spark.conversion import rows_of, schema_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import rows_of, schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime import file_systems
-from pfspark.storage import delta_rs, scratch
-from pfspark.storage.digests import table_digests
-from pfspark.storage.ledger import ROUND_TABLES
-from pfspark.storage.round_writer import append_round
+from pfspark.storage import scratch
+from pfspark.storage.delta import delta_rs
+from pfspark.storage.rounds.digests import table_digests
+from pfspark.storage.rounds.ledger import ROUND_TABLES
+from pfspark.storage.rounds.round_writer import append_round
 from pfspark.storage.tables import Tables
 from tests.support.lakes import failed_checks, registered
 from tests.support.selection import only

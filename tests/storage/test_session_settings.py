@@ -8,11 +8,11 @@ import pytest
 
 from pfspark.errors import SparkStartError
 from pfspark.lake import Lake
-from pfspark.spark import spill
+from pfspark.spark.execution.small import child_session
 from pfspark.spark.runtime.requirements import READ_SETTINGS
-from pfspark.spark.small import child_session
-from pfspark.storage import damage
+from pfspark.spark.scratch import spill
 from pfspark.storage.failures import SPARK_ERRORS
+from pfspark.storage.recovery import damage
 from pfspark.storage.tables import Tables
 from tests.support.lakes import failed_checks, registered
 from tests.support.processes import ROOT, python

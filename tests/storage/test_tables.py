@@ -18,15 +18,17 @@ from pyspark.sql import SparkSession
 from pfspark.errors import DamageError, LakeError, OtherWriterError
 from pfspark.model.schemas import STATE_TABLES, TABLES
 from pfspark.replication.round_times import last_round_times
-from pfspark.spark import limits
-from pfspark.spark.conversion import local_frame, rows_of, schema_of
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import local_frame, rows_of, schema_of
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
-from pfspark.storage import delta_rs, ledger_scans, quoting, snapshot, table_creation
+from pfspark.storage import snapshot
 from pfspark.storage import tables as delta
-from pfspark.storage.delta_log import Log
+from pfspark.storage.delta import delta_rs, quoting, table_creation
+from pfspark.storage.delta.delta_log import Log
 from pfspark.storage.failures import RewrittenError, is_blocked_by_catalog
-from pfspark.storage.ledger import FORMAT, HISTORY_TABLES, AsOf, LedgerRow
-from pfspark.storage.round_commit import LedgerWriter
+from pfspark.storage.rounds import ledger_scans
+from pfspark.storage.rounds.ledger import FORMAT, HISTORY_TABLES, AsOf, LedgerRow
+from pfspark.storage.rounds.round_commit import LedgerWriter
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

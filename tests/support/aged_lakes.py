@@ -4,9 +4,9 @@ from dataclasses import replace
 from datetime import timedelta
 from itertools import islice
 
-from pfspark.spark.conversion import rows_of
-from pfspark.storage.ledger import LEDGER
-from pfspark.storage.table_io import TXN_APP_ID
+from pfspark.spark.data.conversion import rows_of
+from pfspark.storage.delta.table_io import TXN_APP_ID
+from pfspark.storage.rounds.ledger import LEDGER
 
 ROWS_PER_FILE = 100_000
 

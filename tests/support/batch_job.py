@@ -20,7 +20,7 @@ from pyspark.sql import SparkSession
 from pfspark import cli
 from pfspark.lake import Lake
 from pfspark.mail import discovery, executors
-from pfspark.spark import small
+from pfspark.spark.execution import small
 from pfspark.spark.session import open_session
 from tests.support import cluster
 from tests.support.hadoop_settings import trim_hadoop_configuration

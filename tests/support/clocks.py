@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 
 import pytest
 
+import pfspark.lake.editing.sync_store
 import pfspark.lake.importing.document_steps
-import pfspark.lake.sync_store
 import pfspark.sync.files.target
 import pfspark.sync.run  # noqa: F401 - only loaded modules can be patched
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from pfspark.spark.runtime.installation import jar_files
 from tests.support.lakes import DAY, assert_same_state, history_rows, two_stores
 from tests.support.processes import SMALL, SPARK_HOME

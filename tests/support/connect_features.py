@@ -22,10 +22,10 @@ from pfspark.lake import Lake
 from pfspark.lake.maintenance import apply_repairs, plan_repairs
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.spark import connect
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.threads import inheriting_thread_pool
-from pfspark.spark.watchdog import Watched
-from pfspark.storage import table_creation
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.jobs.threads import inheriting_thread_pool
+from pfspark.spark.jobs.watchdog import Watched
+from pfspark.storage.delta import table_creation
 from pfspark.storage.failures import as_damage_error
 from pfspark.storage.tables import Tables
 from tests.support import imap_server, reads

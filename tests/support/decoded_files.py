@@ -8,7 +8,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from pfspark.storage import delta_rs
+from pfspark.storage.delta import delta_rs
 
 CAPACITY, MAX_FILE_BYTES = 5_000, 32 << 10
 

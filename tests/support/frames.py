@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from pyspark.sql.conversion import LocalDataToArrowConversion
 
-from pfspark.spark.checkpoint import CHECKPOINTS, Materializer
-from pfspark.spark.conversion import empty_table, local_frame, struct
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import empty_table, local_frame, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer
 
 if TYPE_CHECKING:
     import pyarrow as pa

@@ -10,7 +10,7 @@ from unittest.mock import patch
 from pyspark.sql import SparkSession
 
 from pfspark.lake import Lake
-from pfspark.storage.ledger import FORMAT
+from pfspark.storage.rounds.ledger import FORMAT
 from tests.support.lakes import DAY, two_stores
 
 GOLDEN = Path(__file__).parents[1] / "golden"

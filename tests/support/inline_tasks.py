@@ -14,10 +14,10 @@ from functools import partial
 import pyarrow as pa
 import pytest
 
-from pfspark.spark.plan_reuse import FAILURES
-from pfspark.spark.prepared import PlanCache
-from pfspark.spark.repeatable_query import QueryFactory
-from pfspark.spark.step import Step
+from pfspark.spark.execution.plan_reuse import FAILURES
+from pfspark.spark.execution.prepared import PlanCache
+from pfspark.spark.execution.repeatable_query import QueryFactory
+from pfspark.spark.graph.step import Step
 
 PYTHON_OPERATORS = re.compile("Python|InArrow|InPandas")
 JOB_PROPERTIES = ("spark.job.tags", "spark.jobGroup.id")

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import pytest
 
-from pfspark.spark.repeatable_query import QueryFactory
+from pfspark.spark.execution.repeatable_query import QueryFactory
 from tests.support.inline_tasks import scheduling_tasks
 from tests.support.mutation import compute_every_step
 

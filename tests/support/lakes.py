@@ -18,8 +18,8 @@ from pfspark import cntext
 from pfspark.lake import Lake
 from pfspark.model.schemas import TABLES
 from pfspark.replication.loading import load_state
-from pfspark.storage.delta_log import Log
-from pfspark.storage.ledger import HISTORY_TABLES, ROUND_TABLES, USER_TABLES
+from pfspark.storage.delta.delta_log import Log
+from pfspark.storage.rounds.ledger import HISTORY_TABLES, ROUND_TABLES, USER_TABLES
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from tests.support.shortcuts import assert_no_shortcuts

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pyspark.sql import DataFrame, SparkSession
 
-from pfspark.spark import row_groups
+from pfspark.spark.data import row_groups
 from pfspark.spark.runtime import tuning
 
 MIN_BYTES = 400

@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from pfspark.spark import prepared, small
-from pfspark.spark.dag import RULES
+from pfspark.spark.execution import prepared, small
+from pfspark.spark.graph.dag import RULES
 from tests.support import step_results
 
 _building = threading.local()

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from pfspark.lake import Lake
-from pfspark.spark.conversion import rows_of
+from pfspark.spark.data.conversion import rows_of
 from tests.support.hosts import START
 
 

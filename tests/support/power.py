@@ -13,9 +13,9 @@ from threading import Lock
 
 import pytest
 
-from pfspark.storage import durability
-from pfspark.storage.delta_log import SYNCED
-from pfspark.storage.sidecar_files import SCRATCH, WRITER_LOCK
+from pfspark.storage.delta.delta_log import SYNCED
+from pfspark.storage.recovery import durability
+from pfspark.storage.sidecars.sidecar_files import SCRATCH, WRITER_LOCK
 from tests.support.lakes import mounted
 
 LOSSES: dict[str, Callable[[Path, bytes], bytes | None]] = {

@@ -18,10 +18,10 @@ import pyarrow.parquet as pq
 from deltalake import DeltaTable
 
 from pfspark.model.constants import RoundKind
-from pfspark.spark.conversion import arrow_schema_of
-from pfspark.storage import durability
-from pfspark.storage.delta_log import CHECKPOINT_INTERVAL, LAST_CHECKPOINT, LOG, checkpoint_name, commit_name
-from pfspark.storage.ledger import LEDGER
+from pfspark.spark.data.conversion import arrow_schema_of
+from pfspark.storage.delta.delta_log import CHECKPOINT_INTERVAL, LAST_CHECKPOINT, LOG, checkpoint_name, commit_name
+from pfspark.storage.recovery import durability
+from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.tables import Tables
 
 BUSY_TABLES = (

@@ -16,15 +16,15 @@ import pytest
 
 from pfspark.replication import advance
 from pfspark.sim import player
-from pfspark.spark import limits
-from pfspark.spark.spill import FILE_MATERIALIZER
+from pfspark.spark.data import limits
+from pfspark.spark.scratch.spill import FILE_MATERIALIZER
 from tests.sim.oracle_comparison import by_org
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
     from pfspark.replication.state import ReplicationState
-    from pfspark.spark.relation import ArrowTables
+    from pfspark.spark.data.relation import ArrowTables
 
 Row = dict[str, Any]
 RECORDED_TABLES = ("changes", "messages", "receipts", "replicas", "backfill", "state")

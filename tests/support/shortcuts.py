@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from pfspark.spark import scheduler
+from pfspark.spark.execution import scheduler
 from tests.support import inline_tasks, step_results
 
 SHIPPED_THREADS = scheduler.MAX_CONCURRENT_STEPS

@@ -11,7 +11,7 @@ from threading import Lock
 
 import pytest
 
-from pfspark.spark import small
+from pfspark.spark.execution import small
 
 CAPACITY = 50_000
 MAX_INPUT_ROWS, MAX_RESULT_BYTES = 2_000, 32 << 10

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from pfspark.spark.labels import DESCRIPTION
+from pfspark.spark.jobs.labels import DESCRIPTION
 from tests.support.inline_tasks import scheduling_tasks
 
 DOMINANT = 2 / 3

@@ -7,8 +7,8 @@ import pytest
 
 from pfspark import Lake
 from pfspark.errors import LakeError
+from pfspark.spark.execution.small import shared_child_session
 from pfspark.spark.runtime.tuning import BULK_SETTINGS
-from pfspark.spark.small import shared_child_session
 from pfspark.sync.table import encoding, table_writes
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.user_table import TableName, UserTable

@@ -205,7 +205,7 @@ def move_replica(
         time.sleep(progress.POLL_SECONDS)
 
     with options.open_lake(lake) as opened:
-        from pfspark.lake.edits import check_accepted
+        from pfspark.lake.editing.edits import check_accepted
 
         def run_rounds(awaited: str = "") -> int:
             if awaited:

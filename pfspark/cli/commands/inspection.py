@@ -59,9 +59,9 @@ def status(
     if check and (store or folder):
         raise UsageError("--check applies to whole organizations. Remove --store and --folder.")
     with options.open_lake(lake) as opened:
+        from pfspark.lake.reading.snapshots import check_exists
         from pfspark.lake.record_queries import status_records
-        from pfspark.lake.snapshots import check_exists
-        from pfspark.query import sync_health
+        from pfspark.query.syncs import sync_health
 
         check_exists(opened._context, store, folder, when, org=org)
         for _ in progress.watch(_status_version(opened, org), "waiting for a change") if watch else (0,):
@@ -88,7 +88,7 @@ def status(
 
 def _status_version(lake: Lake, org: str | None) -> Callable[[], object]:
     """Return a function whose result changes with the lake, the problems of its syncs, and each round or error of a peer."""
-    from pfspark.query import sync_health
+    from pfspark.query.syncs import sync_health
 
     context, has_peers = lake._context, bool(lake.hosts(org=org))
     snapshot, orgs = context.tables.recent_snapshot(), [org] if org else context.organizations
@@ -149,7 +149,7 @@ def cat(
 
     A file or pipe receives the exact bytes. A terminal receives only printable text.
     """
-    from pfspark.lake.item_body import read_body
+    from pfspark.lake.reading.item_body import read_body
 
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
@@ -205,7 +205,7 @@ def trace(
     when = options.round_or_time(as_of)
     with options.open_lake(lake) as opened:
         from pfspark.lake.diagnostics import trace_records
-        from pfspark.lake.snapshots import check_exists
+        from pfspark.lake.reading.snapshots import check_exists
 
         check_exists(opened._context, store, None, when, org=org)
         screen.print_timeline(list(trace_records(opened._context, item, folder=folder, as_of=when, org=org)), store, json=json)
@@ -240,7 +240,7 @@ def metrics(
 
     when, collector = options.round_or_time(as_of), None if json else Metrics()
     with options.open_lake(lake) as opened:
-        from pfspark.lake.snapshots import open_reader
+        from pfspark.lake.reading.snapshots import open_reader
 
         reader = open_reader(opened._context, when, org)
         if collector is None:
@@ -256,7 +256,7 @@ def report(
     lake: options.LakeName = None, org: options.Org = None, as_of: options.AsOf = None,
 ) -> None:  # fmt: skip
     """Write a self-contained HTML report of replicas, gaps, messages and links."""
-    from pfspark.storage import copy_access
+    from pfspark.storage.backup import copy_access
 
     when = options.round_or_time(as_of)
     with options.open_lake(lake, "building the report") as opened:

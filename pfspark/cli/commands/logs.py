@@ -23,7 +23,7 @@ from pfspark.model.units import parse_time, time_before
 
 if TYPE_CHECKING:
     from pfspark.lake import Lake
-    from pfspark.query.event_log import EventLog
+    from pfspark.query.reporting.event_log import EventLog
 
 T = TypeVar("T")
 EventEntry = tuple[dict[str, Any], str]
@@ -94,7 +94,7 @@ def log_events(
     _validate_follow(follow, as_of)
     with options.open_lake(lake) as opened:
         from pfspark.lake.diagnostics import event_logs
-        from pfspark.lake.snapshots import check_exists
+        from pfspark.lake.reading.snapshots import check_exists
 
         check_exists(opened._context, store, folder, when, org=org, local=True)
         empty_message = EMPTY_MESSAGES["events"]
@@ -234,7 +234,7 @@ def _event_entries(
     Event texts identify origins by REPLID, so each organization's REPLID table is printed before its events. `printed` tracks the
     tables that were already printed. If it is None, no tables are printed.
     """
-    from pfspark.query.folder_refs import normalize
+    from pfspark.query.folders.folder_refs import normalize
     from pfspark.query.json_records import RecordFilter
 
     selection = RecordFilter(store, None if folder is None else normalize(folder))
@@ -267,7 +267,7 @@ def _print_events(entries: Iterable[EventEntry], *, json: bool, empty_message: s
 def _read_server_log(file: str, table: Iterable[str], date_order: str | None, encoding: str | None) -> EventLog:
     """Read an exported log, and report assumptions and skipped input on stderr."""
     from pfspark.eventlog import decode, parse
-    from pfspark.query.event_log import EventLog
+    from pfspark.query.reporting.event_log import EventLog
 
     pairs = [each.strip().partition("=") for each in table]
     try:

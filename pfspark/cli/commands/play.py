@@ -53,8 +53,8 @@ def play(
     with progress.activity("starting Spark"):
         from pfspark.sim.lake_writer import open_lake_writer
         from pfspark.sim.player import play
+        from pfspark.spark.scratch.spill import FILE_MATERIALIZER
         from pfspark.spark.session import open_session
-        from pfspark.spark.spill import FILE_MATERIALIZER
 
         spark = open_session()
 

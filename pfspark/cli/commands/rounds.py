@@ -15,7 +15,7 @@ from pfspark.cli.output import formatting, progress, screen
 from pfspark.cli.run_results import ResultsFile, record_results
 from pfspark.errors import PfsparkError, UsageError
 from pfspark.model.units import NOW, counted, parse_duration, show_span
-from pfspark.query import peer_status
+from pfspark.query.state import peer_status
 
 if TYPE_CHECKING:
     from pfspark.lake import Lake
@@ -164,7 +164,7 @@ def _timeout_message(pending: list[dict[str, Any]], at_most: str) -> str:
 
 def _serve_metrics(port: int | None) -> Callable[[Lake], object]:
     """Serve metrics on `port` and return a callback that updates them from a lake. Without a port, it does nothing."""
-    from pfspark.lake.snapshots import open_reader
+    from pfspark.lake.reading.snapshots import open_reader
 
     if port is None:
         return lambda lake: None

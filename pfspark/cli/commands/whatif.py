@@ -59,7 +59,7 @@ def whatif(
     assignments = [*option, *([f"interval={interval}"] if interval is not None else [])]
     with options.open_lake(lake, "simulating") as opened:
         from pfspark.config.files.documents import parse_toml, text_of
-        from pfspark.lake.snapshots import check_exists
+        from pfspark.lake.reading.snapshots import check_exists
         from pfspark.lake.whatif import editing_stores, whatif_records
         from pfspark.sim.baseline import validate_change
 
@@ -156,7 +156,7 @@ def _replica_steps(action: str, texts: Iterable[str]) -> Iterator[dict[str, Any]
 
 def _with_editing_store(steps: Iterable[dict[str, Any]], editors: dict[str, str]) -> Iterator[dict[str, Any]]:
     """Set the store at which each step is made: the folder's store in `editors`, or else the affected replica."""
-    from pfspark.query.folder_refs import normalize
+    from pfspark.query.folders.folder_refs import normalize
 
     for step in steps:
         for action, args in step.items():

@@ -97,7 +97,7 @@ def _parquet(rows: Iterator[Mapping[str, Any]], kind: str) -> None:
 def _to_arrow(rows: list[Mapping[str, Any]], kind: str) -> pa.Table:
     import pyarrow as pa
 
-    from pfspark.spark.conversion import records_to_arrow, struct
+    from pfspark.spark.data.conversion import records_to_arrow, struct
 
     table = records_to_arrow(kind, rows)
     for index, field in enumerate(struct(RECORD_SCHEMAS[kind].ddl)):

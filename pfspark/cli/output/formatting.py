@@ -8,7 +8,7 @@ from datetime import timedelta
 from pfspark.model.constants import PlanAction, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, show_duration
-from pfspark.query import peer_status
+from pfspark.query.state import peer_status
 
 Part = str | tuple[str, str]
 """A string, or a string and its style."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from pfspark.cli.output.status_line import show_status, shows_progress
 from pfspark.config.escaping import terminal_safe
-from pfspark.spark import round_progress
+from pfspark.spark.jobs import round_progress
 
 if TYPE_CHECKING:
     from rich.progress import Progress

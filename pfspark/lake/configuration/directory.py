@@ -12,9 +12,9 @@ from pfspark.config.files.properties import STORE_DEFAULTS, encode_schedule
 from pfspark.config.policy import DEFAULT_ORG, DEFAULT_PROFILE, differences_text, load_profile, override, positive_duration
 from pfspark.config.resources import conf_folder
 from pfspark.errors import UsageError
-from pfspark.lake import name_warnings
 from pfspark.lake.configuration import host_planning
 from pfspark.lake.context import LakeContext, When, time_of
+from pfspark.lake.editing import name_warnings
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.schemas import ADDED_COLUMNS
 from pfspark.model.units import did_you_mean, parse_size, parse_wait

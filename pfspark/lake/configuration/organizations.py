@@ -19,27 +19,28 @@ from pfspark.config.files.documents import Document, organization_document
 from pfspark.config.policy import DEFAULT_ORG, differences, differences_text, expand_groups, load_profile, override
 from pfspark.config.resources import conf_folder
 from pfspark.errors import RefusedError, UsageError
-from pfspark.lake import name_warnings
 from pfspark.lake.configuration import host_planning, planning
 from pfspark.lake.configuration.directory import links_of
 from pfspark.lake.configuration.planning import OrganizationState, Plan
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.edit_writer import append_edits
+from pfspark.lake.editing import name_warnings
+from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.hosts import check_hierarchy_is_current, check_peers
+from pfspark.lake.reading.snapshots import open_reader
 from pfspark.lake.record_queries import query_records
-from pfspark.lake.snapshots import open_reader
 from pfspark.model.constants import HIERARCHY, HIERARCHY_ACTIONS, Action, ReplicaStatus
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, unknown_name
-from pfspark.query import drain, folder_refs
-from pfspark.query import hosts as host_queries
+from pfspark.query.folders import folder_refs
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView, converged_view, properties_of
 from pfspark.query.json_records import format_time
 from pfspark.query.lookup import Lookup
-from pfspark.query.related_folders import RelatedFolders
-from pfspark.query.store_view import StoreView, converged_view, properties_of
+from pfspark.query.state import drain
+from pfspark.query.state import hosts as host_queries
 from pfspark.replication.hosts.topology import hosts_of
 from pfspark.replication.state import organizations
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 class Organizations:

@@ -34,7 +34,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.configuration.host_planning import Hosting
 from pfspark.model.constants import NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing, PlanAction
 from pfspark.model.edit_rows import edit_row
-from pfspark.query.store_view import Folder, StoreView
+from pfspark.query.folders.store_view import Folder, StoreView
 from pfspark.replication.directory import policy_of
 
 if TYPE_CHECKING:

@@ -16,13 +16,14 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from pfspark.content.body_transfer import COMMIT_BYTES
 from pfspark.documents import EXECUTABLE, MTIME, reading
 from pfspark.documents.folders import match_folders
 from pfspark.documents.walking import Tree
 from pfspark.errors import UsageError
-from pfspark.lake.block_writer import store_blocks
 from pfspark.lake.context import LakeContext
-from pfspark.lake.edits import check_edit, start_batch
+from pfspark.lake.editing.block_writer import store_blocks
+from pfspark.lake.editing.edits import check_edit, start_batch
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.lag_warning import warn_if_behind
 from pfspark.lake.submission import submit
@@ -31,12 +32,11 @@ from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import MAX_BODY_BYTES, Action
 from pfspark.model.paths import escape_name
 from pfspark.model.units import TICK
-from pfspark.query.documents import DIRECTORIES, ITEMS, Status, compare, current_items, is_row_batch
-from pfspark.replication.hosts.bodies import COMMIT_BYTES
-from pfspark.spark import limits
-from pfspark.spark.conversion import schema_of, struct
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.query.items.documents import DIRECTORIES, ITEMS, Status, compare, current_items, is_row_batch
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import schema_of, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.spark.runtime.tuning import max_tasks
 
 ArrowFunction = Callable[[Iterable[pa.RecordBatch]], Iterator[pa.RecordBatch]]

@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 from pfspark.lake.context import LakeContext
 from pfspark.model.constants import HIERARCHY, Entry
-from pfspark.query.readiness import lags
+from pfspark.query.state.readiness import lags
 
 logger = logging.getLogger(__name__)
 

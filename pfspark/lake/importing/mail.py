@@ -18,8 +18,8 @@ import pyarrow as pa
 from pfspark import mail
 from pfspark.errors import MailError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.edit_writer import append_edits
-from pfspark.lake.edits import check_edit, start_batch, submissions
+from pfspark.lake.editing.edit_writer import append_edits
+from pfspark.lake.editing.edits import check_edit, start_batch, submissions
 from pfspark.lake.folders import ensure_folders
 from pfspark.lake.importing.lag_warning import warn_if_behind
 from pfspark.lake.importing.mail_history import earlier_keys, stable_names

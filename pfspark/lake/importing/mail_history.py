@@ -10,7 +10,7 @@ from pfspark.lake.context import LakeContext
 from pfspark.mail import mail_ids
 from pfspark.model import edit_ids
 from pfspark.model.constants import HIERARCHY, Action
-from pfspark.spark.matches import IsNull, Match
+from pfspark.spark.data.matches import IsNull, Match
 from pfspark.spark.runtime.tuning import local_iterator
 
 CHUNK_ROWS = 10_000

@@ -21,9 +21,9 @@ from pfspark.mail.register import match_keys
 from pfspark.mail.rows import BATCH_BYTES, as_arrow
 from pfspark.mail.selection import Counts, Request
 from pfspark.replication import resubmission
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 MAX_BATCHES = 20
 """The input is parsed in at most this many jobs, each of which reports progress and adds a branch to every later plan."""

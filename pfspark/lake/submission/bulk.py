@@ -18,15 +18,15 @@ from pyspark.sql import functions as F
 
 from pfspark.errors import UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.edit_writer import append_edits
+from pfspark.lake.editing.edit_writer import append_edits
 from pfspark.lake.submission import columns, duplicates, validation
 from pfspark.model.constants import MAX_TIME
 from pfspark.model.schemas import TABLES
 from pfspark.model.table import BLOCK_LIST
 from pfspark.model.units import MAX_AHEAD, counted
 from pfspark.rules.edit_refs import is_by_name
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.spark.runtime.requirements import validate_session
 
 logger = logging.getLogger(__name__)

@@ -9,16 +9,17 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.lake.context import LakeContext
-from pfspark.lake.edits import submission_attempts
+from pfspark.lake.editing.edits import submission_attempts
 from pfspark.model.constants import Action
 from pfspark.model.keys import EDIT_KEY
-from pfspark.query import pending, store_state
+from pfspark.query import pending
 from pfspark.query.lookup import Lookup
+from pfspark.query.state import store_state
 from pfspark.replication import resubmission
 from pfspark.rules import intake
-from pfspark.spark.dag import rule
-from pfspark.spark.matches import Contains
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.matches import Contains
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 _CONTENT = ("org", "store", "folder", "action", "item", "name", "hash", "properties")
 _EARLIER = (

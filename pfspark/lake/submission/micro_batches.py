@@ -11,11 +11,11 @@ from pyspark.sql import functions as F
 from pfspark.errors import RefusedError
 from pfspark.lake.context import LakeContext
 from pfspark.model.schemas import MICRO_BATCHES
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.dag import rule
-from pfspark.spark.matches import Contains, Match
-from pfspark.spark.relation import Relation
-from pfspark.storage import table_creation
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.data.matches import Contains, Match
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta import table_creation
 
 
 class MicroBatch:

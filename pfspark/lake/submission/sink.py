@@ -11,15 +11,15 @@ from pyspark.sql import DataFrame
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake.context import LakeContext, When
-from pfspark.lake.recent_checks import reusing_checks
 from pfspark.lake.submission import validation
 from pfspark.lake.submission.bulk import Batch, BatchScope, stage, submit_rows, writable_org
 from pfspark.lake.submission.micro_batches import MicroBatch
+from pfspark.lake.wrappers.recent_checks import reusing_checks
 from pfspark.model.units import counted
-from pfspark.spark.conversion import Session
-from pfspark.spark.labels import execution_id, streaming_query_id
+from pfspark.spark.data.conversion import Session
+from pfspark.spark.jobs.labels import execution_id, streaming_query_id
+from pfspark.spark.jobs.threads import without_threads
 from pfspark.spark.runtime.external_session import is_classic
-from pfspark.spark.threads import without_threads
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)

@@ -17,13 +17,15 @@ from pfspark.lake.submission.columns import EXAMPLE_CHARS, EXAMPLES, described
 from pfspark.model.constants import Action, Reason
 from pfspark.model.keys import EDIT_KEY, EDIT_ORDER, REPLICA_KEY
 from pfspark.model.units import did_you_mean, short_repr
-from pfspark.query import folder_refs, pending, store_state
+from pfspark.query import pending
+from pfspark.query.folders import folder_refs
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView
 from pfspark.query.lookup import Lookup
-from pfspark.query.related_folders import RelatedFolders
-from pfspark.query.store_view import StoreView
+from pfspark.query.state import store_state
 from pfspark.rules import intake
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 TARGETS = "folder_name string, folder string, default_at timestamp, folder_problem string"
 
@@ -102,7 +104,7 @@ def _unknown_folder(lookup: Lookup, org: str, store: str, example: str) -> str:
 
 def with_item_problems(lookup: Lookup, org: str, store: str, edits: DataFrame) -> DataFrame:
     """Return the `edits` that have an `item`, with the `problem` for which a round would refuse them after the pending edits."""
-    from pfspark.query import pending_items  # imports rules that short commands do not need
+    from pfspark.query.items import pending_items  # imports rules that short commands do not need
 
     names = intake.referenced_ids(lookup.state.node("changes"), edits=intake.with_references(edits))
     resolved = store_state.with_ids(edits, names=names)

@@ -12,22 +12,22 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
+from pfspark.content.body_transfer import offered_content
+from pfspark.content.stored_blocks import LISTS
 from pfspark.maintenance.audit_invariants import missing_bodies
 from pfspark.model.keys import CHANGE_KEY, ORIGIN_KEY
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query import store_state
-from pfspark.query.folder_names import FolderNames
+from pfspark.query.folders.folder_names import FolderNames
+from pfspark.query.state import store_state
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.access import PeerError, read_peer
-from pfspark.replication.hosts.bodies import offered_content
 from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.state import organizations
-from pfspark.replication.stored_blocks import LISTS
 from pfspark.rules.dataframe_ops import in_ranges, union_all
 from pfspark.rules.rollback import with_fingerprint
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 logger = logging.getLogger(__name__)
 

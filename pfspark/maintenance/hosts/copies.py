@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pyspark.sql import DataFrame
 
 from pfspark.maintenance.hosts.outbox import unpulled
-from pfspark.query import store_state
-from pfspark.query.hosts import readable_states
+from pfspark.query.state import store_state
+from pfspark.query.state.hosts import readable_states
 from pfspark.replication import losses, resubmission
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.peers import Peer
@@ -18,7 +18,7 @@ from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
 from pfspark.replication.state import ReplicationState
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.storage.failures import short_cause
 
 logger = logging.getLogger(__name__)

@@ -11,9 +11,9 @@ from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS
 from pfspark.rules import transitions
 from pfspark.rules.dataframe_ops import in_ranges, union_all
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
-from pfspark.storage import cursors
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.rounds import cursors
 
 
 def unpulled(head: Head, org: str, host: str, acknowledged: int) -> DataFrame:

@@ -19,6 +19,8 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark import cnset
+from pfspark.content.body_transfer import content_of, lacking_hashes, pending_purges
+from pfspark.content.stored_blocks import LISTS, hashes_of
 from pfspark.errors import DamageError, LakeError
 from pfspark.maintenance.audit import summaries
 from pfspark.maintenance.audit_invariants import (
@@ -30,8 +32,8 @@ from pfspark.maintenance.audit_invariants import (
     missing_bodies,
 )
 from pfspark.maintenance.compaction import rewrite
-from pfspark.maintenance.hosts.bodies import fetch
 from pfspark.maintenance.hosts.copies import PeerSource
+from pfspark.maintenance.hosts.peer_content import fetch
 from pfspark.maintenance.integrity import beyond_ledger, mismatches, pinned_tables
 from pfspark.maintenance.purging import needed_bodies
 from pfspark.maintenance.repair import damaged_files, optional_tables
@@ -42,20 +44,19 @@ from pfspark.model.keys import STORE_KEY
 from pfspark.model.schemas import STATE_TABLES
 from pfspark.query.reader import SnapshotReader
 from pfspark.replication.head import Head
-from pfspark.replication.hosts.bodies import content_of, lacking_hashes, pending_purges
 from pfspark.replication.loading import load_state
-from pfspark.replication.stored_blocks import LISTS, hashes_of
 from pfspark.rules import blocks, invariants, purges, transfer
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.transfer import INTACT, INTACT_BODY
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import content_files, table_creation, table_repair
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.scratch.checkpoint import Materializer
+from pfspark.storage.delta import table_creation
+from pfspark.storage.delta.quoting import in_list
 from pfspark.storage.failures import SPARK_ERRORS, as_damage_error, short_cause
-from pfspark.storage.ledger import HISTORY_TABLES, LEDGER
-from pfspark.storage.quoting import in_list
+from pfspark.storage.recovery import content_files, table_repair
+from pfspark.storage.rounds.ledger import HISTORY_TABLES, LEDGER
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

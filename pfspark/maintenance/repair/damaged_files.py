@@ -20,7 +20,7 @@ from pfspark.maintenance.restore import RestorePlan
 from pfspark.model.constants import HIERARCHY, MAX_TIME, Action, Outcome
 from pfspark.model.keys import EDIT_KEY, ORIGIN_KEY, STORE_KEY
 from pfspark.model.units import counted
-from pfspark.query import store_state
+from pfspark.query.state import store_state
 from pfspark.replication.head import Head
 from pfspark.replication.hosts.peer_state import committed_state
 from pfspark.replication.hosts.polling import READ_ERRORS
@@ -29,16 +29,16 @@ from pfspark.replication.loading import load_state
 from pfspark.replication.runner import Runner
 from pfspark.rules import rollback
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import table_repair
-from pfspark.storage.damage import Damage
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.scratch.checkpoint import Materializer
 from pfspark.storage.failures import short_cause
-from pfspark.storage.file_repair import FileRepair
-from pfspark.storage.sha256_digests import absent_rows
+from pfspark.storage.recovery import table_repair
+from pfspark.storage.recovery.damage import Damage
+from pfspark.storage.recovery.file_repair import FileRepair
+from pfspark.storage.rounds.sha256_digests import absent_rows
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)

@@ -12,10 +12,11 @@ from pfspark.maintenance.repair.damaged_files import RESTORE_FILES
 from pfspark.maintenance.repair.remedy import Remedy, repair_command
 from pfspark.model.schemas import IMAP_MAPPING, MICRO_BATCHES, PENDING_PURGES, SYNC_REQUESTS, TABLE_RECORDS
 from pfspark.model.units import counted
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.evaluator import Evaluator
-from pfspark.storage import table_creation, table_repair
-from pfspark.storage.table_repair import Discardable
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.scratch.checkpoint import Materializer
+from pfspark.storage.delta import table_creation
+from pfspark.storage.recovery import table_repair
+from pfspark.storage.recovery.table_repair import Discardable
 from pfspark.storage.tables import Tables
 
 DISCARD_MAPPING, DELETE_MAPPING_ROWS = "discard mapping", "delete mapping rows"

@@ -22,7 +22,7 @@ from pfspark.replication.phases.state_update import OwnCnsets, compare_with_sour
 from pfspark.rules import addressing, items, sending, state, status
 from pfspark.rules.dataframe_ops import in_ranges, materialized, union_all
 from pfspark.rules.suspension import is_suspended_content
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 DETAIL_COLUMNS = tuple(name for name in INTERMEDIATE_SCHEMAS["explained"].names if name not in REPLICA_RANGE_KEY)
 """The columns that explain a range. Adjacent ranges with equal values are merged."""

@@ -23,7 +23,7 @@ from pfspark.model.keys import (
     STORE_KEY,
 )
 from pfspark.rules import items, state
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 def _evidence(rows: DataFrame, **values: Column) -> DataFrame:

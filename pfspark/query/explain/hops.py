@@ -13,7 +13,7 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.query import json_records
 from pfspark.query.explain import source_candidates
 from pfspark.query.explain.source_candidates import Request
-from pfspark.query.folder_names import FolderNames
+from pfspark.query.folders.folder_names import FolderNames
 
 CnRange = tuple[str, int, int]
 ORDER = {hop: index for index, hop in enumerate(Hop)}

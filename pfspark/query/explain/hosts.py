@@ -18,9 +18,9 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted, show_span
 from pfspark.query import json_records
 from pfspark.query.reader import SnapshotReader
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
-from pfspark.storage import cursors
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.rounds import cursors
 
 logger = logging.getLogger(__name__)
 

@@ -15,19 +15,20 @@ from pfspark.model.constants import Hop, RoundKind
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import TICK, did_you_mean
-from pfspark.query import folder_refs, store_state
 from pfspark.query.explain import hops, hosts, reasons, remote_stores, source_candidates, subjects, trace, why_queries
+from pfspark.query.folders import folder_refs
+from pfspark.query.folders.remote_paths import paths_at_all_stores
 from pfspark.query.reader import SnapshotReader
-from pfspark.query.remote_paths import paths_at_all_stores
+from pfspark.query.state import store_state
 from pfspark.replication import state_rebuild
 from pfspark.replication.restore_history import last_restores
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.rules import scope
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark import limits
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 FIRST_ROUNDS, LAST_ROUNDS = 2, 4
 """How many of the earliest and latest backfill rounds list candidate sources in a trace. Each one loads a snapshot."""

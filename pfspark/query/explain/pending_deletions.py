@@ -13,7 +13,7 @@ from pfspark.query.explain.subjects import resolve_folder_refs
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import ancestors, dataframe_ops, scope, sending, state
 from pfspark.rules.agenda import of_kind
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 NOTICES = "org string, store string, folder string, due timestamp, notice_table string"
 """The schema of a deletion notice: when a store may learn of a folder's deletion, and the source table (`notice_table`)."""

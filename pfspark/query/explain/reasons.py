@@ -17,7 +17,7 @@ from pfspark.model.output_schemas import RECORD_SCHEMAS, JsonRecord
 from pfspark.query import json_records
 from pfspark.query.explain.causes import next_round_at
 from pfspark.query.explain.subjects import edit_reference
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 HELD_CAUSES = (Cause.HERE, Cause.SUPERSEDED, Cause.DELETED, Cause.EXPIRED, Cause.LOSER)
 """The causes that mean that the store has the change."""

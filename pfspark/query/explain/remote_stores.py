@@ -12,18 +12,18 @@ from pfspark.model.constants import Cause, Entry, HostCause, Listing, Outcome, T
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.keys import FOLDER_KEY, ORIGIN_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.model.output_schemas import RECORD_SCHEMAS
-from pfspark.query import store_state
 from pfspark.query.explain import causes, reasons, subjects
 from pfspark.query.explain.reasons import CauseText, aliased, iso_time, sentence
 from pfspark.query.explain.why_queries import Context
+from pfspark.query.state import store_state
 from pfspark.replication.state import times
 from pfspark.rules import scope, sending
 from pfspark.rules import state as state_rules
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.suspension import is_suspended_content
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 _SENT = "{sender} sent {item} to it in round {round}, which {host} {pulled}. {last_report}"
 _MESSAGE = "{sender} sent message {message_id}"

@@ -12,11 +12,12 @@ from pfspark import cnset, cntext
 from pfspark.model.constants import SORTS_LAST
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query import json_records, store_state
+from pfspark.query import json_records
+from pfspark.query.state import store_state
 from pfspark.replication.state import ReplicationState
 from pfspark.rules import source_ranking
 from pfspark.rules.dataframe_ops import in_folders
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 Request = tuple[int, str, str]
 """The key of a backfill request: round, store and folder."""

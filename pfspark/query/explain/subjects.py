@@ -14,8 +14,8 @@ from pfspark.model.keys import EDIT_KEY, FOLDER_KEY, OBJECT_KEY, REPLICA_KEY, RE
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.rules import intake
 from pfspark.rules.edit_refs import resolve_ids
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 QUESTIONS = (
     "org string, store string, folder string, item string, numbers array<struct<origin:string,cn_min:bigint,cn_max:bigint>>"

@@ -15,17 +15,17 @@ from pfspark.config.schedules import RoundGrid
 from pfspark.model.constants import Entry, Outcome
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.model.keys import MESSAGE_KEY, REPLICA_KEY, REPLICA_RANGE_KEY
-from pfspark.query import store_state
 from pfspark.query.explain import causes, pending_deletions, reasons, subjects
-from pfspark.query.gaps import requests_with_source
-from pfspark.query.remote_paths import paths_at_all_stores
+from pfspark.query.folders.remote_paths import paths_at_all_stores
+from pfspark.query.state import store_state
+from pfspark.query.state.gaps import requests_with_source
 from pfspark.replication import resubmission
 from pfspark.replication.state import ReplicationState, times
 from pfspark.rules import scope
 from pfspark.rules.dataframe_ops import materialized, outside_folders, union_all
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 
 STATE_INPUTS = (
     "stores", "links", "replicas", "state", "backfill_array", "agenda", "peer_contacts", "peer_incarnations", "in_flight",

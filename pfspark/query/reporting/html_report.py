@@ -18,18 +18,21 @@ from pfspark.errors import UsageError
 from pfspark.model.constants import MessageType
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import show_span
-from pfspark.query import hosts, json_records, peer_status, store_state, sync_health
+from pfspark.query import json_records
 from pfspark.query.explain import lake_queries
 from pfspark.query.explain.reasons import counted
+from pfspark.query.folders.paths import folder_paths, with_paths
 from pfspark.query.paging import history
-from pfspark.query.paths import folder_paths, with_paths
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.reporting import overview, traffic
 from pfspark.query.reporting.plots import picture as picture  # re-exported for compatibility
+from pfspark.query.state import hosts, peer_status, store_state
+from pfspark.query.syncs import sync_health
 from pfspark.replication.state import ReplicationState, organizations
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import certificates, ledger_queries
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.storage.rounds import ledger_queries
+from pfspark.storage.sidecars import certificates
 from pfspark.storage.snapshot import Snapshot
 
 ReportData = dict[str, Any]

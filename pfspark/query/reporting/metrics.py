@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any
 from pfspark.errors import UsageError
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import time_before
-from pfspark.query import store_state, sync_health
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.reporting import overview
+from pfspark.query.state import store_state
+from pfspark.query.syncs import sync_health
 from pfspark.replication.state import times
 from pfspark.storage.snapshot import Snapshot
 

@@ -8,7 +8,7 @@ from pyspark.sql import functions as F
 from pfspark import cnset
 from pfspark.model.constants import HIERARCHY
 from pfspark.model.keys import FOLDER_KEY, REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 _GAP_TOTALS = "missing bigint, lost bigint, heard timestamp, missing_since timestamp"
 

@@ -9,7 +9,7 @@ from pfspark import cnset, cntext
 from pfspark.model.constants import TRANSFER_REFUSALS, BackfillStep, Entry, Flag, Outcome, Reason, ReplicaStatus
 from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY, STORE_KEY
 from pfspark.query.explain.why_queries import own_entries
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 
 
 @rule("org string, at timestamp, open bigint", needs=("backfill_events",))

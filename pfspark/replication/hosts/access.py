@@ -14,11 +14,11 @@ from pfspark.model.schemas import TABLES
 from pfspark.model.units import show_duration
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import PATIENCE_S, READ_ERRORS, RETRY_TIMEOUT_S, TIMEOUT_VARIABLE, peer_timeout
+from pfspark.spark.jobs.watchdog import Watched
 from pfspark.spark.runtime import temp_dirs
-from pfspark.spark.watchdog import Watched
 from pfspark.storage import failures
-from pfspark.storage.sidecar_files import SCRATCH
-from pfspark.storage.table_io import TableIO
+from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.sidecars.sidecar_files import SCRATCH
 
 logger = logging.getLogger(__name__)
 

@@ -24,13 +24,13 @@ from pfspark.replication.scheduling import PeerWork
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.rules import state as state_rules
 from pfspark.rules import status, transfer, transitions
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.conversion import schema_of
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.lazy_session import Check
-from pfspark.spark.relation import Relation
-from pfspark.storage import cursors
+from pfspark.spark.scratch.checkpoint import Materializer
+from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.rounds import cursors
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import TableIO
 from pfspark.storage.tables import Tables
 
 logger = logging.getLogger(__name__)

@@ -10,9 +10,9 @@ from pfspark.replication import state_rebuild
 from pfspark.replication.hosts.polling import READ_ERRORS
 from pfspark.replication.loading import load_state
 from pfspark.replication.state import SCHEMAS, ReplicationState
-from pfspark.spark.checkpoint import Materializer
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.spark.scratch.checkpoint import Materializer
 from pfspark.storage.failures import short_cause
 from pfspark.storage.snapshot import Snapshot
 

@@ -14,12 +14,12 @@ from pfspark.model.units import show_duration
 from pfspark.replication.directory import DIRECTORY, policy_of
 from pfspark.replication.hosts.polling import READ_ERRORS, TIMEOUT_VARIABLE, KnownDigests, PeerLedger, Poller, peer_timeout
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.spark.arrow_keys import TablesByName
-from pfspark.storage import cursors
-from pfspark.storage.cursors import Cursor, PeerRecord
+from pfspark.spark.data.arrow_keys import TablesByName
 from pfspark.storage.failures import is_process_failure, short_cause
-from pfspark.storage.ledger import FORMAT
 from pfspark.storage.remote.tables import describe_absence
+from pfspark.storage.rounds import cursors
+from pfspark.storage.rounds.cursors import Cursor, PeerRecord
+from pfspark.storage.rounds.ledger import FORMAT
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

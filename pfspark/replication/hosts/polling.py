@@ -16,12 +16,12 @@ import pyarrow as pa
 from pfspark.errors import LakeError
 from pfspark.model.units import parse_duration
 from pfspark.replication.directory import DIRECTORY, directory
-from pfspark.spark.arrow_keys import TablesByName
-from pfspark.spark.watchdog import Watched
-from pfspark.storage.cursors import Cursor
+from pfspark.spark.data.arrow_keys import TablesByName
+from pfspark.spark.jobs.watchdog import Watched
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
-from pfspark.storage.ledger import LEDGER, LedgerRow
 from pfspark.storage.remote.tables import forget, latest_versions, open_peer, reads_committed_directory, require_whole_ledger
+from pfspark.storage.rounds.cursors import Cursor
+from pfspark.storage.rounds.ledger import LEDGER, LedgerRow
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 

@@ -10,12 +10,7 @@ from functools import partial
 
 from pyspark.sql import DataFrame
 
-from pfspark.errors import DamageError, LakeError
-from pfspark.model import blocks
-from pfspark.model.constants import MAX_TIME, Entry, Flag, MessageType, Reason
-from pfspark.model.keys import MESSAGE_KEY
-from pfspark.replication.hosts.access import PeerError, is_local_failure, read_peer
-from pfspark.replication.hosts.bodies import (
+from pfspark.content.body_transfer import (
     HASHES,
     Period,
     copy_bodies,
@@ -24,27 +19,32 @@ from pfspark.replication.hosts.bodies import (
     offered_content,
     stored_hashes,
 )
+from pfspark.content.stored_blocks import hashes_of, in_pages, lacking_blocks, listed_blocks
+from pfspark.errors import DamageError, LakeError
+from pfspark.model import blocks
+from pfspark.model.constants import MAX_TIME, Entry, Flag, MessageType, Reason
+from pfspark.model.keys import MESSAGE_KEY
+from pfspark.replication.hosts.access import PeerError, is_local_failure, read_peer
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import READ_ERRORS, REMEDY, sealed_rounds
 from pfspark.replication.hosts.topology import Hosts
 from pfspark.replication.hosts.verification import Rounds, Verified, intact_rows, rounds_of
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
-from pfspark.replication.stored_blocks import hashes_of, in_pages, lacking_blocks, listed_blocks
 from pfspark.replication.tree_rebuild import of_hierarchy
 from pfspark.rules import receiving, sending, transfer
 from pfspark.rules import state as state_rules
 from pfspark.rules.blocks import large_bodies
 from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges, union_all
-from pfspark.spark.conversion import schema_of, struct
-from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
-from pfspark.spark.pushdown import narrowed
-from pfspark.spark.relation import Relation
-from pfspark.spark.watchdog import report_progress
-from pfspark.storage import cursors
+from pfspark.spark.data.conversion import schema_of, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import PUSHED_KEYS, Evaluator
+from pfspark.spark.graph.pushdown import narrowed
+from pfspark.spark.jobs.watchdog import report_progress
 from pfspark.storage.disk_space import shortage_in_lake
 from pfspark.storage.failures import as_damage_error, is_inaccessible
-from pfspark.storage.ledger import LEDGER
+from pfspark.storage.rounds import cursors
+from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)

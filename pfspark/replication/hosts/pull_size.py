@@ -9,8 +9,8 @@ from functools import partial
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.polling import PATIENCE_S
 from pfspark.replication.hosts.topology import Hosts
-from pfspark.spark.matches import GreaterThan, Matches
-from pfspark.spark.watchdog import in_background
+from pfspark.spark.data.matches import GreaterThan, Matches
+from pfspark.spark.jobs.watchdog import in_background
 from pfspark.storage import backlog
 
 BATCH_ROWS = 1_000

@@ -29,13 +29,13 @@ from pfspark.replication.loading import rebuild
 from pfspark.replication.state import SCHEMAS, ReplicationState, organizations, times
 from pfspark.rules import hierarchy, intake, rollback, transitions
 from pfspark.rules.dataframe_ops import in_folders, union_all
-from pfspark.spark.conversion import schema_of
-from pfspark.spark.relation import Relation
-from pfspark.storage import cursors
-from pfspark.storage.digests import table_digests
+from pfspark.spark.data.conversion import schema_of
+from pfspark.spark.data.relation import Relation
 from pfspark.storage.failures import is_inaccessible, short_cause
-from pfspark.storage.ledger import RestoredStore
 from pfspark.storage.remote.tables import open_peer
+from pfspark.storage.rounds import cursors
+from pfspark.storage.rounds.digests import table_digests
+from pfspark.storage.rounds.ledger import RestoredStore
 from pfspark.storage.snapshot import Snapshot
 
 logger = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ from typing import Any
 
 from pfspark import cntext
 from pfspark.errors import UsageError
-from pfspark.spark.arrow_keys import TablesByName
+from pfspark.spark.data.arrow_keys import TablesByName
 
 Row = Mapping[str, Any]
 

@@ -16,13 +16,13 @@ from pfspark.errors import LakeError
 from pfspark.model.constants import RoundKind
 from pfspark.model.schemas import TABLES
 from pfspark.replication.hosts.polling import REMEDY, require_sealed
-from pfspark.spark.conversion import struct
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import PUSHED_KEYS, Evaluator
-from pfspark.spark.relation import Columns, Relation
-from pfspark.storage import digests, legacy_digests, sha256_digests
-from pfspark.storage.ledger import LEDGER
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Columns, Relation
+from pfspark.spark.execution.evaluator import PUSHED_KEYS, Evaluator
+from pfspark.spark.graph.dag import rule
 from pfspark.storage.remote.tables import forget
+from pfspark.storage.rounds import digests, legacy_digests, sha256_digests
+from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.snapshot import Snapshot
 
 RECORDED = "round bigint, format bigint, facts map<string,string>"

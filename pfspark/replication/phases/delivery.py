@@ -11,7 +11,7 @@ from pfspark.model.round_data import Hierarchy, RoundInputs
 from pfspark.replication.phases.updates import merge_hierarchy, replace_rows
 from pfspark.rules import agenda, hierarchy, items, receiving, source_ranking, state, transport
 from pfspark.rules.dataframe_ops import in_ranges, materialized, union_all, with_round_time
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @dataclass(frozen=True, kw_only=True)

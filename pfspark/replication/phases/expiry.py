@@ -13,7 +13,7 @@ from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.state_update import DirtyState
 from pfspark.rules import agenda, aging, hierarchy, items, state
 from pfspark.rules.dataframe_ops import in_folders, in_ranges, materialized, union_all
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -12,7 +12,7 @@ from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.state_update import DirtyState
 from pfspark.rules import backfill, source_ranking
 from pfspark.rules.dataframe_ops import in_folders
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -15,7 +15,7 @@ from pfspark.replication.phases.replica_lifecycle import Lifecycle
 from pfspark.replication.phases.updates import merge_hierarchy, overlay_trees, replace_rows
 from pfspark.rules import agenda, folder_edits, hierarchy, intake, item_edits, items, placement, removal
 from pfspark.rules.dataframe_ops import append, union_all, with_round_time
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -14,7 +14,7 @@ from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.status_exchange import StatusRequests, UnsolicitedStatus
 from pfspark.rules import addressing, packing, sending, state, status, transport
 from pfspark.rules.dataframe_ops import in_folders, in_ranges, keys_of, materialized, union_all
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -16,7 +16,7 @@ from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.status_exchange import StatusRequests, UnsolicitedStatus
 from pfspark.rules import agenda, backfill, intake, receiving, round_invariants, state, status
 from pfspark.rules.dataframe_ops import in_folders, outside_folders, sent_later, union_all, with_known_count
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @phase

@@ -12,7 +12,7 @@ from pfspark.replication.phases.delivery import Inbox, MergedHierarchy
 from pfspark.replication.phases.updates import replace_rows
 from pfspark.rules import receiving, removal, state
 from pfspark.rules.dataframe_ops import append, with_round_time
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @dataclass(frozen=True, kw_only=True)

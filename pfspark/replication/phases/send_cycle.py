@@ -13,7 +13,7 @@ from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.state_update import DirtyState, OwnCnsets
 from pfspark.rules import backfill, hierarchy, receiving, sending, state, status
 from pfspark.rules.dataframe_ops import in_folders, sent_later, sent_now
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -13,7 +13,7 @@ from pfspark.replication.phases.ingestion import Edits
 from pfspark.replication.phases.replica_lifecycle import Lifecycle
 from pfspark.rules import backfill, receiving, sending, state, status
 from pfspark.rules.dataframe_ops import in_folders, keys_of, materialized, union_all
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @phase

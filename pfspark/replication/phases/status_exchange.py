@@ -16,7 +16,7 @@ from pfspark.replication.phases.state_update import DirtyState
 from pfspark.replication.phases.updates import replace_rows
 from pfspark.rules import agenda, intake, sending, source_ranking, status
 from pfspark.rules.dataframe_ops import in_folders, keys_of, materialized, outside_folders, sent_now, union_all
-from pfspark.spark.dag import phase
+from pfspark.spark.graph.dag import phase
 
 
 @dataclass(frozen=True, kw_only=True)

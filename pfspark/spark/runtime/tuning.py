@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
+from pfspark.spark.execution.small import INTERPRETED, following_child_session, shared_child_session
 from pfspark.spark.runtime.external_session import is_classic
 from pfspark.spark.runtime.file_systems import executors_are_local
 from pfspark.spark.runtime.private_api import untested_runtime
-from pfspark.spark.small import INTERPRETED, following_child_session, shared_child_session
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, Row, SparkSession

@@ -17,8 +17,8 @@ from py4j.protocol import Py4JJavaError
 from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError
+from pfspark.spark.jobs.watchdog import awaiting_response, report_progress
 from pfspark.spark.runtime import file_systems
-from pfspark.spark.watchdog import awaiting_response, report_progress
 from pfspark.storage.remote.descriptors import SharedDescriptors, open_without_read_ahead
 
 T = TypeVar("T")

@@ -20,7 +20,7 @@ from urllib.parse import unquote
 import pyarrow as pa
 
 from pfspark.errors import DamageError
-from pfspark.storage.delta_log import (
+from pfspark.storage.delta.delta_log import (
     CHECKPOINT_INTERVAL,
     LAST_CHECKPOINT,
     LOG,
@@ -29,10 +29,10 @@ from pfspark.storage.delta_log import (
     commit_name,
     parse_commit,
 )
-from pfspark.storage.fallback import attempt
-from pfspark.storage.locks import UNKNOWN_VERSION
+from pfspark.storage.delta.fallback import attempt
 from pfspark.storage.remote.files import CONCURRENT_REQUESTS, DataFile, IncompleteViewError, LakeFiles, Status, concurrently
 from pfspark.storage.remote.parquet import ParquetReader
+from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
 
 logger = logging.getLogger(__name__)
 

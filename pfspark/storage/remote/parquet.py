@@ -16,8 +16,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pfspark.errors import LakeError
-from pfspark.spark import limits
-from pfspark.storage import delta_rs, statistics
+from pfspark.spark.data import limits
+from pfspark.storage.delta import delta_rs, statistics
 from pfspark.storage.failures import damage_error
 from pfspark.storage.remote.files import CONCURRENT_REQUESTS, DataFile, IncompleteViewError, LakeFiles, concurrently
 

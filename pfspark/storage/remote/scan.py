@@ -11,11 +11,12 @@ import pyarrow.compute as pc
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import StructType
 
-from pfspark.spark import limits, row_groups, spill
-from pfspark.spark.conversion import arrow_schema_of
-from pfspark.spark.relation import Condition, Fetched, Relation, Unfetched
+from pfspark.spark.data import limits, row_groups
+from pfspark.spark.data.conversion import arrow_schema_of
+from pfspark.spark.data.relation import Condition, Fetched, Relation, Unfetched
 from pfspark.spark.runtime.tuning import max_tasks
-from pfspark.storage import delta_rs
+from pfspark.spark.scratch import spill
+from pfspark.storage.delta import delta_rs
 from pfspark.storage.remote.files import DataFile
 from pfspark.storage.remote.parquet import ParquetReader, RowGroup
 

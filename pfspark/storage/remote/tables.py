@@ -13,22 +13,23 @@ from pyspark.sql import DataFrame, SparkSession
 
 from pfspark.errors import DamageError, NoLakeError
 from pfspark.model.constants import RoundKind
-from pfspark.spark.conversion import Session, arrow_schema_of
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import Session, arrow_schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.jobs.watchdog import awaiting_response
 from pfspark.spark.runtime.file_systems import executors_are_local
-from pfspark.spark.watchdog import awaiting_response
-from pfspark.storage import ledger_queries, locations
-from pfspark.storage.delta_log import LOG
-from pfspark.storage.history import MAINTENANCE_OPERATIONS
-from pfspark.storage.ledger import LEDGER, AsOf, LedgerRow
-from pfspark.storage.ledger_summary import LedgerSummary
-from pfspark.storage.locks import UNKNOWN_VERSION
+from pfspark.storage import locations
+from pfspark.storage.delta.delta_log import LOG
+from pfspark.storage.delta.history import MAINTENANCE_OPERATIONS
+from pfspark.storage.delta.table_io import POLLED_TABLES, TableIO
 from pfspark.storage.remote.files import DataFile, IncompleteViewError, LakeFiles, MountedFiles, concurrently
 from pfspark.storage.remote.log import FollowedLog, TableVersion
 from pfspark.storage.remote.parquet import ParquetReader
 from pfspark.storage.remote.scan import RemoteScan, Selection
+from pfspark.storage.rounds import ledger_queries
+from pfspark.storage.rounds.ledger import LEDGER, AsOf, LedgerRow
+from pfspark.storage.rounds.ledger_summary import LedgerSummary
+from pfspark.storage.sidecars.locks import UNKNOWN_VERSION
 from pfspark.storage.snapshot import Snapshot
-from pfspark.storage.table_io import POLLED_TABLES, TableIO
 from pfspark.storage.tables import Tables
 
 REREAD_INTERVAL_S = 60.0

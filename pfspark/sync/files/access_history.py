@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
 from pfspark.model.constants import MappingKind
-from pfspark.spark.evaluator import PAGE_ROWS
-from pfspark.spark.matches import Match
+from pfspark.spark.data.matches import Match
+from pfspark.spark.execution.evaluator import PAGE_ROWS
 from pfspark.sync.decisions import Decision
 from pfspark.sync.files.access import Access
 from pfspark.sync.files.disk import Disk

@@ -11,9 +11,10 @@ from typing import NamedTuple
 from pfspark.documents.names import file_names, item_name, unescape_item_name
 from pfspark.model.blocks import BlockList
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.query import pending_items, store_state
+from pfspark.query.items import pending_items
+from pfspark.query.state import store_state
 from pfspark.rules import items
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync import decisions
 from pfspark.sync.files import plan
 from pfspark.sync.files.disk import Content, Disk

@@ -18,7 +18,7 @@ from pfspark.documents.reading import read_block, read_file
 from pfspark.mail.files import open_regular
 from pfspark.model.blocks import Block, BlockList
 from pfspark.storage.disk_space import shortage
-from pfspark.storage.durability import flush_descriptor
+from pfspark.storage.recovery.durability import flush_descriptor
 from pfspark.sync.files import in_use
 from pfspark.sync.files.access import Access, attempt
 from pfspark.sync.files.mounts import Mounts

@@ -18,9 +18,9 @@ from pfspark.model.blocks import Block, BlockList
 from pfspark.model.constants import Action
 from pfspark.model.edit_rows import EditRow, edit_row, resolution_rows
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.spark import limits
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.data.relation import Relation
 from pfspark.sync import sources
 from pfspark.sync.activity import Event
 from pfspark.sync.decisions import KEY, Decision, ItemRef, Shown, SyncAction

@@ -13,8 +13,8 @@ from pfspark.documents.names import CONFLICT_PATTERN
 from pfspark.model import blocks
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
-from pfspark.spark import limits
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
 from pfspark.sync import decisions
 from pfspark.sync.activity import Event
 from pfspark.sync.bodies import UNREADABLE, blocks_of_body, with_bodies_in_any_order

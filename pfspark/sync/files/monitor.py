@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.mail.files import open_regular
-from pfspark.spark.watchdog import Watched
+from pfspark.spark.jobs.watchdog import Watched
 from pfspark.sync.files.events import Events
 from pfspark.sync.files.listing import Listing
 from pfspark.sync.files.mounts import Mounts

@@ -21,7 +21,7 @@ from collections.abc import Collection, Sequence
 from itertools import takewhile
 
 from pfspark.documents.names import CONFLICT_PATTERN, SUFFIX_PATTERN, item_name
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync.decisions import Decision, SyncAction
 from pfspark.sync.files.access import Access
 from pfspark.sync.files.access_history import AccessHistory

@@ -7,7 +7,7 @@ import os
 from functools import cached_property
 from typing import NamedTuple
 
-from pfspark.spark.matches import Match
+from pfspark.spark.data.matches import Match
 from pfspark.sync.files.access import Access
 from pfspark.sync.files.access_history import AccessHistory
 from pfspark.sync.files.disk import Disk, temporary_directory, temporary_file

@@ -10,11 +10,11 @@ from pfspark.documents import EXECUTABLE, MTIME
 from pfspark.documents.names import CONFLICT_PATTERN
 from pfspark.model.constants import Action, MappingKind
 from pfspark.model.keys import CHANGE_KEY, ITEM_KEY
-from pfspark.query.documents import id_order, is_mail, is_row_batch
-from pfspark.query.imap_mapping import Recorded
+from pfspark.query.items.documents import id_order, is_mail, is_row_batch
+from pfspark.query.syncs.imap_mapping import Recorded
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 from pfspark.sync import sources
 from pfspark.sync.decisions import DECISIONS, FOUND, ITEM, ITEMS, KEY, RECORDS, SHOWN, Decision, ItemRef, Status, SyncAction
 from pfspark.sync.files.disk import Stream

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pfspark.documents.names import item_name
 from pfspark.documents.walking import root_error, why_skipped
 from pfspark.model import blocks
-from pfspark.spark.watchdog import report_progress
+from pfspark.spark.jobs.watchdog import report_progress
 from pfspark.sync.files import paths
 from pfspark.sync.files.access import Access
 from pfspark.sync.files.mounts import Mounts

@@ -9,7 +9,7 @@ from functools import partial
 
 from pfspark.documents.names import item_name
 from pfspark.errors import RefusedError, UsageError
-from pfspark.query.imap_mapping import DIRECTORY_ENDPOINT
+from pfspark.query.syncs.imap_mapping import DIRECTORY_ENDPOINT
 from pfspark.sync.files import paths
 from pfspark.sync.files.access_history import AccessHistory
 from pfspark.sync.files.comparison import MATCHED, MATCHING, Comparison

@@ -9,8 +9,8 @@ from pfspark.mail import mime
 from pfspark.mail.identity import identify
 from pfspark.model.blocks import is_large
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.spark.evaluator import PAGE_ROWS
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import PAGE_ROWS
 from pfspark.sync.bodies import UNREADABLE, with_bodies
 from pfspark.sync.imap import items
 from pfspark.sync.records import BodyRecord

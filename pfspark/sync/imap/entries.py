@@ -8,7 +8,7 @@ from operator import itemgetter
 
 from pfspark.errors import ImapRefusedError
 from pfspark.model.units import counted
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync.decisions import Decision
 from pfspark.sync.decisions import Status as EntryStatus
 from pfspark.sync.imap import plan

@@ -14,14 +14,15 @@ from pfspark.mail import delivery, mail_ids
 from pfspark.mail.posts import ENVELOPE
 from pfspark.model.constants import Action
 from pfspark.model.edit_ids import SYNC_DELETION_PREFIX
-from pfspark.query import pending, store_state
-from pfspark.query.documents import is_row_batch
+from pfspark.query import pending
+from pfspark.query.items.documents import is_row_batch
 from pfspark.query.lookup import Lookup
+from pfspark.query.state import store_state
 from pfspark.replication.resubmission import original_id
 from pfspark.rules import items as item_rules
 from pfspark.rules.edit_refs import as_base
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.sync.decisions import KEY, SHOWN, Status
 
 FOLDERS = "folder string, pair string"

@@ -11,9 +11,9 @@ from pyspark.sql import functions as F
 
 from pfspark.mail import mail_ids
 from pfspark.model.constants import MappingKind
-from pfspark.query.imap_mapping import Recorded
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.query.syncs.imap_mapping import Recorded
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.sync.decisions import ARRIVALS, DECISIONS, FOUND, KEY, RECORDS, SHOWN, Status
 from pfspark.sync.imap.items import OUTGOING
 from pfspark.sync.imap.messages import BY_MESSAGE_ID

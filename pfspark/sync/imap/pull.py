@@ -25,9 +25,9 @@ from pfspark.mail.rows import MAIL_SCHEMA
 from pfspark.model.constants import MAX_SYNC_DELETIONS, MappingKind
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
-from pfspark.query.imap_mapping import Recorded
-from pfspark.spark import limits
-from pfspark.spark.relation import Relation
+from pfspark.query.syncs.imap_mapping import Recorded
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
 from pfspark.sync import decisions
 from pfspark.sync.decisions import Decision, SyncAction
 from pfspark.sync.imap import plan

@@ -15,8 +15,8 @@ from pfspark.mail.delivery import Delivery
 from pfspark.mail.writing import Message
 from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.units import counted
-from pfspark.spark import limits
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
 from pfspark.sync.bodies import UNREADABLE, with_bodies
 from pfspark.sync.decisions import Decision
 from pfspark.sync.imap.connection import COMMAND_BYTES, COMMAND_UIDS, UnconfirmedError

@@ -10,15 +10,15 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
+from pfspark.content.body_transfer import LOCATIONS, added_between, content_of
 from pfspark.errors import LakeError
 from pfspark.model.constants import ROW_BATCH, Action
-from pfspark.replication.hosts.bodies import LOCATIONS, added_between, content_of
 from pfspark.rules import change_sets, row_versions
 from pfspark.rules.dataframe_ops import union_all
-from pfspark.spark.conversion import struct
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
-from pfspark.storage.quoting import literal
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta.quoting import literal
 from pfspark.sync.table import columns, encoding
 from pfspark.sync.table.manifests import Listing, Manifest
 from pfspark.sync.table.row_identity import RowIdentity

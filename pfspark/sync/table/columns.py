@@ -12,7 +12,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import types as T
 
 from pfspark.errors import RefusedError
-from pfspark.storage.quoting import identifier, literal
+from pfspark.storage.delta.quoting import identifier, literal
 
 INTEGERS = (T.ByteType, T.ShortType, T.IntegerType, T.LongType)
 FLOATS = (T.FloatType, T.DoubleType)

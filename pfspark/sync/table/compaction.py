@@ -16,8 +16,8 @@ from pyspark.sql import functions as F
 from pfspark.model.constants import Action
 from pfspark.rules import row_decisions, row_versions
 from pfspark.rules.change_sets import START
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.sync.store import Store
 from pfspark.sync.table import batches
 from pfspark.sync.table.batches import BatchReader

@@ -14,9 +14,9 @@ from pfspark.model.schemas import TABLE_RECORDS
 from pfspark.model.units import counted
 from pfspark.rules import row_decisions, row_versions
 from pfspark.rules.row_decisions import CHANGED, ROWS, SETTINGS, TARGETS, YIELDING, Mode, Wait
-from pfspark.spark.conversion import schema_of, struct
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import schema_of, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.holds import HELD, STILL_HELD, Holds

@@ -9,7 +9,7 @@ from pfspark import cnset
 from pfspark.errors import UsageError
 from pfspark.query.lookup import Lookup
 from pfspark.rules import row_versions
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync.table import columns
 from pfspark.sync.table.batches import BatchReader
 from pfspark.sync.table.manifests import Listing

@@ -16,8 +16,8 @@ from pyspark.sql import types as T
 
 from pfspark.rules import predecessors
 from pfspark.rules.row_versions import or_empty, or_null
-from pfspark.spark import arrow_offsets
-from pfspark.spark.conversion import arrow_schema, struct
+from pfspark.spark.data import arrow_offsets
+from pfspark.spark.data.conversion import arrow_schema, struct
 from pfspark.sync.table.columns import value_names
 
 VERSION_COLUMNS = f"cn bigint, made_at timestamp, rank int, hash bigint, predecessors {predecessors.TYPE}, lacks array<string>"

@@ -10,10 +10,11 @@ from pydantic import BaseModel, ValidationError, field_validator
 from pyspark.sql.types import StructType
 
 from pfspark.errors import RefusedError
-from pfspark.query import documents, store_state
+from pfspark.query.items import documents
 from pfspark.query.lookup import Lookup
+from pfspark.query.state import store_state
 from pfspark.rules import change_sets
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
 from pfspark.sync.table import columns
 
 NEW_FOLDER = "synchronize the tables with a new folder"

@@ -8,9 +8,9 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.rules.row_decisions import COUNTS, Wait
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
-from pfspark.storage.quoting import literal
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta.quoting import literal
 from pfspark.sync.holds import HELD
 from pfspark.sync.requests import Command
 from pfspark.sync.table.manifests import Manifest

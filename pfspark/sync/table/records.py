@@ -19,12 +19,12 @@ from pyspark.sql.types import StructType
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLE_RECORDS
 from pfspark.rules import row_decisions
 from pfspark.rules.row_decisions import RECORD_COLUMNS, Wait
-from pfspark.spark.conversion import schema_of, struct
-from pfspark.spark.dag import rule
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import table_creation
-from pfspark.storage.quoting import literal
+from pfspark.spark.data.conversion import schema_of, struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.graph.dag import rule
+from pfspark.storage.delta import table_creation
+from pfspark.storage.delta.quoting import literal
 from pfspark.storage.tables import Tables
 from pfspark.sync.table import columns
 from pfspark.sync.table.manifests import Commit

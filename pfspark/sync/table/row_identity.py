@@ -13,7 +13,7 @@ from pyspark.sql import types as T
 from pfspark.errors import UsageError
 from pfspark.model.units import did_you_mean
 from pfspark.rules.row_decisions import NULL_KEY
-from pfspark.storage.quoting import identifier, literal
+from pfspark.storage.delta.quoting import identifier, literal
 from pfspark.sync.table.columns import FLOATS, INTEGERS, field_named, sql_type, value_names
 
 _KEY_TYPES = (

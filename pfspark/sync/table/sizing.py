@@ -5,9 +5,9 @@ from __future__ import annotations
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
 
-from pfspark.spark.conversion import struct
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.tuning import BULK_ROWS
 
 BROADCAST_KEYS = 500_000

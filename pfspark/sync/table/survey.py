@@ -9,10 +9,10 @@ from pyspark.sql.types import StructType
 
 from pfspark.errors import RefusedError
 from pfspark.query import pending
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView
 from pfspark.query.lookup import Lookup
-from pfspark.query.readiness import lags
-from pfspark.query.related_folders import RelatedFolders
-from pfspark.query.store_view import StoreView
+from pfspark.query.state.readiness import lags
 from pfspark.rules.change_sets import START
 from pfspark.sync.records import digest
 from pfspark.sync.table import columns, refusals, table_writes

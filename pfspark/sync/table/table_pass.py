@@ -21,8 +21,8 @@ from pyspark.sql import DataFrame
 from pfspark.errors import RefusedError, UsageError
 from pfspark.model.units import counted
 from pfspark.rules.row_decisions import Wait
-from pfspark.spark.dag import rule
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
 from pfspark.sync.clock import ClockWarnings
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.first_pass import waiting_notice

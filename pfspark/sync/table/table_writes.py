@@ -18,8 +18,8 @@ from pyspark.sql import types as T
 from pfspark.errors import RefusedError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.tuning import without_char_padding
+from pfspark.storage.delta.quoting import identifier, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
-from pfspark.storage.quoting import identifier, literal
 from pfspark.sync.table import columns
 from pfspark.sync.table.columns import Difference
 from pfspark.sync.table.row_identity import RowIdentity

@@ -14,12 +14,12 @@ from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
 from pfspark.errors import UsageError
-from pfspark.spark.conversion import to_records
+from pfspark.spark.data.conversion import to_records
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.tuning import session_for_rows
+from pfspark.storage.delta.history import MAINTENANCE_OPERATIONS
+from pfspark.storage.delta.quoting import identifier
 from pfspark.storage.failures import is_missing
-from pfspark.storage.history import MAINTENANCE_OPERATIONS
-from pfspark.storage.quoting import identifier
 from pfspark.sync.table import columns
 from pfspark.sync.table.manifests import Commit
 

@@ -9,7 +9,7 @@ from pyspark.sql.types import StructType
 from pfspark.rules import row_decisions, row_versions
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.row_decisions import TARGETS, RowAction
-from pfspark.spark.dag import rule
+from pfspark.spark.graph.dag import rule
 from pfspark.sync.table import columns
 from pfspark.sync.table.batches import BatchReader, in_columns
 from pfspark.sync.table.comparison import Comparison

@@ -36,7 +36,7 @@ import sys, time
 from pathlib import Path
 from pfspark.cli import daemon as engine
 from pfspark.cli.daemon import server
-from pfspark.spark import limits
+from pfspark.spark.data import limits
 server.jvm_is_healthy = lambda: True
 server.interrupt_jvm = lambda at_once: print("Java ends at once" if at_once else "its jobs end", file=sys.stderr, flush=True)
 def run(words):

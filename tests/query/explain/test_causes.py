@@ -14,7 +14,7 @@ from pfspark.model.constants import Cause
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.query.explain import causes, evidence
 from pfspark.rules import items
-from pfspark.spark.conversion import arrow, local_frame, struct
+from pfspark.spark.data.conversion import arrow, local_frame, struct
 from tests.support.frames import frame_of
 
 pytestmark = pytest.mark.exhaustive

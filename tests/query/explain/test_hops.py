@@ -9,7 +9,7 @@ import pytest
 
 from pfspark.model.constants import Hop, MessageType
 from pfspark.query.explain import hops
-from pfspark.query.folder_names import FolderNames
+from pfspark.query.folders.folder_names import FolderNames
 from pfspark.replication.state import ReplicationState
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.usefixtures("spark")]  # Spark parses the column types

@@ -14,9 +14,9 @@ from pfspark.config.schedules import RoundGrid
 from pfspark.model.intermediate_schemas import INTERMEDIATE_SCHEMAS
 from pfspark.query.explain import pending_deletions, why_queries
 from pfspark.replication.state import ReplicationState
-from pfspark.spark.conversion import rows_of
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
+from pfspark.spark.data.conversion import rows_of
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
 from tests.support.mutation import replace_rule
 
 pytestmark = pytest.mark.exhaustive

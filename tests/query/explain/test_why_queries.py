@@ -9,8 +9,8 @@ from pyspark.sql import SparkSession
 
 from pfspark.query.explain import subjects
 from pfspark.replication.state import SCHEMAS, ReplicationState
-from pfspark.spark import limits
-from pfspark.spark.relation import Relation
+from pfspark.spark.data import limits
+from pfspark.spark.data.relation import Relation
 
 pytestmark = pytest.mark.exhaustive
 

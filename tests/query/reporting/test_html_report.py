@@ -20,9 +20,9 @@ from pfspark import cntext
 from pfspark.config.escaping import terminal_safe
 from pfspark.lake import Lake
 from pfspark.query.reporting import html_report, overview
-from pfspark.spark.evaluator import Evaluator
-from pfspark.spark.relation import Relation
-from pfspark.storage import certificates, sidecar_files
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.storage.sidecars import certificates, sidecar_files
 
 pytestmark = pytest.mark.integration
 

@@ -9,7 +9,7 @@ import pytest
 
 from pfspark.model.schemas import TABLES
 from pfspark.query.reporting import traffic
-from pfspark.spark.conversion import arrow, local_frame, rows_of, struct
+from pfspark.spark.data.conversion import arrow, local_frame, rows_of, struct
 
 pytestmark = pytest.mark.exhaustive
 

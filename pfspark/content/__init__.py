@@ -1,0 +1,1 @@
+"""Bodies and their blocks in the table `content`: find, verify, stream and copy them."""

@@ -1,0 +1,1 @@
+"""The operations with which the methods of `Lake` check and append edits, and warn about them."""

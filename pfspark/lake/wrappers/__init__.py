@@ -1,0 +1,1 @@
+"""Behaviour that is added to all methods of `Lake`."""

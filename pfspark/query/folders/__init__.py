@@ -1,0 +1,1 @@
+"""Queries of the hierarchy that a store sees, and the conversion between folder paths and IDs."""

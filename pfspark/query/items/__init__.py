@@ -1,0 +1,1 @@
+"""Queries of the items at a store: visible, pending, changed, deleted or lost."""

@@ -1,0 +1,135 @@
+"""Whether a store has caught up far enough to be compared with a copy of its data that it has no records of.
+
+A store that lacks a deletion would take the copy's entry for a new one, and bring it back at every site.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from enum import StrEnum
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark import cnset
+from pfspark.model.constants import HIERARCHY, REPLICA_PREFIX, MessageType, ReplicaStatus, TaskKind
+from pfspark.model.keys import REPLICA_KEY, REPLICA_ORIGIN_KEY, STORE_KEY
+from pfspark.query.folders.folder_refs import stores_of
+from pfspark.query.lookup import Lookup
+from pfspark.query.state import store_state
+from pfspark.rules import status
+from pfspark.rules.dataframe_ops import in_folders
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+
+_REPLICA, _PEER = [*REPLICA_KEY], [*REPLICA_KEY, "peer"]
+
+
+class Lag(StrEnum):
+    """Why a replica has not caught up."""
+
+    BACKFILLING = "is still backfilling"
+    UNHEARD = "has not heard from the other replicas of"
+
+    def describe(self, store: str, subject: str) -> str:
+        """Return a clause about a folder or the hierarchy."""
+        return f"{store} {self} {subject}"
+
+
+def lags(
+    lookup: Lookup, org: str, store: str, folders: Collection[str], settled_stores: Callable[[str, int], Iterable[str]]
+) -> dict[str, Lag]:
+    """Return those of the folders, which may include the hierarchy, in which a store has not caught up.
+
+    `settled_stores` is that of the `Runner`. It reads the peers, so it is called only if one of them has sent nothing.
+    """
+    numbered = [each for each in folders if not each.startswith("@")]
+    if not numbered or stores_of(lookup, org) == [store]:
+        return {}
+    wanted = Relation.of(
+        ({"org": org, "store": store, "folder": each} for each in folders), "org string, store string, folder string"
+    )
+    scope = Relation.of(({"org": org, "folder": each} for each in {HIERARCHY, *numbered}), "org string, folder string")
+    state, evaluator = lookup.state.restricted(scope), lookup.evaluator
+    replicas, founders = state.node("replicas"), _founders(state.node("folder_properties"))
+    awaited = _awaited_peers(
+        wanted.node, lists=store_state.replica_lists(state), founders=founders, replicas=replicas, stores=state.node("stores")
+    )
+    found = evaluator.run_all({"awaited": awaited, "gaps": _with_open_gaps(store_state.gaps(state), wanted=wanted.node)})
+    receipts = lookup.history(
+        "receipts", *REPLICA_KEY, "sender", "reason", "at",
+        org=org, store=store, type=[*MessageType], folder=lookup.values(found["awaited"], "folder"),
+    )  # fmt: skip
+    unheard = _unheard_peers(found["awaited"].node, receipts=receipts.node, reported=store_state.reported_ranges(state))
+    peers = evaluator.run(_except_local_peers(unheard, held=store_state.held(state), remote=state.node("remote")))
+    if lookup.snapshot and not peers.is_empty:
+        settled = Relation.of(({"peer": each} for each in settled_stores(org, lookup.snapshot.row.round)), "peer string")
+        peers = evaluator.run(_except_silent_peers(peers.node, settled=settled.node, agenda=state.node("agenda")))
+    causes = {Lag.UNHEARD: peers, Lag.BACKFILLING: found["gaps"]}
+    return {folder: lag for lag, rows in causes.items() for folder in lookup.values(rows, "folder")}
+
+
+@rule("keys")
+def _with_open_gaps(gaps: DataFrame, *, wanted: DataFrame) -> DataFrame:
+    return in_folders(gaps.where("not lost"), wanted).select(*REPLICA_KEY).distinct()
+
+
+@rule("keys", adds="peer string, creator string")
+def _founders(properties: DataFrame) -> DataFrame:
+    """Return the stores that have been on a folder's replica list since its creation, with the label of its `creator`."""
+    is_original = cnset.number_of("stamp.origin", "stamp.cn") == F.col("folder")
+    listings = properties.where(F.col("property").startswith(REPLICA_PREFIX) & is_original)
+    peer = F.substr("property", F.lit(len(REPLICA_PREFIX) + 1))
+    return listings.select(*REPLICA_KEY, peer.alias("peer"), F.col("stamp.origin").alias("creator"))
+
+
+@rule("keys", adds="peer string, creator string, since timestamp")
+def _awaited_peers(
+    wanted: DataFrame, *, lists: DataFrame, founders: DataFrame, replicas: DataFrame, stores: DataFrame
+) -> DataFrame:
+    """Return the peers of the replicas whose folders the store has not itself created in its present incarnation.
+
+    The hierarchy is left out if all folders are. `creator` is null unless the peer is one of the `founders`, and `since` unless
+    the store's replica is active.
+    """
+    labels = replicas.where(F.col("folder") == HIERARCHY).select(*STORE_KEY, cnset.label_of("store", "life").alias("creator"))
+    own = founders.where("peer = store").join(labels, [*STORE_KEY, "creator"]).select(*REPLICA_KEY, "creator")
+    is_own = F.when(F.col("folder") != HIERARCHY, F.col("creator").isNotNull() | F.col("folder").startswith("@"))
+    marked = wanted.join(own, _REPLICA, "left").select(*REPLICA_KEY, is_own.alias("is_own"))
+    foreign = marked.join(marked.groupBy(*STORE_KEY).agg(F.bool_and("is_own").alias("are_all_own")), [*STORE_KEY]).where(
+        "not coalesce(is_own, are_all_own, false)"
+    )
+    active = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*REPLICA_KEY, F.col("at").alias("since"))
+    in_service = stores.where("not retired").select("org", F.col("store").alias("peer"))
+    peers = in_folders(status.holders(lists), foreign).join(in_service, ["org", "peer"])
+    return peers.join(founders, _PEER, "left").join(active, _REPLICA, "left")
+
+
+@rule(like="awaited")
+def _unheard_peers(awaited: DataFrame, *, receipts: DataFrame, reported: DataFrame) -> DataFrame:
+    """Return the peers that have sent nothing since the replica became active, unless another peer's message suffices.
+
+    One that reports no changes suffices only if its sender has always had the folder. Another new replica is empty too.
+    """
+    messages = receipts.where("reason is null").groupBy(*REPLICA_KEY, "sender").agg(F.max("at").alias("received_at"))
+    heard = awaited.join(messages.withColumn("peer", cnset.store_of("sender")), _PEER).where("received_at >= since")
+    is_founder = F.col("creator").isNotNull() & ((cnset.life_of("sender") == 1) | (F.col("sender") == F.col("creator")))
+    informed = heard.where(is_founder).select(*REPLICA_KEY).union(in_folders(heard, reported).select(*REPLICA_KEY))
+    return awaited.join(heard.select(*_PEER), _PEER, "left_anti").join(informed, _REPLICA, "left_anti")
+
+
+@rule(like="peers")
+def _except_local_peers(peers: DataFrame, *, held: DataFrame, remote: DataFrame) -> DataFrame:
+    """Drop the peers in the same lake that have nothing to supply."""
+    keys = peers.select(*_PEER)
+    theirs = keys.join(held.withColumnRenamed("store", "peer"), ["org", "peer", "folder"])
+    with_more = cnset.subtract(theirs, keys.join(held, _REPLICA), (*REPLICA_ORIGIN_KEY, "peer"))
+    elsewhere = keys.join(remote.select("org", F.col("store").alias("peer")), ["org", "peer"])
+    return peers.join(with_more.select(*_PEER).unionByName(elsewhere), _PEER, "left_semi")
+
+
+@rule(amends="peers", needs=("peers", "settled"))
+def _except_silent_peers(peers: DataFrame, *, settled: DataFrame, agenda: DataFrame) -> DataFrame:
+    """Drop the peers that have read the status request. Under `answer_when = has_more`, an empty replica does not reply."""
+    asked = peers.where("since is not null").join(agenda.where(F.col("why") == TaskKind.ASK), _REPLICA, "left_anti")
+    return peers.join(asked.join(settled, "peer").select(*_PEER), _PEER, "left_anti")

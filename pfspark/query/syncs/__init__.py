@@ -1,0 +1,1 @@
+"""Queries of the records that syncs keep about their targets and their health."""

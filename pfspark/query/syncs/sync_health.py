@@ -1,0 +1,204 @@
+"""Read how the syncs of a lake are doing. `sync.health` records it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+from operator import itemgetter
+from typing import Any
+
+from pydantic import BaseModel
+from pyspark.sql import functions as F
+
+from pfspark.config.process import has_exited
+from pfspark.errors import LakeError
+from pfspark.model.constants import MappingKind
+from pfspark.model.output_schemas import JsonRecord
+from pfspark.model.schemas import IMAP_MAPPING
+from pfspark.model.units import counted, show_span
+from pfspark.query.json_records import format_time
+from pfspark.spark.data.conversion import to_arrow
+from pfspark.storage.failures import SPARK_ERRORS, read_error
+from pfspark.storage.sidecars import presence
+from pfspark.storage.sidecars.presence import Presence
+from pfspark.storage.snapshot import Snapshot
+
+MAX_SILENCE = timedelta(minutes=15)
+"""How long a sync counts as running after its last sign of life."""
+
+
+class Problem(StrEnum):
+    """Why a target may differ from the lake."""
+
+    STOPPED = "stopped"
+    BLOCKED = "blocked"
+    HELD = "held"
+    SKIPPED = "skipped"
+
+
+class Hold(BaseModel, frozen=True):
+    """The held deletions of one direction.
+
+    Attributes:
+        limit: The `max_delete` under which they were held.
+        first_row_at: The `at` of their oldest row, which can be ahead of the system time.
+    """
+
+    count: int
+    since: datetime
+    limit: int
+    first_row_at: datetime
+
+
+class Reset(BaseModel, frozen=True):
+    """The outcome of a requested reset: the totals of its pass, or the error that ended it."""
+
+    request: str
+    totals: dict[str, int] = {}
+    error: str | None = None
+
+
+class LastPass(BaseModel, frozen=True):
+    """What has gone wrong in the last pass of one direction.
+
+    Attributes:
+        error: Why it failed.
+        skipped: The number of entries that were left out, other than held deletions.
+        skipped_since: Since when each folder has had such entries, for the folders that have had them longest.
+        skip_reason: A notice about the first of these folders.
+    """
+
+    error: str | None = None
+    blocked_since: datetime | None = None
+    skipped: int = 0
+    skipped_since: dict[str, datetime] = {}
+    skip_reason: str = ""
+
+
+class Health(BaseModel, frozen=True):
+    """A sync as its last pass left it.
+
+    Attributes:
+        target: The directory, mailbox or table.
+        lock_name: The name under which it keeps other syncs out.
+        run: Identifies its last run, if that was watching.
+        process: The `HOST:PROCESS` of that run.
+        passes: The passes with a problem, by their `direction` option. Separate jobs may pull and push one target.
+        holds: The held deletions by direction.
+        row_at: The `at` of its row, which increases even if the system clock is set back.
+    """
+
+    id: str
+    org: str
+    store: str
+    folder: str
+    target: str
+    lock_name: str
+    run: str | None = None
+    process: str | None = None
+    passes: dict[str, LastPass] = {}
+    holds: dict[str, Hold] = {}
+    reset: Reset | None = None
+    row_at: datetime | None = None
+
+    @property
+    def held(self) -> int:
+        """The number of held deletions."""
+        return sum(each.count for each in self.holds.values())
+
+    @property
+    def scope(self) -> dict[str, str]:
+        """The columns that its rows in the mapping share."""
+        return {"org": self.org, "store": self.store, "endpoint": f"sync {self.id}"}
+
+
+def latest_rows(snapshot: Snapshot, table: str, key: str, **values: str) -> list[JsonRecord]:
+    """Return the latest row for each of a few keys, among the rows that have these values. A local lake needs no Spark."""
+    relation = snapshot.relation(table, where=values)
+    if (rows := relation.rows) is None:
+        try:
+            latest = F.max_by(F.struct(*relation.columns.names), "at").alias("latest")
+            rows = to_arrow(relation.frame(snapshot.tables.spark).groupBy(key).agg(latest).select("latest.*"))
+        except SPARK_ERRORS as error:
+            raise read_error(snapshot.tables.where, table, error) from error
+    return [*{row[key]: row for row in sorted(rows.to_pylist(), key=itemgetter("at"))}.values()]
+
+
+def read(snapshot: Snapshot, **values: str) -> list[Health]:
+    """Return the syncs, or those with an `id`, `org` or `store`."""
+    rows = latest_rows(snapshot, IMAP_MAPPING, "id", kind=MappingKind.HEALTH, **values)
+    found = (Health.model_validate_json(row["stamp"]).model_copy(update={"row_at": row["at"]}) for row in rows)
+    return sorted(found, key=lambda each: (each.org, each.store, each.folder, each.target))
+
+
+def stopped_since(snapshot: Snapshot, health: Health) -> datetime | None:
+    """Return the last sign of life of a watching sync that has ended or hangs, and None for any other sync."""
+    if health.process is None:
+        return None
+    exists, seen_at = presence.probe(snapshot.tables, health.id) or _by_lease(snapshot, health.lock_name, health.process)
+    return None if exists and seen_at and datetime.now(UTC) - seen_at < MAX_SILENCE else seen_at or health.row_at
+
+
+def is_watching(snapshot: Snapshot, health: Health) -> bool:
+    """Return whether a sync is running with `watch`."""
+    return health.process is not None and stopped_since(snapshot, health) is None
+
+
+def _by_lease(snapshot: Snapshot, lock_name: str, process: str) -> Presence:
+    leases = latest_rows(snapshot, IMAP_MAPPING, "id", kind=MappingKind.LEASE, endpoint=lock_name, stamp=process)
+    exists = any(not each["deleted"] for each in leases) and not has_exited(process)
+    return Presence(exists, max((each["at"] for each in leases), default=None))
+
+
+def records(snapshot: Snapshot, org: str) -> list[JsonRecord]:
+    """Return a `sync_status` record for each sync of an organization."""
+    return [
+        {
+            "kind": "sync_status", "org": org, "sync": each.id, "store": each.store, "folder": each.folder, "target": each.target,
+            "watching": each.run is not None, "problems": [*_problems(snapshot, each)],
+        }
+        for each in read(snapshot, org=org)
+    ]  # fmt: skip
+
+
+def problems(snapshot: Snapshot, org: str) -> list[JsonRecord]:
+    """Return the `sync_problems` of a status record. Unreadable records are one too, so that the rest of a status is shown."""
+    if snapshot.is_past:
+        return []
+    try:
+        syncs = records(snapshot, org)
+    except LakeError as error:
+        unknown = dict.fromkeys(("sync", "store", "target"), "")
+        return [unknown | _problem(Problem.BLOCKED, 1, None, f"The state of the syncs is unknown. {error}")]
+    return [{key: each[key] for key in ("sync", "store", "target")} | one for each in syncs for one in each["problems"]]
+
+
+def _problems(snapshot: Snapshot, health: Health) -> Iterator[JsonRecord]:
+    if since := stopped_since(snapshot, health):
+        remedy = f"Start it again. If it was retired, run `pfspark syncs forget {health.id}`."
+        yield _problem(Problem.STOPPED, 1, since, f"Process {health.process} has ended or does not respond. {remedy}")
+    passes = health.passes.values()
+    if failures := [(each.blocked_since, each.error) for each in passes if each.error]:
+        yield _problem(Problem.BLOCKED, 1, *min(failures))
+    if health.holds:
+        since = min(each.since for each in health.holds.values())
+        yield _problem(Problem.HELD, health.held, since, f"{counted(health.held, 'deletion')}. Run `pfspark syncs held`.")
+    if skipped := max((each.skipped for each in passes), default=0):  # both directions can skip the same entries
+        since, reason = min((min(each.skipped_since.values()), each.skip_reason) for each in passes if each.skipped)
+        amount = "1 entry," if skipped == 1 else f"{skipped:,} entries, such as"
+        yield _problem(Problem.SKIPPED, skipped, since, f"{amount} in {reason}.")
+
+
+def _problem(problem: Problem, count: int, since: datetime | None, details: str) -> JsonRecord:
+    age = max(datetime.now(UTC) - since, timedelta(0)) if since else None
+    return {
+        "problem": str(problem), "count": count, "since": since and format_time(since),
+        "age_s": None if age is None else int(age.total_seconds()),
+        "says": details if age is None else f"{problem} for {show_span(age)}: {details}",
+    }  # fmt: skip
+
+
+def describe(problem: Mapping[str, Any]) -> str:
+    """Format one of the `problems` as text."""
+    return f"sync of {problem['target']} at {problem['store']}, {problem['says']}" if problem["sync"] else str(problem["says"])

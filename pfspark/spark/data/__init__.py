@@ -1,0 +1,1 @@
+"""Rows on the driver and in Spark: relations, conversions and size limits."""

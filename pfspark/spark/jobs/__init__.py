@@ -1,0 +1,1 @@
+"""The threads, labels, progress and cancellation of Spark jobs."""

@@ -1,0 +1,1 @@
+"""Intermediate results that are too large for the driver, and how long they are kept."""

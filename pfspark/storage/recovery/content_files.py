@@ -1,0 +1,88 @@
+"""Remove missing and corrupt Parquet files from `content`, so that their bodies can be recovered or fetched from peers.
+
+Delta's SQL cannot remove a file without reading it, so this needs a lake in a local directory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from pfspark.spark.data.conversion import arrow_schema_of, schema_of
+from pfspark.spark.data.relation import Relation
+from pfspark.storage.delta import delta_rs
+from pfspark.storage.delta.delta_log import Log
+from pfspark.storage.delta.fallback import attempt
+from pfspark.storage.delta.table_io import TableIO
+from pfspark.storage.failures import write_error
+from pfspark.storage.recovery import log_files
+from pfspark.storage.sidecars.locks import append_lock
+
+QUARANTINE = "_damaged"
+"""The directory in `content` to which corrupt files are moved. Delta's VACUUM skips names that start with an underscore."""
+
+
+def damaged(tables: TableIO, reported: str) -> list[str]:
+    """Return the data files that cannot be read, including the one that a query `reported`.
+
+    Spark stops at the first damaged file, so all others are read here, one row group at a time.
+    """
+    files = _data_files(tables).items()
+    return sorted(name for name, path in files if path.name == reported or any(rows is None for rows in _row_groups(path)))
+
+
+def remove(tables: TableIO, names: Collection[str], salvage: Callable[[Relation], None]) -> None:
+    """Pass each readable row group of these files to `salvage`, and then take the files out of the table.
+
+    Raises:
+        LakeError: If the table cannot be written.
+    """
+    assert tables.local_dir is not None
+    files = [path for name, path in _data_files(tables).items() if name in names]
+    for rows in (rows for path in files for rows in _row_groups(path) if rows is not None):
+        salvage(Relation.of(rows, schema_of("content")))
+    try:
+        _drop(tables.local_dir, files)
+    except OSError as error:
+        raise write_error(tables.where, "content", error) from error
+
+
+def _data_files(tables: TableIO) -> dict[str, Path]:
+    if tables.local_dir is None:
+        return {}
+    log = Log.tail(tables.local_dir / "content")
+    return {name: log.table / name for name in log.data_files(log.latest)}
+
+
+def _row_groups(path: Path) -> Iterator[pa.Table | None]:
+    """Yield the rows of each row group, and None for each part of the file that cannot be read."""
+    file = None
+    with attempt("open", path):
+        file = pq.ParquetFile(path, coerce_int96_timestamp_unit="us", pre_buffer=False)
+    if file is None:
+        yield None
+        return
+    with file:
+        for index in range(file.num_row_groups):
+            yield _row_group(file, index, path)
+
+
+def _row_group(file: pq.ParquetFile, index: int, path: Path) -> pa.Table | None:
+    with attempt("read a row group of", path):
+        rows = delta_rs.conform(file.read_row_group(index, use_threads=False), arrow_schema_of("content"))
+        rows.validate(full=True)
+        return rows
+    return None
+
+
+def _drop(lake: Path, files: Sequence[Path]) -> None:
+    """Move the files aside and commit their removal. If this is interrupted, the next repair finds them missing."""
+    table_dir = lake / "content"
+    with append_lock(lake):
+        for path in filter(Path.exists, files):
+            (table_dir / QUARANTINE).mkdir(exist_ok=True)
+            path.rename(table_dir / QUARANTINE / path.name)
+        log_files.write_repair_commit(table_dir, Log(table_dir).latest + 1, (str(path.relative_to(table_dir)) for path in files))
