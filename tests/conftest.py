@@ -152,7 +152,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FromBot
 
 @pytest.fixture(scope="session")
 def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
-    """A session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
+    """The session that ships for benchmarks, and one with shortcuts for other tests."""
+    if pytestconfig.getoption("--bench"):
+        started = session.open_session(lasting=True)
+        yield started
+        started.stop()
+    else:
+        yield from _session_for_tests(is_release=pytestconfig.getoption("--exhaustive"))
+
+
+def _session_for_tests(*, is_release: bool) -> Iterator[SparkSession]:
+    """Yield a session with room for more prepared plans, because the tests run more kinds of rounds than one lake does."""
     # The plans fill the old generation, and a heap or metaspace that starts small is collected in full whenever it grows.
     options = f"{session.JIT_OPTIONS} {HUGE_PAGES} -Xms{TEST_HEAP} -XX:NewRatio=4 -XX:MetaspaceSize=1g"
     with pytest.MonkeyPatch.context() as patch:
@@ -161,13 +171,12 @@ def spark(pytestconfig: pytest.Config) -> Iterator[SparkSession]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(prepared, "CAPACITY", 6 * prepared.CAPACITY)
         enable_plan_cache(started)  # so that no test counts the jobs of the self-check
-        if not (pytestconfig.getoption("--exhaustive") or pytestconfig.getoption("--bench")):
+        if not is_release:
             run_tasks_inline(patch, started)
             patch.setattr(scheduler, "MAX_CONCURRENT_STEPS", 2)  # the workers already occupy the cores, so threads only cost
-        if not pytestconfig.getoption("--bench"):
             remember_results(patch, started)
             remember_decoded_files(patch)
-            trim_hadoop_configuration(started)
+        trim_hadoop_configuration(started)
         stop_recording_queries(started)
         yield started
         started.stop()

@@ -1,7 +1,8 @@
 """Remember the results of small steps, because many tests replay the same rounds on copies of one lake.
 
 A rule is a deterministic function of its inputs, so Spark computes each distinct step once per test worker. This applies only to
-the `spark` fixture: supplied sessions and subprocesses compute every step. So do tests of crashes (see `shortcuts`).
+the `spark` fixture: supplied sessions and subprocesses compute every step. So do tests of crashes (see `shortcuts`), the release
+set and the benchmarks.
 """
 
 import hashlib
