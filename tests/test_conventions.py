@@ -270,7 +270,7 @@ def only_storage_chooses_a_reader(module: str, tree: ast.AST) -> Iterator[str]:
     for line, target in imports(tree):
         if READER_MODULES & {*target.split(".")}:
             yield f"line {line} imports {target}: use `Snapshot.relation`"
-    forbidden = READERS if module.startswith(READ_WITHOUT_THE_LEDGER) else READERS | {"stored_rows"}
+    forbidden = READERS if module.startswith(READ_WITHOUT_THE_LEDGER) else READERS | {"raw_relation"}
     for call in calls(tree):
         if isinstance(call.func, ast.Attribute) and (callee(call) in forbidden or reads_a_table(call)):
             yield f"line {call.lineno} calls {callee(call)}: use `Snapshot.relation`"
@@ -312,7 +312,7 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.query.state.status", "rows = snapshot.arrow(name)", "calls arrow: use `Snapshot.relation`"),
         ("pfspark.query.state.status", "rows = tables.snapshot().read(name)", "calls read: use `Snapshot.relation`"),
         ("pfspark.query.state.status", "rows = latest.read('edits')", "calls read: use `Snapshot.relation`"),
-        ("pfspark.query.state.status", "rows = tables.stored_rows(name)", "calls stored_rows: use `Snapshot.relation`"),
+        ("pfspark.query.state.status", "rows = tables.raw_relation(name)", "calls stored_rows: use `Snapshot.relation`"),
         ("pfspark.query.state.status", "from deltalake import DeltaTable", "imports deltalake.DeltaTable"),
         ("pfspark.query.state.status", "is_fast = tables.uses_delta_rs", "uses uses_delta_rs: move the decision"),
         ("pfspark.rules.state", "from pyspark.sql import SparkSession", "take DataFrames as arguments"),
@@ -345,7 +345,7 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.lake.rounds", "x = result.world['in_flight']", "reads .world, which collects"),
         ("pfspark.sim.player", "from pfspark.between import Between", "imports pfspark.between.Between"),
         ("pfspark.sim.player", "from pfspark import words", "imports pfspark.words"),
-        ("pfspark.lake.items", "context.tables.append('edits', rows)", "appends to `edits`: call `lake.edit_writer"),
+        ("pfspark.lake.items", "context.tables.append('edits', rows)", "appends to `edits`: call `edit_writer"),
         ("pfspark.lake.rounds", "if tables.local_dir is None: pass", "uses local_dir: move the decision"),
         ("pfspark.replication.runner", "from os.path import isabs", "uses isabs: move the decision"),
         ("pfspark.query.state.gaps", "x = F.chr('a')", "line 1 calls F.chr: it needs Spark 4.1"),

@@ -66,7 +66,7 @@ def beyond_ledger(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -
 def stored_rounds(tables: TableIO, evaluator: Evaluator, names: Iterable[str]) -> Relation:
     """Return the distinct (table, round) pairs in the latest versions of these tables, whether committed or not."""
     table_names = tuple(names)
-    round_numbers = (tables.stored_rows(name, ["round"], cache=True).node for name in table_names)
+    round_numbers = (tables.raw_relation(name, ["round"], cache=True).node for name in table_names)
     return evaluator.run(_distinct_rounds(*round_numbers, names=table_names))
 
 

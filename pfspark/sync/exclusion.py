@@ -85,7 +85,7 @@ class _Lease:
 
     def _require_no_other(self, now: datetime) -> None:
         is_lease = (F.col("kind") == MappingKind.LEASE) & (F.col("endpoint") == self._account)
-        mapping = self._tables.stored_rows(IMAP_MAPPING).frame(self._tables.spark)  # a snapshot would cost a query
+        mapping = self._tables.raw_relation(IMAP_MAPPING).frame(self._tables.spark)  # a snapshot would cost a query
         recent = mapping.where(is_lease & (F.col("at") > F.lit(now - LEASE)))
         for other in to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist():
             is_misdated = other["at"] > now + MAX_AHEAD  # it would keep others out for as long as its clock was ahead

@@ -118,7 +118,7 @@ def assert_readable(lake, folder, files):
 def test_writer_that_takes_over_keeps_its_bodies(paris, commit, is_bulk, template, monkeypatch):
     def take_over():
         with monkeypatch.context() as patch:
-            for module in (bodies, pull) if is_bulk else ():
+            for module in (body_transfer, pull) if is_bulk else ():
                 patch.setattr(module, "PUSHED_KEYS", 0)
             paris.import_files(template.imported, "PFS2", "/Shared")
             paris.run(flush=True)

@@ -312,7 +312,7 @@ def _append_intact_copies(
         return
     for row in evaluator.records(_content_versions(snapshot.relation(LEDGER, cache=True).node), ["age"]):
         try:
-            candidates = evaluator.matching(snapshot.tables.stored_rows("content", version=row["version"]), missing)
+            candidates = evaluator.matching(snapshot.tables.raw_relation("content", version=row["version"]), missing)
             intact = evaluator.run(_intact_bodies(candidates.node, hashes=missing.node))
         except (LakeError, *SPARK_ERRORS) as error:
             logger.info("Ending the search for bodies, because version %d of `content` is unavailable: %r", row["version"], error)

@@ -72,4 +72,4 @@ def apply(tables: Tables, materializer: Materializer, remedies: Collection[Remed
 
 
 def _inconsistent(tables: Tables) -> DataFrame:
-    return mapping_rows.inconsistent(tables.stored_rows(IMAP_MAPPING).node)
+    return mapping_rows.inconsistent(tables.raw_relation(IMAP_MAPPING).node)

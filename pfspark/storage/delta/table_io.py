@@ -480,7 +480,9 @@ class TableIO(WithAliases):
 
         return Relation(relation.frame, schema=relation.schema, fetch=fetch)
 
-    def stored_rows(self, name: str, columns: Sequence[str] = (), *, version: int | None = None, cache: bool = False) -> Relation:
+    def raw_relation(
+        self, name: str, columns: Sequence[str] = (), *, version: int | None = None, cache: bool = False
+    ) -> Relation:
         """Return the rows of a table whether they are committed or not, for code that cannot rely on the ledger.
 
         `columns` and `cache` are as in `Snapshot.relation`. `version` defaults to the latest.
