@@ -196,7 +196,11 @@ def _added_since(content: Relation, since: datetime | None) -> Relation:
 
 
 def added_between(content: Relation, first: datetime | None, last: datetime | None) -> Relation:
-    """Select bodies by the time at which they were added. That can exclude files, which their random hashes cannot."""
+    """Select the bodies that were added from `first` to `last` inclusive, and those whose `at` is null.
+
+    If a bound is None, select only the bodies whose `at` is null. A filter on `at` allows Delta data skipping, whereas a filter
+    on the random hashes does not.
+    """
 
     def condition(column: Columns) -> Any:
         at = column("at")

@@ -91,6 +91,11 @@ class Syncs:
         return {row["at"]: row["count"] for row in self._evaluator.records(holds.by_time(rows.node), ["at"])}
 
     def _decide(self, list_id: str, command: Command) -> int:
+        """Submit the approval or rejection of the deletions that `held` listed as `list_id`, and return their number.
+
+        The ID combines the sync's ID with a hash of the time of the newest listed deletion. Later deletions stay held, because
+        the user has not seen them.
+        """
         for health in (each for each in self._all() if list_id.startswith(each.id)):
             counts = self._counts_by_time(holds.stored(self._snapshot, self._evaluator, health))
             if listed_at := next((at for at in counts if _list_id(health, at) == list_id), None):

@@ -86,7 +86,12 @@ def deciding_key(source: str, candidates: Sequence[JsonRecord]) -> str | None:
 
 
 def format_key(key: str, value: int | None) -> str:
-    """Format the value of a sort key for display."""
+    """Decode a sort value of `source_ranking.score` for display.
+
+    `key` is a criterion after optional conditions, such as `same_site longest_ago`. Lower values rank first, so the Exchange
+    version (in thousandths) and the number of offered changes are negated. `longest_ago` is the time of the last request to the
+    source. The value is None if the key does not apply to the source.
+    """
     match key.rpartition(" ")[2], value:
         case _, None:
             return "-"

@@ -52,11 +52,14 @@ def replicas_of(posts: DataFrame) -> DataFrame:
 
 @rule(POSTS)
 def unseen(posts: DataFrame, *, deletions: DataFrame, replicas: DataFrame, applied: DataFrame) -> DataFrame:
-    """Drop the posts that a deleting store made or had seen.
+    """Return the posts that no deleting store had seen when it deleted their folder.
 
-    `replicas` and `applied` describe the deleting stores just before their `deletions`. A store with a replica had seen the
-    changes that it had applied. Any other counts as having seen those that were made before the deletion, unless they were
-    numbered after `last_read`.
+    `replicas` and `applied` describe the deleting stores just before their `deletions`. A deleting store had seen a post if:
+
+    - it made the post, or
+    - it had a replica and had applied the post, or
+    - it had no replica, and the post was accepted, was made before the deletion, and was ingested in a round that the store's
+      host had read (up to `deletions.last_read`, or any round if that is null).
     """
     holders = replicas.select(*FOLDER_KEY, F.col("store").alias("deleter"), F.lit(True).alias("has_replica"))
     pairs = posts.join(deletions, list(REPLICA_KEY)).join(holders, [*FOLDER_KEY, "deleter"], "left")

@@ -98,7 +98,11 @@ def prune(source: Snapshot, target: Tables, replaced: Sequence[str] = ()) -> Non
 
 
 def _copy_user_table(source: Snapshot, target: Tables, name: str, previous: LedgerRow | None) -> int:
-    """Copy the rows that the last round had read, and then the pending ones. Return the target's version between the two."""
+    """Copy one of `USER_TABLES` in two steps: the rows that rounds have ingested, and then the pending rows.
+
+    Return the target's version that has only the ingested rows. The backup's ledger records it, so that the pending rows are
+    also pending in the backup.
+    """
     read = source.row.cursors["edits"] if name == "edits" else source.row.versions[name]
     version = min(source.tables.last_equivalent_version(name, read), source.user_table_versions[name])
     read_rows = replace(source, user_table_versions={name: version}).read(name)

@@ -168,9 +168,11 @@ def _zeros(size: int) -> mmap.mmap:
 
 
 def _validate(footer: pq.FileMetaData, size: int) -> None:
-    """Raise an error for a footer that is inconsistent. Arrow's accessors of a column would abort the process instead.
+    """Raise ValueError if a Parquet footer is inconsistent.
 
-    A buffered read makes the same checks safely before it uses its source. Without one, it must fail as for an intact footer.
+    Arrow aborts the process when corrupt column metadata is accessed directly. A read with `pre_buffer` checks the same metadata
+    before any I/O, and raises an exception instead. So this function first reads from a closed buffer: any error other than
+    the one about the closed buffer means that the footer is corrupt.
     """
     if (failure := _failure_without_source(footer, size)) not in (None, _expected_failure()):
         raise ValueError(failure)
@@ -182,6 +184,7 @@ def _validate(footer: pq.FileMetaData, size: int) -> None:
 
 
 def _failure_without_source(footer: pq.FileMetaData, size: int) -> str | None:
+    """Read from a deliberately closed buffer with this footer. Return Arrow's error, or None if there is none."""
     import pyarrow.parquet as pq
 
     with pa.BufferReader(_zeros(size)) as source:

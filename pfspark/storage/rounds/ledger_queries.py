@@ -97,10 +97,15 @@ def _select(tables: TableIO, condition: Condition, columns: Sequence[str], *, di
 
 
 def summary_at(tables: TableIO, row: LedgerRow) -> LedgerSummary:
-    """Return the summary of the rounds up to a row. That takes a scan if an earlier release or a backup committed the last."""
+    """Return the summary of the committed rounds up to `row`.
+
+    Use the summary stored in the row if it is current. Otherwise scan the ledger: a row that an earlier release or a backup wrote
+    has an outdated summary or none.
+    """
     if stored := LedgerSummary.stored_in(row):
         if stored.round == row.round:
             return stored
+        # An `opened` row claims a round number without committing it, so it does not change the summary.
         if row.kind == RoundKind.OPENED and kinds_between(tables, stored.round, row.round - 1) <= {RoundKind.OPENED}:
             return stored
     logger.debug("Scanning the ledger of %s, because round %d has no current summary", tables.where, row.round)
