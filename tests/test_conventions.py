@@ -312,7 +312,7 @@ def test_source_follows_convention(check: Callable[[str, ast.AST], Iterator[str]
         ("pfspark.query.state.status", "rows = snapshot.arrow(name)", "calls arrow: use `Snapshot.relation`"),
         ("pfspark.query.state.status", "rows = tables.snapshot().read(name)", "calls read: use `Snapshot.relation`"),
         ("pfspark.query.state.status", "rows = latest.read('edits')", "calls read: use `Snapshot.relation`"),
-        ("pfspark.query.state.status", "rows = tables.raw_relation(name)", "calls stored_rows: use `Snapshot.relation`"),
+        ("pfspark.query.state.status", "rows = tables.raw_relation(name)", "calls raw_relation: use `Snapshot.relation`"),
         ("pfspark.query.state.status", "from deltalake import DeltaTable", "imports deltalake.DeltaTable"),
         ("pfspark.query.state.status", "is_fast = tables.uses_delta_rs", "uses uses_delta_rs: move the decision"),
         ("pfspark.rules.state", "from pyspark.sql import SparkSession", "take DataFrames as arguments"),

@@ -179,15 +179,15 @@ class Head:
             return evaluator.matching(recent, ids).fetched() if ids.is_cached or ids.estimated_rows <= PUSHED_KEYS else recent
 
         times_with_hosts = {org: now for org, now in round_times.items() if org in self.hosts}
-        receipts = candidates(self._edit_receipts())
+        receipts = self._edit_receipts()
         duplicates = scheduling.duplicate_edit_ids(
             state.node("edits"),
-            receipts=receipts.node,
+            receipts=candidates(receipts).node,
             changes=(candidates(state.relation("changes")) if times_with_hosts else Relation.empty(INGESTED)).node,
             memory=windows.node,
             clocks=times(times_with_hosts).node,
         )
-        if ids.estimated_rows <= PUSHED_KEYS:  # too few for scratch storage
+        if ids.estimated_rows <= PUSHED_KEYS and receipts.fetch is None:  # Spark finds too few for scratch storage
             duplicates = evaluator.cache_if_small(evaluator.view(duplicates)).node
         return evaluator.run(duplicates)
 

@@ -159,7 +159,15 @@ class Snapshot(WithAliases):
         if name in ROUND_TABLES and self.uncommitted_rounds:
             yield ~pc.field("round").isin(sorted(self.uncommitted_rounds))
 
-    def relation(self, name: str, columns: Sequence[str] = (), *, where: Matches | None = None, cache: bool = False) -> Relation:
+    def relation(
+        self,
+        name: str,
+        columns: Sequence[str] = (),
+        *,
+        where: Matches | None = None,
+        cache: bool = False,
+        avoid_spark: bool = False,
+    ) -> Relation:
         """Return the committed rows of a table of any size. This is how other packages read a lake, wherever it is stored.
 
         The call reads no rows with Spark. The result has its `rows` on the driver if `where` or `cache` asks for that and the
@@ -170,10 +178,11 @@ class Snapshot(WithAliases):
             columns: The columns to return. Defaults to all.
             where: Look up only the rows that match. They should be few.
             cache: Read the whole table now if it fits into the driver cache.
+            avoid_spark: Look up the rows on the driver even if the table is so large that Spark would be faster.
         """
         _require_table(name)
         if where:
-            return self._look_up(name, columns, where)
+            return self._look_up(name, columns, where, avoid_spark=avoid_spark)
         if self.is_unwritten(name):
             return Relation.empty(projection(name, columns))
         rows = self.arrow(name, columns=columns) if cache and self.fits_cache(name) else None
@@ -191,13 +200,13 @@ class Snapshot(WithAliases):
     def _spark_relation(self, name: str) -> Relation:
         return Relation(lambda _spark: self.read(name), schema=schema_of(name))
 
-    def _look_up(self, name: str, columns: Sequence[str], where: Matches) -> Relation:
+    def _look_up(self, name: str, columns: Sequence[str], where: Matches, *, avoid_spark: bool) -> Relation:
         """Try the readers in order of cost: one pass over a table that fits in memory, a search of its row groups, and Spark."""
         schema = projection(name, columns)
         if matches_nothing(where) or self.is_unwritten(name):
             return Relation.empty(schema)
         row_filter = arrow_filter(where)
-        if self.is_readable_on_driver(name) and (rows := self.arrow(name, row_filter, columns)) is not None:
+        if (avoid_spark or self.is_readable_on_driver(name)) and (rows := self.arrow(name, row_filter, columns)) is not None:
             return Relation.of(rows, schema)
         fetch = self._lazy_relation(name).fetch
         if fetch and not isinstance(fetched := fetch(row_filter, schema.names), Unfetched):

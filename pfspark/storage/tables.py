@@ -245,7 +245,9 @@ class Tables(TableIO):
     def _row_as_of(self, as_of: int | datetime, org: str | None, last: LedgerRow) -> LedgerRow:
         if isinstance(as_of, datetime):
             time = as_of if as_of.tzinfo else as_of.replace(tzinfo=UTC)
-            if (number := ledger_scans.round_at(self.read_ledger(), time, org)) is None:
+            marker = last.digest, time, org  # one command resolves its time repeatedly
+            number = self.cached(LEDGER, "round at", marker, lambda: ledger_scans.round_at(self.read_ledger(), time, org))
+            if number is None:
                 raise BeforeFirstRoundError(
                     f"The lake at {self.where} has no round at or before {as_of:%Y-%m-%dT%H:%M:%SZ}. Choose a later time."
                 )

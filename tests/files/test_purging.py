@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from pfspark.content import body_transfer
 from pfspark.lake import Lake
 from pfspark.maintenance import purging
 from pfspark.maintenance.rounds import fence_writers

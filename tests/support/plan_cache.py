@@ -1,6 +1,6 @@
 """Start plan reuse before a test counts or times jobs."""
 
-from pfspark.spark import small
+from pfspark.spark.execution import small
 
 
 def enable_plan_cache(spark):

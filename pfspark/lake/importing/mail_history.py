@@ -80,7 +80,7 @@ def _lookup(context: LakeContext, table: str, wanted: Wanted, columns: Sequence[
         if None in values:
             matches.append(IsNull())
         for match in matches:
-            found = snapshot.relation(table, [*wanted, *columns], where={**equal, key: match})
+            found = snapshot.relation(table, [*wanted, *columns], where={**equal, key: match}, avoid_spark=True)
             if found.rows is None:
                 yield from (row.asDict() for row in local_iterator(found.frame(context.tables.spark)))
             else:

@@ -92,7 +92,7 @@ def _lag(snapshot: Snapshot, sent_key: str, after: int) -> JsonRecord:
 
     The age can compare two system clocks, so it is only displayed. No decision depends on it.
     """
-    unread = snapshot.relation(LEDGER, ["round", "ended", "cursors"], where={"round": GreaterThan(after)})
+    unread = snapshot.relation(LEDGER, ["round", "ended", "cursors"], where={"round": GreaterThan(after)}, avoid_spark=True)
     if (cached := unread.rows) is None:
         sending = unread.frame(snapshot.tables.spark).where(F.col("cursors")[sent_key] == F.col("round"))
         [totals] = sending.agg(F.count("*").alias("rounds"), F.min("ended").alias("first")).toArrow().to_pylist()

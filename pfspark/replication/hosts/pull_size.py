@@ -32,7 +32,7 @@ def _unread(peer: Peer, hosts: Hosts) -> tuple[int, int]:
     if peer.snapshot is None:
         return 0, 0
     unread: Matches = {"org": peer.org, "round": GreaterThan(peer.unread_after)}
-    messages = peer.snapshot.relation("messages", ["recipients", "carries", "bytes"], where=unread).rows
+    messages = peer.snapshot.relation("messages", ["recipients", "carries", "bytes"], where=unread, avoid_spark=True).rows
     if messages is None:
         return 0, 0
     local, changes, size = {*hosts.stores_of(hosts.local)}, 0, 0
