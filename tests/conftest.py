@@ -109,6 +109,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--bench-items", type=int, default=1_000_000, help="maximum items per benchmark batch (default: 1,000,000)")
     group.addoption("--bench-bytes", type=int, default=1000, help="bytes per benchmark item (default: 1,000)")
     group.addoption("--bench-bursts", type=int, default=3000, help="saves in the long run of a watching sync (default: 3,000)")
+    group.addoption("--bench-folders", type=int, action="append", help="folders of the ten stores (default: 10,000 and 30,000)")
     group.addoption("--bench-baseline", type=Path, help="another checkout of pfspark to compare rounds with")
     group.addoption("--bench", action="store_true", help="also run the benchmarks in tests/bench (slow)")
 

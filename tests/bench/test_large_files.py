@@ -3,7 +3,8 @@
 pytest --bench -s tests/bench/test_large_files.py
 
 It needs 25 GB of disk space, FUSE, and Debian's `syncthing`, `sshfs` and `openssh-sftp-server`. Both hosts run in one new process
-with the default heap, which a small file has warmed up. The baseline is Syncthing, including its wait of ten seconds for events.
+with the default heap, which a small file has warmed up. Its passes start without a wait, so the baseline is Syncthing with its
+shortest wait for events, one second.
 """
 
 import hashlib
@@ -102,7 +103,7 @@ def main():
 
 def compare_with_syncthing(root, result, megabytes, link=None):
     root.mkdir()
-    with syncthing_pair(root, link) as (source, target):
+    with syncthing_pair(root, link, delay_s=1) as (source, target):
         (source / "small").write_text("small")
         seconds_until((target / "small").exists)
         file = write_noise(root / "film", megabytes).rename(source / "film")

@@ -3,7 +3,7 @@
 pytest --bench -s tests/bench/test_network.py
 
 It needs FUSE and Debian's `sshfs`, `openssh-sftp-server` and `syncthing`. Each host is a `sync --watch` process with its own JVM.
-The baselines are the same hosts without the delay, Syncthing with the delay, and `cp -r` through such a mount.
+The baselines are the same hosts without the delay, and Syncthing with it. Syncthing waits as long after a save as pfspark.
 """
 
 import os
@@ -20,6 +20,7 @@ from uuid import uuid4
 import pytest
 
 from pfspark import Lake
+from pfspark.sync.files.target import SETTLE_S
 from tests.bench.test_queries import timed
 from tests.support.hosts import TWO, declaration
 from tests.support.processes import PFSPARK, environment
@@ -93,7 +94,7 @@ def test_small_file(sites, tmp_path):
         seconds[round_trip].append(save(*sites.shares))
     direct, delayed = map(median, seconds.values())
     before = link.requests
-    with syncthing_pair(tmp_path, link) as shares:
+    with syncthing_pair(tmp_path, link, int(SETTLE_S)) as shares:
         idle_s, baseline = timed(lambda: median(save(*shares) for _ in range(3)))
     print(f"\nA small file: {delayed:.1f} s, {delayed / direct:.2f} times the {direct:.1f} s without delay")
     print(f"{delayed / baseline:.2f} times Syncthing's {baseline:.1f} s")
@@ -115,16 +116,23 @@ def test_outage(sites):
     )
 
 
-def test_gigabyte_of_documents(sites, tmp_path):
-    sites.link.set(ROUND_TRIP_S)
-    source, target = (share / "documents" for share in sites.shares)
-    (new := tmp_path / "documents").mkdir()
+def copy_documents(shares, scratch):
+    """Move a directory of documents into the first share, and return the seconds until the second has all of them."""
+    source, target = (share / "documents" for share in shares)
+    (new := scratch / "documents").mkdir()
     for number in range(DOCUMENTS):
         (new / f"{number}.pdf").write_bytes(random.Random(number).randbytes(DOCUMENT_BYTES))
     os.sync()
     new.rename(source)
     seconds = seconds_until(lambda: len([*target.glob("*.pdf")]) == DOCUMENTS)
     subprocess.run(["diff", "-rq", source, target], check=True)
-    with sites.link.mounted(source, tmp_path / "mount") as mount:
-        baseline, _ = timed(lambda: subprocess.run(["cp", "-r", mount, tmp_path / "copy"], check=True))
-    print(f"\n1 GB from directory to directory: {seconds:.0f} s, {seconds / baseline:.2f} times a plain copy's {baseline:.0f} s")
+    return seconds
+
+
+def test_gigabyte_of_documents(sites, tmp_path):
+    sites.link.set(ROUND_TRIP_S)
+    seconds = copy_documents(sites.shares, tmp_path)
+    with syncthing_pair(tmp_path, sites.link, int(SETTLE_S)) as shares:
+        save(*shares)  # so that they are connected
+        baseline = copy_documents(shares, tmp_path)
+    print(f"\n1 GB from directory to directory: {seconds:.0f} s, {seconds / baseline:.2f} times Syncthing's {baseline:.0f} s")

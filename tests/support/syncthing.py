@@ -7,7 +7,8 @@ from contextlib import ExitStack, contextmanager
 from tests.support.connect import free_port, wait_for_port
 
 CONFIGURATION = """<configuration version="36">
-<folder id="share" path="{share}" fsWatcherEnabled="true" fsWatcherDelayS="10"><device id="{own}"/><device id="{peer}"/></folder>
+<folder id="share" path="{share}" fsWatcherEnabled="true" fsWatcherDelayS="{delay_s}">
+<device id="{own}"/><device id="{peer}"/></folder>
 <device id="{own}"/><device id="{peer}"><address>{address}</address></device>
 <gui enabled="false"/>
 <options>
@@ -19,8 +20,8 @@ CONFIGURATION = """<configuration version="36">
 
 
 @contextmanager
-def syncthing_pair(root, link):
-    """Yield the two directories. `link` may be None. The delay of ten seconds for events is Syncthing's default."""
+def syncthing_pair(root, link, delay_s):
+    """Yield the two directories. `link` may be None. `delay_s` replaces the default wait of ten seconds after an event."""
     homes, ids, address = [root / "first", root / "second"], [], "dynamic"
     env = {"HOME": str(root), "PATH": os.environ["PATH"], "STNOUPGRADE": "1"}
     for home in homes:
@@ -32,7 +33,7 @@ def syncthing_pair(root, link):
     with ExitStack() as stack:
         for home, own, peer in zip(homes, ids, ids[::-1], strict=True):
             values = {"share": home / "share", "own": own, "peer": peer, "address": address, "port": free_port()}
-            (home / "config.xml").write_text(CONFIGURATION.format(**values))
+            (home / "config.xml").write_text(CONFIGURATION.format(**values, delay_s=delay_s))
             command, log = (
                 ["syncthing", f"--home={home}", "--no-browser", "--no-restart"],
                 stack.enter_context((home / "log").open("w")),
