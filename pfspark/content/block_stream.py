@@ -50,7 +50,7 @@ class _BlockReader:
                 raise UnreadableBodyError(CORRUPT % self._item)
 
     def _locate(self, hashes: Sequence[str]) -> dict[str, datetime | None]:
-        """Return when each block was stored. Unlike a hash, that time lets a scan skip files."""
+        """Return when each block was stored. A filter on that time allows Delta data skipping, whereas a hash does not."""
         found = self._evaluator.matching(self._content.select(LOCATIONS), hashes_of({*hashes})).fetched()
         times = {row["hash"]: row["at"] for row in self._evaluator.collect(found).to_pylist()}
         if not times.keys() >= {*hashes}:
@@ -58,6 +58,7 @@ class _BlockReader:
         return times
 
     def _page(self, hashes: Sequence[str], times: Mapping[str, datetime | None]) -> list[bytes]:
+        """Return the verified blocks with these hashes, in order. The `times` at which they were stored narrow the scan."""
         dated = [at for each in hashes if (at := times[each])]
         intact = self._intact(added_between(self._content, min(dated, default=None), max(dated, default=None)), hashes)
         if damaged := [each for each in hashes if each not in intact]:  # `content` may have another row for them

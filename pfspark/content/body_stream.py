@@ -1,6 +1,6 @@
 """Stream item versions with their bodies to the driver, in order and with bounded memory.
 
-`bodies.with_bodies` sorts all bodies, and its partitions have no size limit. Here the order is decided without them, each body
+`body_join.with_bodies` sorts all bodies, and its partitions have no size limit. Here the order is decided without them, each body
 is shuffled straight to its page, and only one page at a time is sorted and fetched.
 """
 

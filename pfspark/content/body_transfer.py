@@ -41,7 +41,10 @@ def content_of(snapshot: Snapshot) -> Relation:
 
 
 def offered_content(snapshot: Snapshot) -> Relation:
-    """Return the same rows as `content_of`, but unread however few they are. A peer also has the bodies of other folders."""
+    """Return a lake's latest `content` like `content_of`, but without caching even a small table.
+
+    Caching a peer's table would also transfer the bodies of folders that this lake does not need.
+    """
     return replace(snapshot, user_table_versions={}).relation("content")
 
 
@@ -58,8 +61,8 @@ def pending_purges(evaluator: Evaluator, snapshot: Snapshot) -> Relation:
 def lacking_hashes(evaluator: Evaluator, snapshot: Snapshot, hashes: Relation, since: datetime | None = None) -> Relation:
     """Return those of the hashes for which a lake has no row in `content`, or only rows whose purge is pending.
 
-    The caller may rely on the others if it holds the writer role, or has already committed a block list that names them.
-    With `since`, the rows that were added earlier are not read, and count as absent.
+    The caller may rely on the other bodies staying in the lake if it holds the writer role, or has already committed a block list
+    that names them. With `since`, the rows that were added earlier are not read, and count as absent.
     """
     if hashes.is_empty:
         return hashes
@@ -139,7 +142,10 @@ def _locate(evaluator: Evaluator, content: Relation, hashes: Relation) -> pa.Tab
 def _copy_located(
     evaluator: Evaluator, content: Relation, locations: pa.Table, target: Snapshot, hashes: Relation, *, dry_run: bool
 ) -> Relation:
-    """Copy a few bodies, and return the other hashes. Bodies that fit on the driver are appended faster from there."""
+    """Copy a few bodies, and return the hashes that were not copied.
+
+    Bodies that fit on the driver are appended from there, which is faster.
+    """
     if hashes.is_empty or not locations.num_rows:
         return hashes
     candidates = added_between(content, *pc.min_max(locations["at"]).as_py().values())
@@ -169,7 +175,7 @@ def _parts(content: Relation, locations: pa.Table) -> Iterator[Relation]:
 def _copy_materialized(
     evaluator: Evaluator, candidates: Relation, target: Snapshot, hashes: Relation, *, dry_run: bool
 ) -> Relation:
-    """Materialize the intact bodies with these hashes and append them. Return the other hashes."""
+    """Materialize the intact bodies with these hashes and append them. Return the hashes that were not copied."""
     verified = _verified(evaluator.matching(candidates, hashes).fetched().node, datetime.now(UTC))
     intact = evaluator.run(evaluator.plan(verified).select(HASHES).node if dry_run else verified)
     if not dry_run and not intact.is_empty:

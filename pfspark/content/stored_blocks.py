@@ -38,7 +38,7 @@ def listed_blocks(evaluator: Evaluator, content: Relation, digest: str) -> list[
 
 
 def lacking_blocks(evaluator: Evaluator, snapshot: Snapshot, hashes: Sequence[str]) -> list[str]:
-    """Return the `lacking_hashes` among these, each once and in their order."""
+    """Return the hashes of the blocks that a lake lacks (see `lacking_hashes`), each once and in the given order."""
     lacking: list[str] = []
     for page in in_pages([*dict.fromkeys(hashes)]):
         absent = {*evaluator.collect(lacking_hashes(evaluator, snapshot, hashes_of(page)))["hash"].to_pylist()}

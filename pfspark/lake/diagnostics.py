@@ -191,6 +191,7 @@ def event_logs(context: LakeContext, as_of: When = None, *, org: str | None = No
 def _why(
     context: LakeContext, item: str | None, folder: str | None, store: str | None, as_of: When, org: str | None
 ) -> tuple[SnapshotReader, DataFrame]:
+    """Check the arguments of `Lake.why`, and return the snapshot's reader with the graph node of the explanations."""
     from pfspark.query.explain import lake_queries
 
     if item is not None and folder is None:
@@ -219,6 +220,7 @@ def _candidate_sources(context: LakeContext, org: str, number: int, requests: Se
 def _diff(
     context: LakeContext, before: When, after: When, store: str | None, folder: str | None, org: str | None
 ) -> tuple[SnapshotReader, DataFrame]:
+    """Return the reader of the state at `after`, and the graph node of its differences from the state at `before`."""
     from pfspark.query.folders.paths import folder_paths
     from pfspark.query.state import diff
 

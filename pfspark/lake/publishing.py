@@ -85,7 +85,10 @@ def _last_committed(context: LakeContext) -> Snapshot:
 
 
 def _reader(context: LakeContext, snapshot: Snapshot) -> SnapshotReader:
-    """Use the cached state, unless it has later directory changes, or is that of a writer from which another has taken over."""
+    """Return a reader of the snapshot to publish, reusing the runner's cached state if it matches.
+
+    The cached state does not match if it has later directory changes, or if another writer has taken over.
+    """
     head = context.runner.head()
     is_cached = head.snapshot.row.digest == snapshot.row.digest and all(
         head.snapshot.user_table_versions[name] == snapshot.user_table_versions[name] for name in DIRECTORY
@@ -97,6 +100,7 @@ def _reader(context: LakeContext, snapshot: Snapshot) -> SnapshotReader:
 
 
 def _results(reader: SnapshotReader) -> dict[str, Relation]:
+    """Compute the rows of each published table."""
     selection, has_gaps = reader.selection(), not reader.replication.relation("backfill_array").is_empty
     return {
         "replicas": records.cnsets(selection).materialized(),

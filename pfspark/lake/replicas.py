@@ -237,6 +237,10 @@ def _set_listing(
 def _move_subtree(
     context: LakeContext, org: str, store: str, folder: str, source: str, target: str, wait: Callable[[str], object], at: When
 ) -> ReplicaChanges:
+    """Move a subtree's replicas: list `target`, wait until nothing is `_outstanding`, and then remove `source`.
+
+    `wait` is called between checks, with a description of what the move is waiting for.
+    """
     context.check_not_retired(org, target)
     while True:
         batch, root = _open_subtree(context, org, store, folder)

@@ -136,6 +136,7 @@ def _restore_plan(context: LakeContext, head: Head, backup: ReplicationState, or
 
 
 def _restore_point(context: LakeContext, to: When, org: str) -> Snapshot:
+    """Return the snapshot to restore from. At a host, refuse a round that a later withdrawal or rejoin has made unusable."""
     if to is None:
         raise UsageError("No restore point was specified. Pass a round number or a time.")
     point = context.tables.snapshot(round_or_time(to), org)

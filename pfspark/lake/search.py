@@ -75,6 +75,7 @@ class Criteria:
 
 
 def _matcher(words: Sequence[str], sender: str | None, recipient: str | None) -> Callable[..., bool]:
+    """Return a predicate that tests one parsed mail against the word, sender and recipient criteria."""
     from pfspark.mail.matching import fold, has_person, has_words  # other queries need not load the mail modules
 
     folded = [*map(fold, words)]
@@ -160,6 +161,7 @@ def _sort_keys() -> dict[str, Column]:
 def _mail(
     context: LakeContext, store: str, folder: str | None, *, recursive: bool, as_of: When, org: str | None
 ) -> tuple[SnapshotReader, DataFrame]:
+    """Return a snapshot's reader, and the items that a store shows in the selected folders, parsed as mail."""
     org = context.resolve_org(org, store)
     context.check_local(org, store)
     reader = check_org_exists(open_reader(context, as_of, org), org)

@@ -98,6 +98,7 @@ def stream_pages(context: LakeContext, result: DataFrame) -> Iterator[pa.Table]:
 
 
 def _load(context: LakeContext, snapshot: Snapshot, state: ReplicationState, name: str) -> DataFrame:
+    """Return the DataFrame for a table or view that a SQL query names."""
     if name in ITEM_VIEWS:
         return ITEM_VIEWS[name](reader_of(context, snapshot, state))
     if name in VIEWS:

@@ -276,7 +276,10 @@ def _synchronize(
     context: LakeContext, org: str | None, store: str, folder: str, name: str, open_target: Callable[[], Target],
     options: Options, reports: Reports, account: str | None = None,
 ) -> Counts:  # fmt: skip
-    """Open the target last, because asking a running sync for a reset needs neither its privileges nor its password."""
+    """Synchronize a folder with a target, or delegate a requested reset to the sync that is already running.
+
+    The target is opened last, because delegating a reset needs neither the running sync's privileges nor its password.
+    """
     from pfspark.lake.editing.sync_store import open_store
     from pfspark.sync.run import synchronize
     from pfspark.sync.supervision import adopting, delegate_reset, starting

@@ -107,5 +107,8 @@ class Syncs:
 
 
 def _list_id(health: Health, at: datetime) -> str:
-    """Use a hash, so that a mistyped ID cannot stand for a longer list."""
+    """Return the ID of a sync's list of held deletions up to `at`.
+
+    The time is hashed, so that a mistyped ID cannot stand for a longer list.
+    """
     return f"{health.id}-{digest(at.timestamp())[:8]}"

@@ -143,6 +143,7 @@ def _state_at(context: LakeContext, org: str, since: When) -> ReplicationState |
 
 
 def _edits_of_batch(lookup: Lookup, org: str, batch: str) -> Relation:
+    """Return the IDs of a batch's edits. Raise UsageError if neither an edit nor a change belongs to the batch."""
     edits = lookup.history("edits", "edit_id", "batch_id", org=org, batch_id=batch)
     if not (lookup.exists(edits, batch_id=batch) or lookup.exists("changes", org=org, edit_id=Contains(f":{batch}#"))):
         raise UsageError(

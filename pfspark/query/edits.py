@@ -78,6 +78,7 @@ def records(
 
 
 def _record(row: dict[str, Any], names: FolderNames) -> dict[str, Any]:
+    """Convert a row of `outcomes` to an `edit` record, with the folder's path at the edit's store."""
     return {
         "org": row["org"],
         "at": json_records.format_optional_time(row["at"]),

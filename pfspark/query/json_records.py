@@ -155,7 +155,10 @@ def messages(
 def _cached_messages(
     replication: ReplicationState, sent: Relation, names: Mapping[str, FolderNames] | None
 ) -> Iterator[dict[str, Any]]:
-    """Look up only the paths that are needed, so that printing a small round does not traverse the hierarchy."""
+    """Add folder paths to messages that are on the driver, and sort the messages there.
+
+    Only the needed paths are looked up, so that printing a small round does not traverse the hierarchy.
+    """
 
     def order(row: Mapping[str, Any]) -> tuple[Any, ...]:
         first = row["carries"][0]["cn_min"] if row["carries"] else 0
@@ -193,6 +196,7 @@ def _streamed_messages(replication: ReplicationState, sent: Relation) -> Iterato
 
 @rule(like="sent", adds="position bigint, first bigint, to string, id_length int")
 def _sortable_messages(sent: DataFrame) -> DataFrame:
+    """Add the columns by which Spark sorts messages into the same order as `_cached_messages`."""
     return sent.withColumns(
         {
             "position": F.array_position(F.lit([*TYPE_ORDER]), F.col("type")),

@@ -83,6 +83,7 @@ class Lookup:
         return {value for page in pages for value in page[column].unique().drop_null().to_pylist()}
 
     def _pages(self, relation: Relation) -> Iterator[pa.Table]:
+        """Yield the rows in pages that fit on the driver. A small result is read at once, without numbering and sorting."""
         if relation.rows is not None:
             yield relation.rows
         elif (rows := self.first(limits.MAX_ROWS, relation)).num_rows < limits.MAX_ROWS:

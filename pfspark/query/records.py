@@ -73,7 +73,7 @@ class Query:
         return self._output(ordered)
 
     def materialized(self) -> Relation:
-        """Compute the rows, in any order. Unlike that of `dataframe`, their scratch data is released with the result."""
+        """Compute the rows, in any order. Their scratch data is released with the result, which `dataframe` does not do."""
         rows = self.evaluator.run(self.node)
         return Relation(lambda spark: self._output(rows.frame(spark)), count=rows.count, scratch=rows.scratch)
 
@@ -178,6 +178,10 @@ def _replica_cnsets(state: ReplicationState, replicas: DataFrame) -> DataFrame:
 
 @rule("peer_reports")
 def _canonical_sets(own: DataFrame, reported: DataFrame, gaps: DataFrame, *, holders: DataFrame) -> DataFrame:
+    """Combine each replica's own ranges, its gaps and its peers' reports into canonical ranges.
+
+    `entry` names the CNSet of a range, and `about` the store that it describes. Only the reports of `holders` are kept.
+    """
     own_store = F.col("store").alias("about")
     from_holders = reported.join(holders, list(_PEER), "left_semi")
     sets = union_all(
@@ -213,6 +217,7 @@ def cnsets(selection: Selection) -> Query:
 
 @rule("transitions", adds=f"{_LABEL}, {', '.join(f'{name} string' for name in _OWN_SETS)}, reported map<string,string>")
 def _cnset_texts(replicas: DataFrame, *, sets: DataFrame, holders: DataFrame, labels: DataFrame) -> DataFrame:
+    """Return one row per replica, with each of its own CNSets as text and a map of the CNSets that its peers `reported`."""
     is_reported = F.col("entry") == Entry.REPORTED
     texts = cnset.to_text(sets, (*REPLICA_KEY, "entry", "about")).withColumn("peer", F.when(is_reported, F.col("about")))
     # A holder that has reported nothing is listed with the empty set.
@@ -272,7 +277,10 @@ def _of_peers(pairs: DataFrame, ranges: DataFrame) -> DataFrame:
 def _with_listed(
     replicas: DataFrame, holders: DataFrame, *, remote: DataFrame, unread: DataFrame, stores: DataFrame
 ) -> DataFrame:
-    """Add the remote replicas that a list names. A removed one is added only if its host is `unread` and so may still have it."""
+    """Add the remote replicas that a replica list names.
+
+    A replica that was removed from the list is added only if its host is `unread`, and so may still have it.
+    """
     named = holders.select(*FOLDER_KEY, F.col("peer").alias("store"), "listing")
     listed = named.where(F.col("listing") == Listing.LISTED).join(remote, list(STORE_KEY), "left_semi")
     presumed = listed.unionByName(named.join(unread, list(STORE_KEY), "left_semi"))
@@ -293,6 +301,7 @@ def _with_unknowns(statuses: DataFrame, *, unread: DataFrame) -> DataFrame:
 
 @rule("recipients", adds="heard timestamp")
 def _replica_pairs(replicas: DataFrame, *, others: DataFrame, contacts: DataFrame) -> DataFrame:
+    """Pair each replica with the other replicas of its folder. `heard` is when the peer's last message arrived."""
     pairs = (
         replicas.select(*REPLICA_KEY)
         .join(others.selectExpr(*FOLDER_KEY, "store as peer"), list(FOLDER_KEY))
@@ -308,6 +317,7 @@ def _lacking(pairs: DataFrame, *, content: DataFrame, applied: DataFrame) -> Dat
 
 @rule(like="pairs", adds="believed bigint, truth bigint")
 def _lags(pairs: DataFrame, *, content: DataFrame, applied: DataFrame, reported: DataFrame) -> DataFrame:
+    """Count each replica's changes that a peer has not reported having (`believed`), and that it actually lacks (`truth`)."""
     layers = {"own": pairs.join(content, list(REPLICA_KEY)), "believed": reported, "truth": _of_peers(pairs, applied)}
     segments = cnset.coverage(
         (*REPLICA_ORIGIN_KEY, "peer"),
@@ -325,6 +335,10 @@ def _lags(pairs: DataFrame, *, content: DataFrame, applied: DataFrame, reported:
 def _replica_status(
     replicas: DataFrame, *, content: DataFrame, gaps: DataFrame, lacking: DataFrame, lags: DataFrame, labels: DataFrame
 ) -> DataFrame:
+    """Aggregate the ranges and the `lags` into one row per replica. The function `replicas` describes the columns.
+
+    In `gaps`, `heard` is when a gap was detected. In `lags`, it is when the peer's last message arrived.
+    """
     missing, lost = F.when(~F.col("lost"), _range_size()), F.when(F.col("lost"), _range_size())
     amounts = union_all(
         content.select(*REPLICA_KEY, _range_size().alias("holds")),

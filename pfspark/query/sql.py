@@ -79,6 +79,7 @@ class Query:
         return result
 
     def _explain(self, error: PySparkException, names: Collection[str]) -> str:
+        """Turn a Spark error into a message for the query's author, with positions that refer to the query as it was written."""
         if error.getCondition() == "TABLE_OR_VIEW_NOT_FOUND":
             name = (error.getMessageParameters() or {}).get("relationName", "").replace("`", "")
             return f"Unknown table {name!r}.{did_you_mean(name, names)} Use one of: {', '.join(sorted(names))}."

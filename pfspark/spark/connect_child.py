@@ -68,6 +68,7 @@ def run(spark: SparkSession, query: Callable[[SparkSession], T]) -> T:
 
 
 def _clone(parent: Any) -> _Child | None:
+    """Clone a session with the `SINGLE_PARTITION` settings and arrange its cleanup, or return None if that is unsupported."""
     from grpc import RpcError  # a classic installation lacks gRPC
 
     child = None

@@ -187,6 +187,7 @@ def _session_is_active() -> bool:
 
 
 def _existing_session() -> SparkSession:
+    """Return the active or externally managed session. Raise SparkStartError if it does not support Delta."""
     from pyspark.errors import PySparkException
     from pyspark.sql import SparkSession
 

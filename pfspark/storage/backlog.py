@@ -1,7 +1,7 @@
 """Estimates of the work ahead, read from Delta logs and file sizes before Spark starts.
 
-Much work gets a `lasting` session, whose JVM optimizes. It does not need `small=False`: large steps have their own settings in
-any session, and those are slower for the small steps of the same command (`tuning.BULK_ROWS`).
+A large workload gets a `lasting` session, whose JVM optimizes. It does not need `small=False`: large steps have their own
+settings in any session, and those are slower for the small steps of the same command (`tuning.BULK_ROWS`).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ LARGE_BYTES = 400_000_000
 
 
 def is_large_amount(rows: int, size: int) -> bool:
-    """Return whether this many rows, or this many bytes, are much work."""
+    """Return whether this many rows or bytes justify a `lasting` session."""
     return rows >= LARGE_BACKLOG or size >= LARGE_BYTES
 
 

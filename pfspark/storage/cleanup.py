@@ -18,7 +18,7 @@ OLD_SNAPSHOT, OLD_SNAPSHOT_COLUMNS = "base", ("digest", "name", "piece", "rows")
 
 
 def clean_logs(snapshot: Snapshot, optional: Collection[str]) -> None:
-    """Delete the expired log files and abandoned temporary files of a local lake. Delta cleans the logs of any other.
+    """Delete the expired log files and abandoned temporary files of a local lake. Delta cleans the logs of other lakes.
 
     This needs no writer role. Rounds that commit after `snapshot` pin the same or later versions, which are all kept.
     """

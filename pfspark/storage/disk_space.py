@@ -20,7 +20,7 @@ def shortage(directory: int | Path, size: int, disk: str) -> str | None:
 
 
 def shortage_in_lake(tables: TableIO, size: int) -> str | None:
-    """Return the `shortage` of a lake in a local directory. The space of any other is unknown."""
+    """Return the `shortage` of a local lake's disk, or None for a lake elsewhere, whose free space is unknown."""
     if tables.local_dir is None or not size:
         return None
     return shortage(tables.local_dir / "content", size + LAKE_RESERVE, f"the disk of the lake at {tables.where}")

@@ -117,6 +117,7 @@ def _chain(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def _message(error: BaseException) -> str:
+    """Return an error's message or, if the error shows that the JVM has exited, a message that says so and gives the remedy."""
     was_cut_off = type(error) is Py4JError and jvm_has_exited()  # a call that was in progress has no more specific error
     is_disconnected = isinstance(error, ConnectionError) and error.filename is None  # with a file, it is a network mount
     with suppress(Py4JError, OSError):  # formatting a Java exception calls the JVM

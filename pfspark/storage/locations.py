@@ -173,7 +173,10 @@ def resolve_table(spark: SparkSession, table: str | os.PathLike[str]) -> tuple[s
 
 
 def require_persistent_table(spark: SparkSession, table: str) -> None:
-    """Do the same as `require_persistent` for the schema of a user's table, unless that is named by its path."""
+    """Raise `LakeError` if a catalog table would be stored in this process's temporary directory (`require_persistent`).
+
+    A table that is named by its path is not checked.
+    """
     name, path = resolve_table(spark, table)
     if path is None:
         require_persistent(quoting.identifier(*split_schema(name)[:-1]), lambda: spark)

@@ -78,7 +78,7 @@ class PublicationTarget(TableIO):
 
     @contextmanager
     def _reporting_damage(self) -> Iterator[None]:
-        """Name the remedy for a damaged published table. That of `DamageError` applies only to a lake."""
+        """Report a damaged published table as a `LakeError` with its own remedy. `DamageError` gives the remedy for a lake."""
         try:
             yield
         except (DamageError, *SPARK_ERRORS) as error:
@@ -90,14 +90,16 @@ class PublicationTarget(TableIO):
             ) from error
 
     def _recover(self) -> None:
-        """Set aside the commits that a power failure left incomplete. That precedes the check of the tables' owner.
+        """Set aside the commits that a power failure left incomplete, so that the published tables can be read.
 
-        Other data must not be touched: a shallow clone would count as incomplete. Only lakes and publications sync their commits.
+        This runs before the tables' owner is checked, but must not touch unrelated data: a shallow clone would count as
+        incomplete. Only lakes and publications sync their commits, so recovery is limited to synced tables outside a lake.
         """
         if (directory := self.local_dir) and not (directory / LEDGER).exists():
             torn_commits.discard(directory, [name for name in ALL_TABLES if delta_log.synced_version(directory / name) >= 0])
 
     def _missing_tables(self, lake_id: str) -> list[str]:
+        """Return the tables to create. Raise `RefusedError` if unrelated data or another lake's publication has taken a name."""
         with self.threads() as threads:
             owners = dict(zip(ALL_TABLES, threads.map(self._owner, ALL_TABLES), strict=True))
         for name, owner in owners.items():
@@ -109,7 +111,7 @@ class PublicationTarget(TableIO):
         return [name for name, owner in owners.items() if owner is None]
 
     def _owner(self, name: str) -> str | None:
-        """Return the lake that publishes to a table, an empty string for any other data, or None if the name is free."""
+        """Return the ID of a table's publishing lake, an empty string for unrelated data, or None if the name is free."""
         if self.local_dir and delta_log.latest_version(table_dir := self.local_dir / name) is None:
             files = (each for each in table_dir.rglob("*") if each.parent.name != delta_log.LOG and not each.is_dir())
             return "" if table_dir.is_file() or any(files) else None
@@ -127,6 +129,7 @@ class PublicationTarget(TableIO):
             durability.make_directory(self.local_dir)
 
     def _create_tables(self, names: list[str], lake_id: str) -> None:
+        """Create tables that are marked as this lake's. Remove the versions of their dropped predecessors from `publications`."""
         properties = {**table_creation.retention(self._lake), "delta.enableChangeDataFeed": "true", LAKE_PROPERTY: lake_id}
 
         def create(name: str) -> None:
@@ -182,7 +185,7 @@ class PublicationTarget(TableIO):
         return after == before + 1 or self.has_same_rows({name: self.last_equivalent_version(name, before) + 1}, {name: after})
 
     def _merge(self, name: str, differences: DataFrame) -> bool:
-        """Apply `_differences`, and return whether that took a commit."""
+        """Merge the result of `_differences` into a published table, and return whether any row changed."""
         table, view = PUBLISHED_TABLES[name], f"pfspark_publication_{uuid4().hex}"
         same_key = " AND ".join(f"stored.`{column}` <=> new.`{column}`" for column in table.key)
         statement = (
@@ -202,7 +205,7 @@ class PublicationTarget(TableIO):
             self.spark.catalog.dropTempView(view)
 
     def record(self, publication: Mapping[str, Any]) -> None:
-        """Append a row to `publications`, and compact the tables if that is due."""
+        """Append a row to `publications`, and compact the tables after every `COMPACTION_INTERVAL` publications."""
         self.save(PUBLICATIONS.name, Relation.of([publication], PUBLICATIONS.ddl).frame(self.spark), "append", {})
         if publication["publication"] % COMPACTION_INTERVAL == 0:
             for name in ALL_TABLES:
@@ -216,8 +219,8 @@ class PublicationTarget(TableIO):
 def _differences(table: Table, stored: DataFrame, new: DataFrame) -> DataFrame:
     """Return the rows to merge, with the `_action` to take: insert, update or delete.
 
-    A key that has one row on each side is updated. Otherwise its stored rows are deleted, and its new ones inserted. That also
-    covers a repeated key: nothing constrains the stored rows, and a path identifies only a live folder.
+    A key that has one row on each side is updated. Otherwise its stored rows are deleted, and its new ones inserted. A key can
+    have several rows, because nothing constrains the stored rows, and a path identifies only a live folder.
     """
     sides = [rows.select(*table.names, F.lit(is_new).alias("is_new")) for rows, is_new in ((stored, False), (new, True))]
     row, is_new = F.struct(*table.names), F.col("is_new")

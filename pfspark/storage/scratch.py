@@ -73,6 +73,7 @@ class Scratch:
                 logger.info("Leaving a checkpoint until the session ends: %r", error)
 
     def _materialize(self, frame: DataFrame) -> Materialized:
+        """Compute a DataFrame into the scratch storage that suits the session and the lake; see the module's table."""
         lake_dir = self._tables.local_dir
         is_usable = self.is_writer and not file_systems.PATTERN_CHARACTERS.search(str(lake_dir))
         if lake_dir is not None and is_usable and not file_systems.executors_are_local(frame.sparkSession):
@@ -88,6 +89,7 @@ class Scratch:
         return self._write_scratch_data(frame)
 
     def _write_scratch_data(self, frame: DataFrame) -> Materialized:
+        """Materialize a DataFrame without a checkpoint: as a Delta table in the lake's schema, or else as Parquet files."""
         self.release()  # a process that only queries ends no round
         name, tables = PREFIX + uuid4().hex, self._tables
         if tables.in_schema:
@@ -119,6 +121,7 @@ def _path(tables: TableIO, name: str) -> str:
 
 
 def _drop(tables: TableIO, name: str) -> None:
+    """Remove a scratch table or directory. A failure is not raised, because maintenance retries the removal."""
     try:
         if tables.in_schema:
             tables.spark.sql(f"DROP TABLE IF EXISTS {tables.name(name)}")

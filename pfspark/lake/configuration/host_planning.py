@@ -156,6 +156,7 @@ def _check_distinct(lakes: Mapping[str, str], file: str) -> None:
 
 
 def _local_name(lakes: Mapping[str, str], recorded: str | None, requested: str | None, where: str) -> str:
+    """Decide which host this lake is: the `recorded` host, or else the `requested` host, or else the host declared at `where`."""
     if recorded and requested not in (None, recorded):
         raise RefusedError(f"This lake is host {recorded} and cannot become {requested}. Create another lake for that host.")
     hosts_at_location = [

@@ -211,6 +211,10 @@ def _plan_hosts(declared: OrganizationSpec, existing: OrganizationState) -> Iter
 def _plan_stores(
     declared: OrganizationSpec, existing: OrganizationState, prune: bool
 ) -> tuple[list[Change], list[dict[str, Any]]]:
+    """Return the planned changes to stores, and the `stores` rows that make them.
+
+    With `prune`, omitted settings return to their defaults, and undeclared stores are retired unless they are still needed.
+    """
     changes, rows = [], []
     for name, settings in declared.stores.items():
         entry = existing.stores.get(name)
@@ -256,6 +260,7 @@ def format_store(row: Row) -> dict[str, Any]:
 def _plan_links(
     declared: OrganizationSpec, existing: OrganizationState, prune: bool
 ) -> tuple[list[Change], list[dict[str, Any]]]:
+    """Return the planned changes to links, and the `links` rows that make them. A row without cost and delay removes a link."""
     changes, rows = [], []
     for pair, settings in declared.links.items():
         entry = existing.links.get(pair, {})
@@ -349,6 +354,7 @@ class _FolderPlanner:
             )
 
     def _create(self, path: str, replicas: Sequence[str], properties: Mapping[str, str]) -> None:
+        """Plan the creation of a folder, and record its `@EDIT_ID` so that subfolders can name it as their parent."""
         if not replicas:
             raise UsageError(f"Folder {path!r} has no replicas. List its replicas or declare a store.")
         parent_path, _, name = path.rpartition("/")

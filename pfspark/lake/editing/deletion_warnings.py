@@ -63,6 +63,7 @@ def _may_have_discarded(lookup: Lookup, outputs: Mapping[str, Relation]) -> bool
 
 
 def _discarded(snapshot: Snapshot, state: ReplicationState, outputs: Mapping[str, Relation]) -> Relation:
+    """Return the item versions that a round with these `outputs` discarded because their folder was deleted."""
     evaluator, replicas = state.evaluator, outputs["replicas"].node
     edits = refused_posts.refused_edits(evaluator, snapshot, outputs["receipts"])
     changes = evaluator.matching(

@@ -110,7 +110,10 @@ def submit_edit(
 
 
 def is_retry(context: LakeContext, org: str, edit_id: str) -> bool:
-    """Return whether an edit with this ID is already effective. `check_base` would find its base superseded by that attempt."""
+    """Return whether an edit with this ID was submitted before, and was neither refused nor lost.
+
+    A retry must skip `check_base`, which would find its base superseded by the earlier submission.
+    """
     return any(each == edit_id and is_effective for each, _, is_effective in submissions(context, org, edit_id))
 
 

@@ -41,6 +41,7 @@ def check_stores(rows: Iterable[Mapping[str, Any]], existing: Iterable[Mapping[s
 
 
 def _check(kind: str, names: Iterable[str], existing: Iterable[str], key: Callable[[str], Hashable]) -> None:
+    """Warn about each new name that has the same `key` as a differently spelled name, existing or new."""
     known = set(existing)
     first = {key(name): name for name in sorted(known, reverse=True)}
     for name in dict.fromkeys(names):

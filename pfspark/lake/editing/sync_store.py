@@ -66,6 +66,7 @@ def open_store(context: LakeContext, org: str | None, store: str, folder: str, o
 
 
 def _open(context: LakeContext, org: str | None, store: str, folder: str) -> Store:
+    """Make one attempt at `open_store`. Raise `_NotReceivedError` if the folder is unknown but may still arrive."""
     with context.pinned():
         org = writable_org(context, org, store)
         try:
@@ -81,6 +82,7 @@ def _open(context: LakeContext, org: str | None, store: str, folder: str) -> Sto
 
 
 def _await_change(context: LakeContext, version: object, *, runs_rounds: bool) -> None:
+    """Wait up to `RETRY_INTERVAL_S` for the lake to change from `version`. With `runs_rounds`, run rounds meanwhile."""
     runner, retry_at = context.runner, time.monotonic() + RETRY_INTERVAL_S
     rounds = Rounds(runner, partial(warn_about_lost_posts, context))
     runner.release_writer()

@@ -70,6 +70,7 @@ def import_messages(
 
 
 def _parse(context: LakeContext, request: Request, progress: Callable[[int, int], object]) -> Relation:
+    """Parse and materialize the mail sources in batches. `row` orders the messages by source (`no`) and position."""
     evaluator = context.current().evaluator
     batch_bytes = max(BATCH_BYTES, sum(source.size for source in request.sources) // MAX_BATCHES)
     batches = []
@@ -81,6 +82,7 @@ def _parse(context: LakeContext, request: Request, progress: Callable[[int, int]
 
 @rule(f"{_MESSAGE}, skipped_as string", inline=True)
 def _classified(parsed: DataFrame, *, sources: DataFrame) -> DataFrame:
+    """Add to each message why it is skipped (`skipped_as`, or null), and the `key` by which duplicates are recognized."""
     skipped_as = F.when(F.col("deleted") & ~F.col("include_deleted"), "deleted").when(
         F.col("reason") == Reason.PLACEHOLDER, "placeholders"
     )
@@ -156,7 +158,10 @@ def _with_property_map(changes: DataFrame) -> DataFrame:
 
 @rule("original_id string, hash string, is_from_mbox boolean, key string", needs=("earlier", "new"))
 def _similar(earlier: DataFrame, *, new: DataFrame) -> DataFrame:
-    """Select the imports with the bytes of a new message, with its `key`, and those with only its subject and Message-ID."""
+    """Select the earlier imports that may be duplicates of a `new` message.
+
+    An import with the same bytes gets that message's `key`. If only the subject and Message-ID match, its `key` is null.
+    """
     is_mail = F.col("original_id").startswith(mail_ids.PREFIX)
     imported = earlier.withColumn("original_id", resubmission.original_id("edit_id")).where(is_mail)
     subject = F.explode(F.array("subject", F.coalesce("original_subject", "subject")))
@@ -174,6 +179,7 @@ def _similar(earlier: DataFrame, *, new: DataFrame) -> DataFrame:
 
 
 def _match_keys(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    """Compute the `match_keys` of earlier imports from their bodies, with one row per edit ID and key."""
     schema = pa.schema([("original_id", pa.string()), ("key", pa.string())])
     for batch in batches:
         rows = (
@@ -204,6 +210,7 @@ def _without_aliased(new: DataFrame, *, keys: DataFrame) -> DataFrame:
     "largest bigint"
 )
 def _counts(messages: DataFrame, *, new: DataFrame) -> DataFrame:
+    """Count the messages of each source (`no`) by outcome, and find the size of its largest message."""
     is_read = F.expr(_IS_READ)
     totals = messages.groupBy("no").agg(
         *(F.count_if(F.col("skipped_as") == name).alias(name) for name in ("deleted", "placeholders")),

@@ -95,6 +95,7 @@ def _check_transferred(lookup: Lookup, snapshot: Snapshot, hosts: Hosts, org: st
 
 
 def _stored_bodies(snapshot: Snapshot, digest: str) -> list[bytes]:
+    """Return the unverified bodies that `content` has under a hash. Spark is used only if the driver fetches none."""
     if bodies := [*snapshot.fetch_bodies([digest])]:
         return bodies
     rows = (

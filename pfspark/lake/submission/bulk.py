@@ -195,6 +195,7 @@ def writable_org(context: LakeContext, org: str | None, store: str) -> str:
 
 
 def _check_frame(context: LakeContext, df: object) -> None:
+    """Check that `df` is a batch Spark DataFrame of the lake's session, and that the session's settings are supported."""
     if not isinstance(df, DataFrame):
         kind = f"{type(df).__module__.partition('.')[0]}.{type(df).__name__}"
         raise UsageError(f"Cannot submit a {kind}. Convert it to a Spark DataFrame with spark.createDataFrame.")

@@ -78,6 +78,7 @@ def staged(df: DataFrame, *, folder: str | None, latest: datetime, names_stored_
 
 
 def _column_problem(name: str, kind: str, earlier: Iterable[str]) -> str | None:
+    """Describe why an input column of type `kind` is invalid, or return None. `earlier` names the preceding columns."""
     if (accepted := TYPES.get(name.lower())) is None:
         return (
             f"the unknown column {name!r}.{did_you_mean(name, TYPES)} Drop it or move it into `properties`. The columns are "
@@ -103,6 +104,10 @@ def described(rows: int, problem: str, examples: list[str]) -> str:
 
 
 def _problem(size: Column, latest: datetime) -> Column:
+    """Return the first validation error of each row, or null. The text completes "3 rows have"; see `described`.
+
+    `size` is the size of the row's body, and `latest` is the latest valid time.
+    """
     action, is_post, has_item = F.col("action"), F.col("action") == Action.POST, F.col("item").isNotNull()
     is_upsert, has_name = action == Action.UPSERT, F.col("name").isNotNull()
     lacks_body = size.isNull() & F.col("stored_hash").isNull() & (action != Action.DELETE)

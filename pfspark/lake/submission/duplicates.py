@@ -105,6 +105,7 @@ def folder_names(rows: DataFrame) -> DataFrame:
 
 @rule(_EARLIER)
 def _as_edits(changes: DataFrame) -> DataFrame:
+    """Give changes the columns of the edits that made them, so that a rebuilt host can still recognize an earlier batch."""
     return changes.withColumns(
         {
             "store": cnset.store_of("origin"),

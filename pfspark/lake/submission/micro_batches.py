@@ -71,7 +71,11 @@ class MicroBatch:
         return lookup.exists(lookup.history("edits", "org", org=org, batch_id=self._id_of(number), **matches), org=org)
 
     def _has_own_edits(self, number: int) -> bool:
-        """A sink without a folder cannot tell its edits from those of another sink at its store."""
+        """Return whether the lake has edits that this sink submitted in a micro-batch.
+
+        A sink without a folder cannot tell its edits from the edits of another sink at its store. It counts them as its own only
+        if no record of the micro-batch names that store.
+        """
         if self._folder:
             return self._has_edits(number, store=self._store, folder=self._folder)
         return self._has_edits(number, store=self._store) and not self._names_store([each for _, each in self._records(number)])
@@ -91,6 +95,7 @@ class MicroBatch:
         return range(first, self._number)
 
     def _require_no_gap_in_stream(self) -> None:
+        """Raise RefusedError if the lake lacks a micro-batch between the stream's last recorded micro-batch and this one."""
         if (last := self._last_recorded()) is not None and (missing := self._missing_after(last, self._has_edits)):
             raise self._gap_error(
                 missing,

@@ -60,6 +60,11 @@ class Sink:
 
     @reusing_checks()
     def _submit(self, context: LakeContext, batch: DataFrame, number: int) -> None:
+        """Submit and record a micro-batch, or skip it if it is a replay.
+
+        Raise RefusedError if its number was used before with other rows and it cannot be a replay, because skipping it would lose
+        rows.
+        """
         known = MicroBatch(context, self._org, self._app_id, number, self._store, self._folder_id)
         query_id = streaming_query_id(batch.sparkSession)
         calls = _calls(self._where, self._org, self._store, self._app_id, number, query_id, execution_id(batch.sparkSession))

@@ -55,7 +55,7 @@ def targets(context: LakeContext, org: str, store: str, names: Collection[str], 
     candidates = _candidate_folders(lookup, org, store, names)
     hierarchy = RelatedFolders(lookup, org, store).of_folders({each for ids in candidates.values() for each in ids})
     problems = _folder_problems(lookup, org, store, StoreView(hierarchy, store), candidates)
-    # An edit must follow the pending edits of its folder. That takes a lookup only if one of them is dated in the future.
+    # An edit must follow the pending edits of its folder. Their times are looked up only if an edit is dated in the future.
     has_future_edits = (pc.max(hierarchy["edits"]["at"]).as_py() or now) > now
 
     rows: list[dict[str, Any]] = []
@@ -113,6 +113,11 @@ def with_item_problems(lookup: Lookup, org: str, store: str, edits: DataFrame) -
 
 @rule(like="edits", inline=True)
 def _item_problems(edits: DataFrame, *, verdicts: DataFrame) -> DataFrame:
+    """Set the `problem` of each edit that names an item, or null if it has none.
+
+    The problems are several edits of one item at the same time, a refusal that `verdicts` predicts, and a deletion whose `name`
+    is not the item's name.
+    """
     same_time = Window.partitionBy(*REPLICA_KEY, "item", "at")
     earlier = Window.partitionBy(*REPLICA_KEY, "item").orderBy(*EDIT_ORDER).rowsBetween(Window.unboundedPreceding, -1)
     name = F.coalesce(F.last("name", ignorenulls=True).over(earlier), "current_name")

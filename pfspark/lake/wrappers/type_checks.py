@@ -36,6 +36,7 @@ def type_checked(cls: T) -> T:
 
 
 def _checked(cls: type, method: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a method so that `check_arguments` runs before each call."""
     method_signature = signature(method)
 
     @wraps(method)
@@ -70,6 +71,7 @@ def _annotated_type(function: Callable[..., Any], annotation: object) -> Any:
 
 
 def _matches(value: Any, expected: Any) -> bool:
+    """Return whether a value has the annotated type. The elements of collections and unsupported types are not checked."""
     origin, args = get_origin(expected), get_args(expected)
     if origin in (Union, types.UnionType):
         return any(_matches(value, each) for each in args)
@@ -86,6 +88,7 @@ def _matches(value: Any, expected: Any) -> bool:
 
 
 def _describe(expected: Any) -> str:
+    """Name a type annotation in words, for an error message."""
     origin, args = get_origin(expected), get_args(expected)
     if origin in (Union, types.UnionType):
         *others, last = dict.fromkeys(map(_describe, args))

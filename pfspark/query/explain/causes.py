@@ -122,7 +122,8 @@ def missing_ranges(replicas: DataFrame, *, applied: DataFrame, backfill_array: D
 def contacts_at_next_request(contacts: DataFrame, *, timed_gaps: DataFrame, clock: DataFrame) -> DataFrame:
     """Mark a peer as unavailable now if its response deadline passes before the store's next request (R105).
 
-    Sources are then ranked as they will be for that request.
+    Sources are then ranked as they will be for that request. The deadline is the column `silent`: the time from which the peer
+    counts as unavailable, unless a message arrives first.
     """
     next_request = timed_gaps.groupBy(*STORE_KEY).agg(F.min("due").alias("next_request_at"))
     joined = contacts.join(next_request, list(STORE_KEY), "left").join(clock.select("org", "now"), "org")
@@ -219,7 +220,8 @@ def first_cause(
     """Split the requested ranges by their first applicable cause. Numbers that were never assigned are dropped.
 
     `since` is set here only if it comes from the replica's status or backfill array; otherwise `explain` takes it from the
-    evidence. `due` is the time of the next backfill request.
+    evidence. `due` is the time of the next backfill request. In `gaps`, `heard` is when a gap was detected, and `asked` is when
+    it was last requested.
     """
     keys = requested.select(*REPLICA_ORIGIN_KEY).distinct()
     delete_pending = replicas.where(F.col("standing") == ReplicaStatus.DELETE_PENDING)

@@ -174,7 +174,7 @@ def next_sources(chosen: DataFrame) -> DataFrame:
 
 @rule("evidence", inline=True)
 def reported_holders(reported: DataFrame, *, contacts: DataFrame) -> DataFrame:
-    """Return the peers reported to hold each range, with the time of their last message, the latest first."""
+    """Return the peers reported to hold each range, with the time of their last message (`heard`), the latest first."""
     last_contacts = contacts.select(*STORE_KEY, F.col("peer").alias("other_store"), "heard")
     holders = reported.where(F.col("entry") == Entry.REPORTED).withColumn("other_store", cnset.store_of("about"))
     rows = holders.join(last_contacts, [*STORE_KEY, "other_store"], "left")

@@ -151,6 +151,7 @@ def label_hops(records: Iterable[JsonRecord], statuses: Statuses) -> Iterator[Js
 
 
 def _describe_remote_end(record: JsonRecord, status: HostStatus) -> str:
+    """Describe a hop's other host: whether it has pulled an outgoing message, or when it reports having sent an incoming one."""
     if record["what"] in (Hop.SENT, Hop.ASKED, Hop.ANSWERED) and record["round"]:
         unpulled = "has not yet pulled" if status.is_read else "is not known to have pulled"
         return (

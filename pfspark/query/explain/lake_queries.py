@@ -70,6 +70,7 @@ def _at_host(context: why_queries.Context, questions: Relation, described: DataF
 def _questions(
     state: ReplicationState, orgs: Sequence[str], org: str | None, store: str | None, folder: str | None, item: str | None
 ) -> DataFrame:
+    """Expand the filters of `why` to one row of `subjects.QUESTIONS` for each store and folder to explain."""
     stores = state.node("stores")
     expected = subjects.expected_replicas(store_state.replicas(state), store_state.replica_lists(state), stores=stores)
     if org is None or folder is None:
@@ -89,6 +90,7 @@ def why_records(reader: SnapshotReader, described: DataFrame) -> Iterator[JsonRe
 
 
 def _context(reader: SnapshotReader, orgs: Sequence[str]) -> why_queries.Context:
+    """Collect the inputs of `why` for these organizations from a snapshot. History tables are read on first use."""
     state = reader.replication.restricted(organizations(orgs))
     state.replace("conditions", ())  # an outage lasts for one round
 

@@ -121,7 +121,10 @@ def _deliveries(messages: DataFrame) -> DataFrame:
 
 @rule("keys", adds="heard timestamp")
 def _last_reports(reports: DataFrame, receipts: DataFrame) -> DataFrame:
-    """Return when a report about each replica last arrived. Every message has its sender's status (R48), new or not."""
+    """Return when a report about each replica last arrived, as `heard`.
+
+    Every accepted message counts, because it carries its sender's status (R48) even if that status is unchanged.
+    """
     accepted = receipts.where(F.col("message_id").isNotNull() & F.col("reason").isNull() & (F.col("outcome") != Outcome.LOST))
     direct = accepted.select(*FOLDER_KEY, cnset.store_of("sender").alias("store"), "at")
     return direct.unionByName(reports.select(*REPLICA_KEY, "at")).groupBy(*REPLICA_KEY).agg(F.max("at").alias("heard"))

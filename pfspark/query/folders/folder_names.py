@@ -91,6 +91,7 @@ class FolderNames(WithAliases):
         return self._lookup.memoized("properties", lambda: self._lookup.where("folder_properties", *columns, org=self._org))
 
     def _fetch(self, folders: set[str]) -> None:
+        """Load these folders and their ancestors level by level, or the whole hierarchy if it is cached on the driver."""
         if self._properties.rows is not None:
             self._load()
             self._is_complete = True
@@ -113,6 +114,7 @@ class FolderNames(WithAliases):
         return parents
 
     def _find_ambiguous(self, folders: set[str]) -> None:
+        """Record which paths of these folders belong to several live folders at a store, so that `json_fields` adds the ID."""
         candidates = folders
         if not self._is_complete:
             # Equal paths end in the same name, unless a name contains a slash.

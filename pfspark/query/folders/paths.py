@@ -51,6 +51,7 @@ def _incomplete_paths(partial_paths: DataFrame) -> DataFrame:
 
 @rule(like="partial_paths")
 def _prepend_ancestor_paths(partial_paths: DataFrame) -> DataFrame:
+    """Prefix each partial path with the partial path of its `ancestor`, which doubles the number of levels that it covers."""
     ancestors = partial_paths.selectExpr(*STORE_KEY, "folder as ancestor", "path as prefix", "ancestor as next_ancestor")
     return partial_paths.join(ancestors, [*STORE_KEY, "ancestor"], "left").select(
         *REPLICA_KEY,

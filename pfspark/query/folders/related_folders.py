@@ -97,6 +97,7 @@ class RelatedFolders:
         return self._lookup.memoized(("folder index", self._org, self._store), self._build_index)
 
     def _build_index(self) -> Relation:
+        """Return the (folder, property, value) rows of `_index`. A folder pending creation appears as `@EDIT_ID`."""
         lookup, edits = self._lookup, self._edits.rows
         index = lookup.where(
             "folder_properties", "folder", "property", "value", org=self._org, store=self._store, property=(NAME, PARENT)

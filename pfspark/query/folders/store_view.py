@@ -75,7 +75,7 @@ class StoreView:
         self.store = store
 
         def rows_of(table: str, *columns: str) -> Iterable[tuple[Any, ...]]:
-            """Convert only the needed columns. Times and nested values would take most of the time."""
+            """Return some columns of a table as tuples. Converting the unneeded times and nested values too would be slow."""
             rows = hierarchy.get(table)
             return zip(*(rows[name].to_pylist() for name in columns), strict=True) if rows else ()
 
@@ -187,6 +187,7 @@ class StoreView:
             self._check_location(row["folder"], folder, properties, is_new=is_new)
 
     def _check_removal(self, label: str, folder: Folder | None, properties: Mapping[str, str]) -> None:
+        """Raise RefusedError if an edit removes only unlisted replicas, or would leave the replica list empty."""
         if not (removed := stores_with_listing(properties, Listing.REMOVED)):
             return
         if folder is None or not folder.listed & removed:
@@ -200,6 +201,10 @@ class StoreView:
             )
 
     def _check_location(self, ref: str | None, folder: Folder | None, properties: Mapping[str, str], *, is_new: bool) -> None:
+        """Raise RefusedError if an edit puts a folder under a deleted or unknown parent, or makes the hierarchy too deep.
+
+        `is_new` means that the edit is being submitted. Only then are cycles and duplicate names refused too.
+        """
         name = properties.get(NAME, folder.name if folder else "")
         parent = properties.get(PARENT, folder.parent if folder else ROOT)
         # A rename is valid even if the parent has not arrived, or if merging left the folder too deep or on a cycle.

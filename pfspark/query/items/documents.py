@@ -58,6 +58,11 @@ def current_items(lookup: Lookup, org: str, store: str, folders: Collection[str]
 
 @rule(ITEMS)
 def _after_edits(versions: DataFrame, edits: DataFrame, *, winners: DataFrame) -> DataFrame:
+    """Return the items that will be live after the pending `edits`, each with its current content and all its `versions`.
+
+    `stage` orders an item's history: its ingested versions (0), their winner (1), and its pending edits (2).
+    """
+
     def ingested(changes: DataFrame, stage: int) -> DataFrame:
         return changes.select(
             "folder", F.col("object").alias("item"), "name", "hash", "action", F.lit(stage).alias("stage"),

@@ -57,6 +57,7 @@ class ItemLookup:
 
 @rule(like="versions", adds="rank int")
 def _ranked(versions: DataFrame) -> DataFrame:
+    """Rank each item's undominated versions, the winner first. Drop the losers that are equal to the winner."""
     order = Window.partitionBy(*ITEM_KEY).orderBy(*items.winners_first())
     version = F.struct("action", "hash")
     ranked = versions.where("not dominated").withColumns(

@@ -81,7 +81,7 @@ def _changes(selection: records.Selection) -> DataFrame:
 
 
 def _batch_hashes(selection: records.Selection) -> DataFrame:
-    """Return the hashes that only batches of rows have. An ordinary item may have the same body as one."""
+    """Return the hashes of the bodies that only row batches use. An ordinary item may have the same body as a batch."""
     by_hash = _changes(selection).groupBy("hash").agg(F.bool_and(is_row_batch(F.col("properties.name"))).alias("is_batch"))
     return by_hash.where("is_batch").select("hash")
 
@@ -125,6 +125,7 @@ def _folders_at_path(reader: SnapshotReader, store: str | None, folder: str) -> 
 
 
 def _present_folders(reader: SnapshotReader, store: str | None, folder: str, *, may_be_gone: bool) -> set[str]:
+    """Resolve a folder filter to IDs at the reader's round. With `may_be_gone`, an unknown folder gives no IDs and no error."""
     [org] = reader.folder_names
     try:
         return folder_refs.resolve_query_folders(reader.replication, org, store, folder)

@@ -23,7 +23,7 @@ DELETIONS = "org string, store string, folder string, deleter string, deleted_at
 
 @rule("org string, folder string")
 def affected_folders(replicas: DataFrame, refused: DataFrame) -> DataFrame:
-    """Return the folders of the erased ones among a round's `replicas`, and of its `refused` edits."""
+    """Return the folders in which a round erased a replica or `refused` an edit."""
     erased = replicas.where(F.col("standing") == ReplicaStatus.ERASED)
     return erased.select(*FOLDER_KEY).unionByName(refused.select(*FOLDER_KEY)).distinct()
 

@@ -22,9 +22,9 @@ CONTENTS = (
 
 
 def parsed(items: DataFrame) -> DataFrame:
-    """Parse the undeleted items of `bodies.with_bodies`.
+    """Parse the undeleted items of `body_join.with_bodies`.
 
-    The parser is a scalar function, because Spark pushes a filter on the `IDENTITY` columns below that, but not below
+    The parser is a scalar function, because Spark pushes a filter on the `IDENTITY` columns below such a function, but not below
     `mapInArrow`.
     """
     from pfspark.mail.mime import MAIL_BYTES  # other queries need not load the mail modules

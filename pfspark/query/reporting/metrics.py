@@ -51,7 +51,7 @@ SYNC_GAUGES: Mapping[str, tuple[str, str]] = {
     "sync_problems": ("Number of held deletions or skipped entries, or 1 for a sync that is stopped or blocked.", "count"),
     "sync_problem_seconds": ("Age of that problem. Absent if the state of the syncs cannot be read.", "age_s"),
 }
-"""The same for the gauges that exist while a sync has a problem."""
+"""The help text and the key of the problem's record for each gauge that exists while a sync has a problem."""
 SYNC_LABELS = ("org", "store", "sync", "target", "problem")
 
 
@@ -91,6 +91,7 @@ def samples(reader: SnapshotReader) -> Iterator[JsonRecord]:
 
 
 def _gaps(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], float]]:
+    """Yield the gauges for each organization's oldest gap, and for the missing and lost changes of each local store."""
     state = reader.replication
     rows = state.evaluator.collect(overview.gaps_by_store(store_state.gaps(state))).to_pylist()
     by_store = {(row["org"], row["store"]): row for row in rows}
@@ -106,6 +107,7 @@ def _gaps(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], floa
 
 
 def _peers(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], float]]:
+    """Yield the `PEER_GAUGES` of each peer host, omitting unknown values."""
     for org in sorted(reader.hosts):
         for peer in reader.peer_records(org):
             if peer["reachable"] is None:  # peers are not read for a past round

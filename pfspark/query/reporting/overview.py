@@ -23,6 +23,7 @@ def gaps_by_store(gaps: DataFrame) -> DataFrame:
 
 
 def _gap_totals(gaps: DataFrame, key: tuple[str, ...]) -> DataFrame:
+    """Count the `missing` and `lost` changes by `key`, with the detection times that `gaps_by_store` describes."""
     size, lost = F.col("cn_max") - F.col("cn_min") + 1, F.col("lost")
     return gaps.groupBy(*key).agg(
         F.sum(F.when(lost, 0).otherwise(size)).alias("missing"),

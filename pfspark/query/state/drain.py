@@ -83,6 +83,7 @@ def planned_replicas(state: ReplicationState) -> DataFrame:
 def _planned_replicas(
     lists: DataFrame, edits: DataFrame, *, folders: DataFrame, replicas: DataFrame, stores: DataFrame
 ) -> DataFrame:
+    """Apply the pending `edits` to each store's replica lists, and return the listed replicas that do not exist yet."""
     is_listed = F.col("listing") == Listing.LISTED
     alive = lists.where(is_listed & (F.col("folder") != HIERARCHY)).join(folders.where("dead"), list(REPLICA_KEY), "left_anti")
     # A store that knows of its own removal creates no replica, even if other stores still list it.

@@ -59,8 +59,9 @@ def requests_with_source(backfill_events: DataFrame) -> DataFrame:
 def gaps(backfill_array: DataFrame, *, backfill_events: DataFrame, with_due: DataFrame) -> DataFrame:
     """Return each gap in `backfill_array`, with the source of its last request (`of`, or null) and `due`.
 
-    `due` is the time of the next request, from `with_due`. It is null if no peer offers the range, and during a suspension. A
-    range that was split between two sources has a row for each part.
+    `heard` is when the gap was detected, and `asked` is when it was last requested. `due` is the time of the next request, from
+    `with_due`. It is null if no peer offers the range, and during a suspension. A range that was split between two sources has a
+    row for each part.
     """
     key = [*REPLICA_ORIGIN_KEY, "asked"]
     requests = requests_with_source(backfill_events).withColumn("asked", F.col("at"))

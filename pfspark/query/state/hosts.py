@@ -65,6 +65,7 @@ def _cursor_fields(peer: Peer) -> JsonRecord:
 
 
 def _live_fields(peer: Peer, local: str, snapshot: Snapshot) -> JsonRecord:
+    """Return the fields of a `host` record that come from reading the peer now: reachability, lag each way, and any error."""
     is_awaited = peer.record.sent > peer.acknowledged and not peer.is_retired
     outgoing = _lag(snapshot, cursors.key("sent", peer.org, peer.host), peer.acknowledged) if is_awaited else _NO_LAG
     record = {
@@ -196,7 +197,10 @@ def undrained(state: ReplicationState, org: str, hosts: Hosts, peers: Sequence[P
 
 
 def _has_undelivered(state: ReplicationState, retired: Snapshot, org: str, peers: Sequence[Peer]) -> bool:
-    """Compare CNSets instead of looking for send tasks, because a retired store has no recipients for its folder changes."""
+    """Return whether a retired host has pending edits, or changes of its own that no store in service holds.
+
+    This compares CNSets instead of looking for send tasks, because a retired store has no recipients for its folder changes.
+    """
     scope = organizations([org])
     source = latest_state(retired, state.materializer).restricted(scope)
     targets = [state.restricted(scope), *readable_states(state, org, peers).values()]
@@ -229,7 +233,7 @@ def _without_hierarchy(stores: DataFrame, *, replicas: DataFrame) -> DataFrame:
 
 @rule("orgs", needs=("applied", "replicas"))
 def _undelivered(applied: DataFrame, *, held: DataFrame, replicas: DataFrame) -> DataFrame:
-    """Select the stores' own changes that are not `held`, in the folders of which `replicas` has an active one."""
+    """Select the stores' own changes that are not `held`, in the folders that have an active replica among `replicas`."""
     folders = replicas.where(F.col("standing") == ReplicaStatus.ACTIVE).select(*FOLDER_KEY)
     own = applied.where(cnset.store_of("origin") == F.col("store")).join(folders, list(FOLDER_KEY), "left_semi")
     return cnset.subtract(own, held, ORIGIN_KEY).select("org")

@@ -39,9 +39,9 @@ class Lag(StrEnum):
 def lags(
     lookup: Lookup, org: str, store: str, folders: Collection[str], settled_stores: Callable[[str, int], Iterable[str]]
 ) -> dict[str, Lag]:
-    """Return those of the folders, which may include the hierarchy, in which a store has not caught up.
+    """Return the `Lag` of each of the `folders` in which a store has not caught up. They may include the hierarchy.
 
-    `settled_stores` is that of the `Runner`. It reads the peers, so it is called only if one of them has sent nothing.
+    `settled_stores` is `Runner.settled_stores`. It reads the peers, so it is called only if a peer has sent nothing.
     """
     numbered = [each for each in folders if not each.startswith("@")]
     if not numbered or stores_of(lookup, org) == [store]:
@@ -89,8 +89,8 @@ def _awaited_peers(
 ) -> DataFrame:
     """Return the peers of the replicas whose folders the store has not itself created in its present incarnation.
 
-    The hierarchy is left out if all folders are. `creator` is null unless the peer is one of the `founders`, and `since` unless
-    the store's replica is active.
+    The hierarchy is left out if the store has created all wanted folders. `creator` is null unless the peer is one of the
+    `founders`, and `since` is null unless the store's replica is active.
     """
     labels = replicas.where(F.col("folder") == HIERARCHY).select(*STORE_KEY, cnset.label_of("store", "life").alias("creator"))
     own = founders.where("peer = store").join(labels, [*STORE_KEY, "creator"]).select(*REPLICA_KEY, "creator")
@@ -109,7 +109,8 @@ def _awaited_peers(
 def _unheard_peers(awaited: DataFrame, *, receipts: DataFrame, reported: DataFrame) -> DataFrame:
     """Return the peers that have sent nothing since the replica became active, unless another peer's message suffices.
 
-    One that reports no changes suffices only if its sender has always had the folder. Another new replica is empty too.
+    A message that reports no changes suffices only if its sender has always had the folder, because a peer whose replica is also
+    new would report no changes either.
     """
     messages = receipts.where("reason is null").groupBy(*REPLICA_KEY, "sender").agg(F.max("at").alias("received_at"))
     heard = awaited.join(messages.withColumn("peer", cnset.store_of("sender")), _PEER).where("received_at >= since")

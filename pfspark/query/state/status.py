@@ -90,6 +90,7 @@ def overdue_edits(state: ReplicationState, deadlines: Mapping[str, datetime]) ->
 
 @rule("keys", adds="size bigint, oldest timestamp")
 def _late_replicas(gaps: DataFrame, *, deadlines: DataFrame) -> DataFrame:
+    """Return the replicas whose oldest gap was detected (`heard`) before `deadlines.now`. Lost gaps are ignored."""
     size = F.sum(F.col("cn_max") - F.col("cn_min") + 1)
     missing = gaps.where("not lost").groupBy(*REPLICA_KEY).agg(size.alias("size"), F.min("heard").alias("oldest"))
     return missing.join(deadlines, "org").where("oldest < now").drop("now")

@@ -76,6 +76,7 @@ def gaps(state: ReplicationState) -> DataFrame:
 
 @rule("ranges", adds="heard timestamp, lost boolean")
 def _classify_gaps(backfill_array: DataFrame, *, replicas: DataFrame, reported: DataFrame) -> DataFrame:
+    """Split the gaps into the ranges that a peer offers and the `lost` ranges. Both keep their detection time, `heard`."""
     segments = cnset.coverage(
         REPLICA_ORIGIN_KEY,
         in_folders(backfill_array, replicas).select(
@@ -181,6 +182,7 @@ def diverging(rows: DataFrame, *, replicas: DataFrame, by: tuple[str, ...]) -> D
 
 @rule(f"org string, {', '.join(f'{name} bigint' for name in COUNTS)}, equal boolean")
 def _totals(replicas: DataFrame, gaps: DataFrame, edits: DataFrame, in_flight: DataFrame, *, unequal: DataFrame) -> DataFrame:
+    """Aggregate the columns of `totals` by organization. `unequal` has the replicas that are out of sync."""
     size = F.col("cn_max") - F.col("cn_min") + 1
     counted = {"replicas": replicas, "waiting": edits, "in_flight": in_flight, "unequal": unequal}
     amounts = union_all(
@@ -193,6 +195,7 @@ def _totals(replicas: DataFrame, gaps: DataFrame, edits: DataFrame, in_flight: D
 
 @rule(like="totals", adds="converged boolean")
 def _with_convergence(totals: DataFrame, *, winners: DataFrame, folder_properties: DataFrame, stores: DataFrame) -> DataFrame:
+    """Add the column `converged` of `summary`. `winners` has the replicas that disagree about their visible items."""
     members = stores.where("not retired").select(*STORE_KEY)
     store_counts = folder_properties.join(members, list(STORE_KEY), "left_semi").groupBy(*FOLDER_KEY, "property", "value").count()
     differing = store_counts.join(members.groupBy("org").count(), ["org", "count"], "left_anti")

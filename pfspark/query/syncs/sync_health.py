@@ -175,6 +175,7 @@ def problems(snapshot: Snapshot, org: str) -> list[JsonRecord]:
 
 
 def _problems(snapshot: Snapshot, health: Health) -> Iterator[JsonRecord]:
+    """Yield a record for each kind of `Problem` that one sync has."""
     if since := stopped_since(snapshot, health):
         remedy = f"Start it again. If it was retired, run `pfspark syncs forget {health.id}`."
         yield _problem(Problem.STOPPED, 1, since, f"Process {health.process} has ended or does not respond. {remedy}")

@@ -29,6 +29,6 @@ def repairer() -> Callable[[Any], Any]:
 
 
 def repaired(rows: pa.Table) -> pa.Table:
-    """Repair a table that Spark has returned. Few have a list inside a list, and the others are not searched."""
+    """Repair the list offsets of a table that Spark has returned. Only the few tables with nested lists or maps are searched."""
     nested = (str(kind) for kind in rows.schema.types if kind.num_fields)
     return repairer()(rows) if any(each.count("list<") + each.count("map<") > 1 for each in nested) else rows

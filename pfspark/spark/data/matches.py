@@ -92,6 +92,7 @@ def _arrow_condition(column: pa.ChunkedArray | pc.Expression, match: Match) -> A
 
 
 def _filtered(frame: DataFrame, name: str, match: Match) -> DataFrame:
+    """Keep the rows whose column `name` matches. More than `PUSHED_KEYS` values become a semi-join instead of an `IN` filter."""
     if isinstance(match, Contains):
         return frame.where(F.col(name).contains(match.text))
     if isinstance(match, GreaterThan):

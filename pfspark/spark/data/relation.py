@@ -139,7 +139,7 @@ class Relation(WithAliases):
         )  # fmt: skip
 
     def where(self, condition: Condition) -> Relation:
-        """Return the rows that meet a condition. It lets a scan skip files."""
+        """Return the rows that meet a condition. The condition reaches the scan, which allows data skipping."""
         if self.rows is not None:
             return Relation.of(self.rows.filter(condition(pc.field)), self.columns)
         fetch = self.fetch
@@ -194,6 +194,7 @@ class Relation(WithAliases):
 
 
 def _fetch_both(first: Relation, second: Relation, row_filter: pc.Expression, names: Sequence[str]) -> Fetched:
+    """Implement `Relation.fetch` for the union of two relations."""
     parts, schema = [], StructType([first.columns[name] for name in names])
     for each in (first, second):
         rows = each.fetch(row_filter, names) if each.fetch else each.rows.filter(row_filter)  # type: ignore[union-attr]

@@ -18,7 +18,8 @@ MAX_PUSHED_ROWS = 100
 def narrowed(table: Relation, keys: Relation, join: Pushdown) -> Relation:
     """Drop the rows of `table` that match no row of `keys`, and fetch the others if possible.
 
-    Of many keys, only the folders become a filter. Keys that are not on the driver become none.
+    With more than `MAX_PUSHED_ROWS` keys, the table is filtered only by their folders. It is returned unfiltered if there are too
+    many folders as well, or if the keys are not on the driver.
     """
     if keys.rows is None:
         return table

@@ -57,7 +57,7 @@ def labelled(spark: SparkSession, label: str) -> Iterator[None]:
 
 @contextmanager
 def _describing_jobs(spark: SparkSession, label: str) -> Iterator[None]:
-    """Spark Connect has no job descriptions, so the label is a job tag there."""
+    """Set the description of the jobs that start in the block. Spark Connect has no job descriptions, so use a job tag there."""
     if hasattr(spark, "sparkContext"):
         with _local_property(spark, DESCRIPTION, label):
             yield
@@ -78,6 +78,7 @@ def fixed_call_site(spark: SparkSession) -> Iterator[None]:
 
 @contextmanager
 def _local_property(spark: SparkSession, name: str, value: str) -> Iterator[None]:
+    """Set a thread-local Spark property for the duration of the block."""
     context = spark.sparkContext
     previous = context.getLocalProperty(name)
     context.setLocalProperty(name, value)

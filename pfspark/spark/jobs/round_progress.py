@@ -86,6 +86,7 @@ class RoundProgress:
             self._refresher.join()
 
     def _refresh(self) -> None:
+        """Update the progress line until the round ends, and then clear it. A round shorter than `DELAY_S` shows nothing."""
         started, shown = time.monotonic(), ""
         while not self._closed.wait(REFRESH_S if shown else DELAY_S):
             with self._lock:  # the oldest step is the one that takes long

@@ -67,7 +67,10 @@ class _CallingThread(ThreadPoolExecutor):
 
 
 class _InheritingPool(ThreadPoolExecutor):
-    """Copies the properties when a task is submitted. A copy takes several calls to the JVM, and most pools start few threads."""
+    """A thread pool that gives each thread its own copy of the caller's Spark properties.
+
+    A copy is made only when a task is submitted, because it takes several calls to the JVM and most pools start few threads.
+    """
 
     def __init__(self, spark: SparkSession, max_workers: int, start_thread: Callable[[], object]) -> None:
         # Threads that share one wrapper share one mutable set of properties, and would overwrite each other's job labels.

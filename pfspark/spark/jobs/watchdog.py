@@ -59,7 +59,10 @@ class Watched(Generic[T]):
         return is_done
 
     def follow(self, timeout_s: float, request_timeout_s: float = math.inf) -> bool:
-        """Wait like `wait`, but let the work continue. The second limit applies while it is `awaiting_response`."""
+        """Wait until `future` is done, and return True. After `timeout_s` without progress, return False but do not cancel.
+
+        While the work is `awaiting_response`, the limit is `request_timeout_s` if that is shorter.
+        """
         shorter = min(timeout_s, request_timeout_s)
         try:
             while not wait([self.future], shorter / CHECKS_PER_TIMEOUT).done:

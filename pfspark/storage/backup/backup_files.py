@@ -125,7 +125,7 @@ class FileCopy:
 
 
 def stage(source: Path, target: Path, manifest: Manifest) -> list[int]:
-    """Copy the files that the target lacks, without changing what it shows. Return their sizes.
+    """Copy the files that the target lacks, without making them visible to its readers yet. Return their sizes.
 
     Raises:
         LakeError: If maintenance has removed a file in the meantime.
@@ -182,7 +182,7 @@ def _data_files(table: Path) -> set[str]:
 
 
 def _stage_hint(log: Log, version: int, staged: Path) -> None:
-    """Copy the pointer to the last checkpoint if the backup has that one. Without it, each read examines the whole log."""
+    """Copy `LAST_CHECKPOINT` if it names the backup's last checkpoint, so that reads need not examine the whole log."""
     hint, copy = Path(LOG, LAST_CHECKPOINT), staged / log.table.name
     if (log.table / hint).exists() and _copy(log.table / hint, copy / hint, staged):
         if hinted_checkpoint(copy) != log.checkpoint_before(version):

@@ -1,6 +1,6 @@
 """Copy the committed rows of a lake into a backup with Spark, for lakes whose files are out of reach, such as those in a catalog.
 
-The copy has its own table versions, which a last ledger row of kind `copied` pins. Until that row is committed, the user tables
+The copy has its own table versions, which a last ledger row of kind `copied` pins. Until that row is committed, the `USER_TABLES`
 only gain rows and the other tables are read at their old versions, so an interruption leaves the previous backup usable.
 """
 
@@ -103,28 +103,33 @@ def _copy_user_table(source: Snapshot, target: Tables, name: str, previous: Ledg
     Return the target's version that has only the ingested rows. The backup's ledger records it, so that the pending rows are
     also pending in the backup.
     """
-    read = source.row.cursors["edits"] if name == "edits" else source.row.versions[name]
-    version = min(source.tables.last_equivalent_version(name, read), source.user_table_versions[name])
-    read_rows = replace(source, user_table_versions={name: version}).read(name)
+    source_pinned = source.row.cursors["edits"] if name == "edits" else source.row.versions[name]
+    source_ingested = min(source.tables.last_equivalent_version(name, source_pinned), source.user_table_versions[name])
+    ingested_rows = replace(source, user_table_versions={name: source_ingested}).read(name)
     if previous is None:
-        target.save(name, read_rows, "overwrite", {})
-        latest = boundary = target.version(name)
+        target.save(name, ingested_rows, "overwrite", {})
+        target_latest = target_ingested = target.version(name)
     else:
-        latest = boundary = target.version(name)
-        # An earlier or interrupted backup may have copied rows that are still pending. All that were read then precede them.
-        while boundary > previous.versions[name] and _any(absent_rows(name, target.read_raw(name, boundary), read_rows)):
-            boundary -= 1
-        if boundary == latest:
-            _append_absent(target, name, read_rows)
-            latest = boundary = target.version(name)
-    if boundary < latest or version < source.user_table_versions[name]:
+        target_latest = target_ingested = target.version(name)
+        # An earlier or interrupted backup may have copied rows that are still pending. The rows ingested by then precede them.
+        while target_ingested > previous.versions[name] and _any(
+            absent_rows(name, target.read_raw(name, target_ingested), ingested_rows)
+        ):
+            target_ingested -= 1
+        if target_ingested == target_latest:
+            _append_absent(target, name, ingested_rows)
+            target_latest = target_ingested = target.version(name)
+    if target_ingested < target_latest or source_ingested < source.user_table_versions[name]:
         _append_absent(target, name, source.read(name))
         table_creation.retain_versions(target, name)
-    return boundary
+    return target_ingested
 
 
 def _copy_optional_table(source: Snapshot, target: Tables, name: str) -> bool:
-    """Give the target the rows of the source in one commit. Return True if it replaced all, because the source removed some."""
+    """Make an optional table of the target equal to the source's, in one commit.
+
+    Return True if the table was overwritten, which is necessary when the source has removed rows.
+    """
     if name in source.user_table_versions:
         table_creation.add_tables(target, [name])
         copy_access.restrict_backup(source.tables, target)

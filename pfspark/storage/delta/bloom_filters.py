@@ -1,7 +1,7 @@
 """Parquet Bloom filters on edit IDs, so that the search for a few IDs skips the row groups that lack them.
 
-IDs are random or chosen by users, so minimum and maximum values exclude nothing. A filter never hides a row, and a file without
-one is scanned, so results do not depend on which program wrote a file.
+IDs are random or chosen by users, so data skipping by minimum and maximum values has no effect. A filter never hides a row, and a
+file without a filter is scanned, so results do not depend on which program wrote a file.
 """
 
 from __future__ import annotations

@@ -150,6 +150,7 @@ class Log:
         return log if 0 in log.commits or log.checkpoint_before(version) >= 0 else cls(table)
 
     def _add(self, name: str, version: int, suffix: str) -> None:
+        """Index a log file as a commit, a checksum or a part of a checkpoint. Temporary files are ignored."""
         if "#" in suffix or ".tmp" in suffix:  # a commit in progress
             return
         self.names[name] = version
@@ -305,7 +306,10 @@ def _is_cut_short(info: Mapping[str, Any], actions: Mapping[str, list[Any]]) -> 
 
 
 def _lacks_rows(metrics: Mapping[str, Any], added: list[Any]) -> bool:
-    """Spark's `numFiles` may count empty files, which the commit omits, so only the rows show that a file is missing."""
+    """Return whether the `added` files have fewer rows than the commit's metrics report, which shows that a file is missing.
+
+    The files cannot be counted instead, because Spark's `numFiles` may include empty files, which the commit omits.
+    """
     rows = [json.loads(each.get("stats") or "{}").get("numRecords") for each in added]
     return None not in rows and sum(rows) < int(metrics.get("numOutputRows", 0))
 

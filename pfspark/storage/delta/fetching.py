@@ -26,7 +26,11 @@ MAX_DECODED_BYTES = 4 * limits.MAX_BYTES
 
 
 def fetch(table_dir: Path, version: int | None, row_filter: pc.Expression, schema: pa.Schema) -> Fetched:
-    """Return the rows that match a filter. Statistics exclude files and row groups, and the filter's columns exclude more."""
+    """Return the rows that match a filter, or the reason why they were not fetched.
+
+    Files and row groups are skipped by their statistics (data skipping). In each remaining row group, the filter's columns are
+    read first, and the other columns only if a row matches.
+    """
     import pyarrow.parquet as pq
 
     with attempt("fetch rows of", table_dir):

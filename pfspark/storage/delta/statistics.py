@@ -18,7 +18,10 @@ Bounds: TypeAlias = tuple[Any, Any, int | None]
 
 
 def guarantee(bounds: Mapping[pa.Field, Bounds]) -> pc.Expression:
-    """Return what holds for every row. Writers may truncate an upper bound: a time to milliseconds, and text to a prefix."""
+    """Convert column statistics to a predicate that every row satisfies, for data skipping.
+
+    Upper bounds are widened, because writers may truncate them: a time to milliseconds, and text to a prefix.
+    """
     result = pc.scalar(True)
     for column, (low, high, nulls) in bounds.items():
         if low is not None and high is not None and nulls == 0:
@@ -33,7 +36,7 @@ def guarantee(bounds: Mapping[pa.Field, Bounds]) -> pc.Expression:
 def candidates(
     parts: Sequence[T], bounds: Callable[[T, pa.Field], Bounds], row_filter: pc.Expression, columns: pa.Schema
 ) -> list[T]:
-    """Return the parts that may have a match. `columns` are those of the filter."""
+    """Return the files or row groups whose statistics allow a match. `columns` are the columns that the filter reads."""
     import pyarrow.dataset as ds
     import pyarrow.fs as fs
 

@@ -117,6 +117,7 @@ def definition(table: Table, properties: Mapping[str, str]) -> str:
 
 
 def _create(tables: TableIO, name: str, properties: Mapping[str, str]) -> bool:
+    """Create a lake table, with delta-rs if possible and otherwise with Spark. Return False if an existing table is reused."""
     table = STORED_TABLES[name]
     settings = {
         "delta.checkpointInterval": str(delta_log.CHECKPOINT_INTERVAL),
@@ -224,6 +225,7 @@ def drop(tables: TableIO, name: str) -> None:
 
 
 def _already_exists(tables: TableIO, name: str) -> bool:
+    """Return whether a lake table exists, after removing a half-created directory. Raise an error if other data has its name."""
     if tables.local_dir is not None:
         table_dir = tables.local_dir / name
         _clear_half_created(table_dir)
@@ -239,6 +241,7 @@ def _already_exists(tables: TableIO, name: str) -> bool:
 
 
 def _create_with_spark(tables: TableIO, name: str, clauses: str) -> bool:
+    """Run `CREATE TABLE`. Return False if the table exists and `_require_empty` allows its reuse."""
     try:
         with suppress_error_logs():
             tables.spark.sql(f"CREATE TABLE {tables.name(name)} {clauses}")

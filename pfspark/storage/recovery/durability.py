@@ -80,7 +80,7 @@ def sync_if_behind(table: Path) -> None:
 
 
 def record_synced(table: Path, version: int) -> None:
-    """Record a version that is on disk. The record itself is not synced, because an older one only causes more checks."""
+    """Record a version that is on disk. The record itself is not synced, because a stale record only causes more checks."""
     try:
         descriptor = os.open(table / SYNCED, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:

@@ -1,7 +1,8 @@
 """Make a local lake with damaged files readable again, by setting aside the commits that depend on them.
 
-The ledger and the tables that rounds write return to the last round that is intact in all of them. A user table keeps its
-versions: it loses only the damaged commits and files. `maintenance.repair.damaged_files` decides whether that loses data.
+The ledger and the tables that rounds write return to the last round that is intact in all of them. Each of the `USER_TABLES`
+keeps its versions: it loses only the damaged commits and files. `maintenance.repair.damaged_files` decides whether that loses
+data.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class FileRepair:
 
     Attributes:
         damaged: The damaged files, except the data files of `content`, which have a repair of their own.
-        row: The last intact round, or None if there is none or a user table cannot be repaired.
+        row: The last intact round, or None if there is none or one of the `USER_TABLES` cannot be repaired.
         last_versions: The versions at which the round tables and the ledger end afterwards. Empty if no round is damaged.
         lost_commits: The damaged commits of each user table that is affected.
         lost_files: The damaged data files of each of these tables.

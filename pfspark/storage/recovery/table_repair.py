@@ -1,7 +1,7 @@
 """Find and discard the damaged parts of a lake's tables, as far as its storage allows.
 
-Only a local lake gives access to its files (`file_repair`). `plan` finds nothing in any other, so the functions that follow from
-a plan require a local one.
+Only a local lake gives access to its files (`file_repair`). `plan` finds nothing in other lakes, so the functions that use a plan
+require a local lake.
 """
 
 from __future__ import annotations
@@ -102,7 +102,10 @@ def discardable(tables: TableIO, file: str) -> Discardable:
 
 
 def discard(tables: TableIO, name: str) -> None:
-    """Return a whole optional table to an earlier state. Without only some commits, it could lack tombstones."""
+    """Roll a damaged optional table back to its last intact version if that is known, and otherwise drop or empty the table.
+
+    Removing only the damaged commits could lose tombstones, which would bring deleted rows back.
+    """
     if tables.in_schema:
         table_creation.drop(tables, name)
     elif tables.local_dir is None:

@@ -50,6 +50,7 @@ def discard(lake: Path, names: Iterable[str], pinned: Callable[[str], int] = lam
 
 
 def _discard(table: Path, pinned: Callable[[str], int]) -> None:
+    """Set aside one table's incomplete, unacknowledged commits, and then its incomplete checkpoints and checksums."""
     log = Log(table)
     if torn := _torn_versions(log, pinned):
         log_files.truncate(table, torn.start - 1)

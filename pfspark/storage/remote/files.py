@@ -103,6 +103,7 @@ class MountedFiles(LakeFiles):
         return names
 
     def _pieces(self, path: str, start: int, end: int) -> Iterator[bytes]:
+        """Yield a byte range in pieces whose size adapts to the response time, so that a slow link still shows progress."""
         # A commit is read from its start. A rollback can replace it under the same name, so it is always opened again.
         opened = self._descriptors.opened if start else open_without_read_ahead
         with self._accessing(path) as name, opened(name) as file:
@@ -118,7 +119,10 @@ class MountedFiles(LakeFiles):
 
     @contextmanager
     def _accessing(self, path: str) -> Iterator[str]:
-        """Yield the absolute path, and end the block if it does not exist. Other errors get its name, which a read omits."""
+        """Yield the absolute path for one request to the mount, and tell the watchdog that a response is awaited.
+
+        A missing file ends the block without an error. Other OS errors are raised with the path, which the error of a read omits.
+        """
         absolute = f"{self.root}/{path}"
         try:
             with awaiting_response(), suppress(FileNotFoundError, NotADirectoryError):
@@ -136,7 +140,7 @@ class HadoopFiles(LakeFiles):
 
     @classmethod
     def of(cls, root: str, spark: SparkSession) -> HadoopFiles | None:
-        """Return the files, or None if only queries can read them."""
+        """Return the files below `root`, or None if the session has no Hadoop access, so that only queries can read them."""
         return cls(root, spark) if file_systems.has_hadoop_access(spark) else None
 
     @cached_property
@@ -165,7 +169,10 @@ class HadoopFiles(LakeFiles):
 
     @contextmanager
     def _accessing(self, path: str) -> Iterator[Any]:
-        """Yield the Hadoop path, and end the block if the file does not exist or is too short."""
+        """Yield the Hadoop path for one request, and tell the watchdog that a response is awaited.
+
+        A file that is missing or too short ends the block without an error.
+        """
         try:
             with awaiting_response():
                 yield self._hadoop.path(f"{self.root}/{path}")

@@ -52,7 +52,7 @@ class TableVersion:
     """A version of a table.
 
     Attributes:
-        status: That of its commit file. It changes if the lake is replaced or rolled back.
+        status: The status of its commit file. It changes if the lake is replaced or rolled back.
         files: The data files by name.
         is_plain: Whether these files hold exactly its rows. Otherwise, as with deletion vectors, only Spark can read it.
         history: An object that it shares with the versions from which it was derived.
@@ -122,7 +122,7 @@ class FollowedLog:
         return (commit_info(each.actions).get("operation", "") for each in self._following(number))
 
     def _verified(self, number: int | None) -> TableVersion | None:
-        """Return a remembered version if its commit file is still the same. Otherwise forget all."""
+        """Return a cached version if its commit file is unchanged. If the file has changed, discard all cached versions."""
         if number is None or (known := self._versions.get(number)) is None:
             return None
         if self._files.status(self._commit_path(number)) == known.status:
@@ -154,7 +154,7 @@ class FollowedLog:
             yield commit
 
     def _following(self, last: int) -> Iterator[_Commit]:
-        """Yield the commits after `last`. The more there are, the more are requested at once."""
+        """Yield the commits after `last`. The request concurrency doubles while commits are found, to save round trips."""
         window = 1
         while True:
             for commit in concurrently(self._commit, range(last + 1, last + 1 + window)):
@@ -171,6 +171,7 @@ class FollowedLog:
         raise IncompleteViewError(self._commit_path(number))
 
     def _replay(self, base: TableVersion, commits: Iterable[_Commit]) -> TableVersion:
+        """Return the table version that results from applying the file additions and removals of `commits` to `base`."""
         version, files = base, dict(base.files)
         for number, status, actions in commits:
             for removed in actions["remove"]:
@@ -208,7 +209,10 @@ class FollowedLog:
         return TableVersion()
 
     def _read_checkpoint(self, number: int) -> TableVersion | None:
-        """Transfer only the needed columns. Most of a busy table's checkpoint lists the files that it has removed."""
+        """Return the table version that a checkpoint describes, or None if the checkpoint is missing or unreadable.
+
+        Only the needed columns are transferred, because most of a busy table's checkpoint lists removed files.
+        """
         status, path = self._files.status(self._commit_path(number)), f"{self._table}/{checkpoint_name(number)}"
         if (file := self._files.status(path)) is None:
             return None
@@ -230,7 +234,11 @@ class FollowedLog:
 
 
 def _is_plain(actions: Mapping[str, list[Any]]) -> bool:
-    """Reader version 2 and later allow column mapping and deletion vectors. A clone refers to the files of another table."""
+    """Return whether these actions leave the table readable from its Parquet files alone (`TableVersion.is_plain`).
+
+    This rules out partitions, reader version 2 and later (column mapping and deletion vectors), and clones, which refer to the
+    files of another table.
+    """
     return (
         all(each.get("minReaderVersion") == 1 for each in actions.get("protocol", ()))
         and not any(each.get("partitionColumns") for each in actions.get("metaData", ()))

@@ -69,7 +69,7 @@ class ParquetReader:
     def row_groups(
         self, files: Sequence[DataFile], row_filter: pc.Expression, columns: pa.Schema
     ) -> Iterator[tuple[RowGroup, int]]:
-        """Yield the row groups that have matches, each with their number. Only the filter's `columns` are read."""
+        """Yield each row group that has matching rows, with the number of matches. Only the filter's `columns` are read."""
 
         def candidates(file: DataFile) -> list[RowGroup]:
             groups = self._row_groups(file)
@@ -92,6 +92,7 @@ class ParquetReader:
         return [self._read_group(each, paths) for each in self._row_groups(file)]
 
     def _row_groups(self, file: DataFile) -> list[RowGroup]:
+        """Fetch and validate a file's footer, and return the row groups that it lists."""
         import pyarrow.parquet as pq
 
         tail = self._range(file, max(0, file.size - TAIL_BYTES), file.size)
@@ -109,7 +110,11 @@ class ParquetReader:
             return delta_rs.conform(rows, schema)
 
     def _read_group(self, group: RowGroup, paths: Sequence[str]) -> pa.Table:
-        """Arrow gets a sparse copy in memory. It must not call Python to read, because that can abort a process that exits."""
+        """Fetch and decode the columns or nested fields at `paths` of one row group.
+
+        Arrow reads from a sparse copy of the file in memory, because a read that calls back into Python can abort an exiting
+        process.
+        """
         import pyarrow.parquet as pq
 
         file = group.file
@@ -130,6 +135,7 @@ class ParquetReader:
             return source.read_row_group(group.number, paths, use_threads=False)
 
     def _range(self, file: DataFile, start: int, end: int) -> bytes:
+        """Read a byte range through the LRU cache. Raise `IncompleteViewError` if the file is missing or too short."""
         key = file.path, start, end
         with self._lock:
             if key in self._ranges:
@@ -147,7 +153,7 @@ class ParquetReader:
 
     @contextmanager
     def _parsing(self, file: DataFile) -> Iterator[None]:
-        """The bytes are in memory, so an error in the block shows that they are corrupt."""
+        """Report a parsing error in the block as `DamageError`. The bytes are in memory, so the link cannot be the cause."""
         try:
             yield
         except MemoryError:  # Arrow's is also an ArrowException
@@ -207,7 +213,7 @@ def _expected_failure() -> str | None:
 
 
 def _ranges(chunks: Sequence[pq.ColumnChunkMetaData]) -> list[tuple[int, int]]:
-    """Return the byte ranges to request. Chunks that are close to each other share one."""
+    """Return the byte ranges to request. Chunks that are close to each other share a range."""
     merged: list[tuple[int, int]] = []
     for start, size in sorted(
         (each.dictionary_page_offset or each.data_page_offset, each.total_compressed_size) for each in chunks

@@ -43,7 +43,7 @@ class Selection:
         return pa.schema(delta_rs.referenced(arrow_schema_of(self.table), self.row_filter))
 
     def matches(self) -> Iterator[tuple[RowGroup, int]]:
-        """Yield the row groups that may have matches, each with the most that it can have."""
+        """Yield the row groups that may have matching rows, each with an upper bound on the number of matches."""
         if self.groups is not None:
             return ((each, each.rows) for each in self.groups)
         return self.reader.row_groups(self.files, self.row_filter, self._filtered_columns)

@@ -65,7 +65,7 @@ def reads_committed_directory(tables: TableIO, is_continuous: bool) -> bool:
 
 
 def latest_versions(tables: TableIO, names: Sequence[str]) -> dict[str, int] | None:
-    """Return the versions of a peer's tables, or None for a catalog, where they take queries that a share refuses."""
+    """Return the versions of a peer's tables, or None in a catalog, where the lookup needs queries that a share refuses."""
     return None if tables.in_schema else dict(zip(names, concurrently(tables.version, names), strict=True))
 
 
@@ -117,6 +117,7 @@ class RemoteTables(Tables):
         return super().snapshot(as_of, org)
 
     def _drop_suspects(self) -> None:
+        """Discard the cached data of the tables that `forget` marked as damaged, at most once per `REREAD_INTERVAL_S`."""
         if not self.suspects or time.monotonic() < self._next_reread:
             return
         suspects, self.suspects, self._next_reread = self.suspects, frozenset(), time.monotonic() + REREAD_INTERVAL_S

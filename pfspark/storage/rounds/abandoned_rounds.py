@@ -1,8 +1,9 @@
 """Find the `opened` rounds under which a killed or superseded writer has left rows.
 
-Most `opened` rounds have none, so readers exclude only those that the `ledger_summary` lists. A superseded writer can append at
-any later time, but its rows are read only at a version that a round has pinned. So each round accounts for every commit since
-the previous pins, and searches a table that has one from another writer.
+An `opened` round is a number that a writer claimed in the ledger, and under which nothing is ever committed. Most have no rows,
+so readers exclude only the rounds that the `ledger_summary` lists. A superseded writer can append at any later time, but its rows
+are read only at a version that a round has pinned. So each round accounts for every commit since the previous pins, and searches
+a table that has a commit from another writer.
 """
 
 from __future__ import annotations
@@ -54,7 +55,10 @@ def find(snapshot: Snapshot, versions: Mapping[str, int]) -> list[AbandonedRows]
 
 
 def _written_by_others(previous: Snapshot, versions: Mapping[str, int], appended: Collection[str]) -> dict[str, int]:
-    """Return the versions of the round tables that have commits besides maintenance, and one append to each of `appended`."""
+    """Return the versions of the round tables to which another writer may have committed since `previous`.
+
+    Maintenance commits do not count, and neither does this writer's one append to each table in `appended`.
+    """
 
     def has_other_commits(name: str) -> bool:
         before = previous.row.versions.get(name, INITIAL_VERSION)
@@ -65,6 +69,7 @@ def _written_by_others(previous: Snapshot, versions: Mapping[str, int], appended
 
 
 def _search(tables: TableIO, versions: Mapping[str, int]) -> list[AbandonedRows]:
+    """Count the rows under `opened` rounds at these table versions, on the driver where possible."""
     names = [name for name in ROUND_TABLES if versions.get(name, INITIAL_VERSION) != INITIAL_VERSION]
     opened = list_opened_rounds(tables) if names and tables.is_read_on_driver else None
     found, frames = list[AbandonedRows](), []

@@ -1,4 +1,8 @@
-"""The ledger table `rounds`: one row per round number, chained to the earlier rows by a digest."""
+"""The ledger table `rounds`: one row per round number, chained to the earlier rows by a digest.
+
+A row of kind `opened` only claims its round number for a new writer. Rows that other tables have under that number are never
+committed. A row of every other kind commits its round.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,10 @@ ROUND_TABLES = tuple(name for name, table in TABLES.items() if "round" in table.
 HISTORY_TABLES = tuple(name for name in ROUND_TABLES if name not in STATE_TABLES)
 """The tables in which rounds record what happened. The state tables are derived from them."""
 USER_TABLES = tuple(name for name in TABLES if name not in (*ROUND_TABLES, LEDGER))
+"""The "user tables": the input tables of rounds (`organizations`, `stores`, `links`, `edits` and `content`).
+
+Users write them at any time, and their rows have no round number. The term does not mean a table that a user syncs with a folder.
+"""
 
 COMPACTED_TABLES = tuple(name for name in ROUND_TABLES if name not in APPEND_ONLY_TABLES)
 """The tables that compaction rewrites with fewer rows."""

@@ -45,7 +45,10 @@ def reporting_errors(tables: TableIO) -> Iterator[None]:
 
 
 def last_row(tables: TableIO, at_least: int | None = None) -> LedgerRow | None:
-    """Return the row with the highest number, or None if the ledger is empty. `at_least` is a number that it had earlier."""
+    """Return the row with the highest round number, or None if the ledger is empty.
+
+    `at_least` is a round that was seen earlier. It lets Spark skip the files of older rounds.
+    """
     if (number := tables.last_round_on_driver()) is not None:
         if rows := tables.arrow(LEDGER, keep=pc.field("round") == number):
             return _first(rows)
@@ -71,7 +74,7 @@ def row_of(tables: TableIO, number: int) -> LedgerRow | None:
 
 
 def rows_of_rounds(tables: TableIO, numbers: Collection[int], columns: Sequence[str] = ()) -> pa.Table:
-    """Return the rows of those of the rounds that the ledger has, with some or all columns."""
+    """Return the ledger rows of these rounds, with some or all columns. Rounds that the ledger lacks are omitted."""
     if not numbers:
         return arrow_schema_of(LEDGER, columns).empty_table()
 

@@ -21,7 +21,7 @@ from pfspark.storage.rounds.ledger import LEDGER, parse_restored
 from pfspark.storage.rounds.ledger_summary import LedgerSummary
 
 MAX_OPENED = 10_000
-"""The most numbers of `opened` rounds that a query returns to the driver. Above that, readers join with the ledger."""
+"""The maximum number of `opened_rounds` that a query returns to the driver. If there are more, readers join with the ledger."""
 
 
 def columns_on_driver(tables: TableIO, name: str, columns: Sequence[str], version: int | None = None) -> pa.Table | None:
@@ -65,7 +65,7 @@ def summarize(tables: TableIO, last: int) -> LedgerSummary:
 
 
 def _aggregate(ledger: pa.Table) -> list[pa.Table]:
-    """Return the last round of each kind, the same with its times for each organization, and the restores."""
+    """Return three tables: the last round by kind, the last round and its times by organization and kind, and the restores."""
     by_org = _round_times(ledger).sort_by("round").group_by(["org", "kind"], use_threads=False)
     return [
         ledger.group_by("kind", use_threads=False).aggregate([("round", "max")]),
@@ -86,9 +86,9 @@ def _aggregate_with_spark(ledger: DataFrame) -> list[DataFrame]:
 def round_at(ledger: DataFrame, time: datetime, org: str | None) -> int | None:
     """Return the last round at or before a time, or None if there is none.
 
-    The time is compared with the round times of `org`, or of all organizations. The result is the last round before the first
-    one whose time is later. A round in which the organization did not run can change only its user tables, and is included if it
-    had ended by then in system time.
+    The time is compared with the round times of `org`, or of all organizations. The result is the last round before the first one
+    whose time is later. A round in which the organization did not run can change only its rows in the `USER_TABLES`, and is
+    included if it had ended by then in system time.
     """
     org_times = F.filter("turns", lambda turn: turn["org"] == org) if org is not None else F.col("turns")
     round_time = F.array_max(F.transform(org_times, lambda turn: turn["now"]))

@@ -36,7 +36,8 @@ class LedgerSummary:
         last_rounds: The number of each organization's last round, ignoring restores.
         clocks: The time of each organization's last round or restore.
         restores: The rounds in which stores were restored.
-        abandoned: The `opened` rounds that may have rows at the table versions that `round` pins, or None if any of them may.
+        abandoned: The `opened` (claimed but uncommitted) rounds that may have rows at the table versions that `round` pins, or
+            None if every `opened` round may have rows.
     """
 
     round: int = 0
@@ -72,6 +73,7 @@ class LedgerSummary:
         return replace(row, cursors=others | entries)
 
     def _entries(self) -> Iterator[tuple[tuple[object, ...], int]]:
+        """Encode the summary as entries of the `cursors` column: the parts of each key, and an integer. `_parse` decodes them."""
         yield ("round", self.lake), self.round
         yield ("first_round",), self.first_round
         if self.latest_round_time is not None:
@@ -95,13 +97,17 @@ class LedgerSummary:
 
 
 def _ranges(numbers: Iterable[int]) -> Iterator[tuple[int, int]]:
-    """A service that fails at each restart abandons many consecutive rounds."""
+    """Yield the first and last number of each consecutive run.
+
+    Ranges keep the summary small when a service that fails at each restart abandons many consecutive rounds.
+    """
     for _, run in groupby(enumerate(sorted(numbers)), lambda pair: pair[1] - pair[0]):
         consecutive = [number for _, number in run]
         yield consecutive[0], consecutive[-1]
 
 
 def _parse(row: LedgerRow) -> LedgerSummary | None:
+    """Decode the summary in a row's `cursors`. Return None if its round numbers are inconsistent with the row."""
     values: dict[str, Any] = {"last_rounds": {}, "clocks": {}, "restores": {}}
     restored: dict[tuple[int, int], RestoredStore] = {}
     abandoned, abandoned_count = set[int](), None

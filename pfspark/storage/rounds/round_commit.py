@@ -82,6 +82,7 @@ class LedgerWriter:
             self._update_lock_file(parse_ledger_version(self._lock.read(200)))
 
     def _acquire(self, file: BinaryIO, lake_dir: Path) -> None:
+        """Take the writer lock, or raise `OtherWriterError`. While maintenance is running, wait up to `MAX_WAIT` for the lock."""
         if try_lock(file, lake_dir):
             return
         deadline, runs_rounds = time.monotonic() + MAX_WAIT.total_seconds(), self._purpose == Purpose.ROUNDS
@@ -143,6 +144,7 @@ class LedgerWriter:
         return snapshot
 
     def _claim_after(self, snapshot: Snapshot) -> Snapshot:
+        """Make one attempt at `open`: check for damage, claim the next round number, and undo uncommitted rewrites."""
         previous = snapshot.row
         if damaged_files := self._tables.damaged_log_files(LEDGER):  # otherwise the lost round numbers would be reused
             raise damage_error(LEDGER, self._tables.where, damaged_files[0])
@@ -171,6 +173,7 @@ class LedgerWriter:
                 self._tables.restore_version(name, row.versions[name])
 
     def _require_intact(self, row: LedgerRow) -> None:
+        """Raise `DamageError` if a file that the round `row` depends on is missing or incomplete."""
         tables = self._tables
         if tables.local_dir is None:  # a round reads the other tables at their pinned versions, and fails if one is missing
             # A round has just looked up `edits`. That version is too old only if another writer has committed a round since.
@@ -202,6 +205,7 @@ class LedgerWriter:
         return sealed
 
     def _with_summary(self, row: LedgerRow) -> LedgerRow:
+        """Return the row with an updated `LedgerSummary`. An `opened` row commits nothing, so it is returned unchanged."""
         previous = self._snapshot
         if row.round == 1:
             return LedgerSummary(round=1, abandoned=frozenset()).added_to(row)
@@ -226,6 +230,7 @@ class LedgerWriter:
         return True
 
     def _record_with_spark(self, round: int, data: pa.Table) -> None:
+        """Append a ledger row with Spark. Raise an error if another writer has taken its round number."""
         tables = self._tables
         # Delta silently skips a transaction that is already committed, even for a stalled writer, so read the row back.
         # Looking at the history instead saves nothing: the next transaction would then load the table's state, as this scan does.

@@ -63,7 +63,7 @@ def unlock(file: BinaryIO) -> None:
 
 @contextmanager
 def append_lock(lake_dir: Path) -> Iterator[None]:
-    """Wait for the lock that serializes writes to the user tables, and hold it for the duration of the block."""
+    """Wait for the lock that serializes writes to the `USER_TABLES`, and hold it for the duration of the block."""
     with open_lock_file(lake_dir / APPEND_LOCK) as file:
         if not try_lock(file, lake_dir):
             ask_maintenance_to_pause(lake_dir)
@@ -100,7 +100,10 @@ def reporting_long_wait(subject: str) -> Iterator[None]:
 
 @contextmanager
 def announcing_maintenance(lake_dir: Path) -> Iterator[Callable[[], None]]:
-    """Show other processes that `maintain` is running. Yield a function that pauses if one has waited since the last call."""
+    """Show other processes that `maintain` is running.
+
+    Yield a function to call between steps. It pauses if a process has called `ask_maintenance_to_pause` since the last call.
+    """
     with open_lock_file(lake_dir / MAINTENANCE_LOCK) as file:
         lock(file, lake_dir, fcntl.LOCK_SH)
         last_request = os.fstat(file.fileno()).st_mtime_ns
@@ -137,7 +140,7 @@ def writer_lock_if_free(lake_dir: Path) -> AbstractContextManager[bool]:
 
 
 def sync_lock_if_free(lake_dir: Path, account: str) -> AbstractContextManager[bool]:
-    """Do the same with the lock for syncs of an IMAP account."""
+    """Hold the lock for syncs of `account` for the duration of the block, unless it is taken. Yield whether it is held."""
     try:
         (lake_dir / SYNC_LOCKS).mkdir(exist_ok=True)
     except OSError as error:

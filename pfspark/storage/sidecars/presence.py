@@ -29,9 +29,9 @@ def _path(lake_dir: Path, sync: str) -> Path:
 
 @contextmanager
 def announced(tables: TableIO, sync: str) -> Iterator[Callable[[], None]]:
-    """Lock the file for the duration of the block, and yield a function that gives a sign of life.
+    """Lock a sync's presence file for the duration of the block, and yield a heartbeat function that updates the file's time.
 
-    It is not the lock that keeps other syncs out, because a `probe` of that could make a starting sync fail.
+    The lock that keeps other syncs out is not used for this, because a `probe` of that lock could make a starting sync fail.
     """
     if tables.local_dir is None:
         yield lambda: None
