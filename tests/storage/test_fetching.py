@@ -7,6 +7,7 @@ import pyarrow.compute as pc
 import pytest
 
 from pfspark.spark.data import limits
+from pfspark.spark.data.matches import Contains, GreaterThan, IsNull
 from pfspark.spark.data.relation import Unfetched
 from pfspark.storage.delta import delta_rs, fetching
 
@@ -37,6 +38,7 @@ def table(spark, tmp_path_factory):
 )
 def test_truncated_statistics_hide_no_row(table, row_filter, expected):
     assert sorted(fetching.fetch(table, None, row_filter, NUMBERS)["n"].to_pylist()) == expected
+    assert sorted(delta_rs.read(table, NUMBERS, None, row_filter)["n"].to_pylist()) == expected
 
 
 def test_only_files_within_the_bounds_count_toward_the_limits(table, monkeypatch):
@@ -71,3 +73,19 @@ def test_lookups_in_a_table_beyond_the_memory_of_the_driver_are_fetched(gap_lake
     for digest, expected in ((stored[0]["hash"], [{"body": stored[0]["body"]}]), ("absent", [])):
         assert lookup.history("content", "body", hash=digest).rows.to_pylist() == expected
         assert lookup.where(large, "body", hash=digest).try_fetch().rows.to_pylist() == expected
+
+
+@pytest.mark.parametrize("reader", ["whole files", "row groups", "Spark"])
+def test_every_reader_looks_up_the_same_rows(gap_lake, spark, monkeypatch, reader):
+    snapshot = gap_lake._context.tables.snapshot()
+    stored = snapshot.relation("receipts", cache=True).rows.to_pylist()
+    first = min(row["round"] for row in stored if row["edit_id"] is None)
+    expected = [row["message_id"] for row in stored if row["edit_id"] is None and row["round"] > first]
+    if reader == "row groups":
+        monkeypatch.setattr(delta_rs, "IN_MEMORY_ROWS", 0)
+    elif reader == "Spark":
+        monkeypatch.setattr(delta_rs, "IS_INSTALLED", False)
+    where = {"org": ["main", "other"], "store": Contains("FS"), "edit_id": IsNull(), "round": GreaterThan(first)}
+    found = snapshot.relation("receipts", ["message_id"], where=where)
+    assert (found.rows is None) == (reader == "Spark")
+    assert sorted(each for (each,) in found.frame(spark).collect()) == sorted(expected) != []
