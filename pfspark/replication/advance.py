@@ -57,7 +57,8 @@ def preview(state: ReplicationState, clocks: Clocks, nodes: Mapping[str, DataFra
     """
     follow_merge_policy(state, {org: columns["hierarchy_merge"] for org, columns in clocks.items()})
     evaluator, clock = state.evaluator, clock_rows(clocks)
-    state.table("in_flight").materialized()
+    for name in ("in_flight", "agenda"):  # the scope, the round and the search for its successor all read them
+        state.table(name).materialized()
     unscoped = _read_tables(state, SCHEMAS, state.relation) | {"clock": clock}
     large = {name for name in BY_FOLDER if not unscoped[name].is_cached or unscoped[name].estimated_rows > UNSCOPED_ROWS}
     # Each reader of `changes` has a `pushdown`, which needs its keys on the driver.
