@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -75,11 +75,12 @@ class Link:
         def serve():
             with suppress(OSError):
                 while True:
-                    ends = listener.accept()[0], socket.create_connection(("127.0.0.1", port))
+                    client = sockets.enter_context(listener.accept()[0])
+                    ends = client, sockets.enter_context(socket.create_connection(("127.0.0.1", port)))
                     for source, target in (ends, ends[::-1]):
                         in_thread(self.forward, lambda source=source: source.recv(1 << 20), target.sendall)
 
-        with socket.create_server(("127.0.0.1", 0)) as listener:
+        with ExitStack() as sockets, socket.create_server(("127.0.0.1", 0)) as listener:
             in_thread(serve)
             yield listener.getsockname()[1]
 
