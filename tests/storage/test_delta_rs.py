@@ -584,6 +584,19 @@ def test_cached_table_reads_only_new_commits(tmp_path: Path, monkeypatch: pytest
     assert read_numbers(path, 9) is None and read_numbers(path) == [0, 1, 2]
 
 
+def test_cached_table_is_replaced_after_a_checkpoint(tmp_path):
+    """Otherwise each write would take longer than the last."""
+    path = numbers(tmp_path / "t", delta_rs.DEFAULT_CHECKPOINT_INTERVAL - 1)
+    with delta_rs_cache.open_table(path) as before:
+        count = before.version()
+    delta_rs.append(path, pa.table({"n": [count]}, NUMBERS), None)
+    with delta_rs_cache.open_table(path) as after:
+        assert after is not before
+    assert read_numbers(path) == [*range(count + 1)]
+    with delta_rs_cache.open_table(path) as again:
+        assert again is after
+
+
 @pytest.mark.data_loss
 def test_replaced_table_is_reloaded(tmp_path: Path) -> None:
     """Covers a recreated table and one that is rolled back by copying its directory."""

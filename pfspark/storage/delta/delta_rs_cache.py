@@ -1,8 +1,10 @@
 """Cache of delta-rs table handles, so that reopening a local table reads only the new log entries.
 
 A directory can be replaced or its log truncated at any time. Each entry is therefore validated against the fingerprint of the
-last commit file that it read. delta-rs lists the whole log to refresh a table, so it is asked to only after a
-commit or a checkpoint.
+last commit file that it read. delta-rs lists the whole log to refresh a table, so it is asked to only after a commit.
+
+A handle becomes slower with each commit that it follows, and a refresh does not undo that. It is therefore replaced after each
+checkpoint.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ Fingerprint = tuple[int, ...]
 
 
 class _Entry(NamedTuple):
-    """A handle, with the fingerprint of its last commit file and the table's last checkpoint when its log was listed."""
+    """A handle, with the fingerprint of its last commit file and the table's last checkpoint when it was loaded."""
 
     table: DeltaTable
     commit_id: Fingerprint | None
@@ -48,10 +50,8 @@ def open_table(table_dir: Path, version: int | None = None) -> Iterator[DeltaTab
     if entry and entry.commit_id and entry.commit_id == fingerprint(table_dir, known := entry.table.version()):
         if version is not None and version <= known:
             cached, checkpoint = entry.table, entry.checkpoint
-        elif entry.checkpoint == checkpoint and latest_version(table_dir) == known:
-            cached = entry.table
-        else:
-            cached = _refresh(table_dir, entry.table)
+        elif entry.checkpoint == checkpoint:
+            cached = entry.table if latest_version(table_dir) == known else _refresh(table_dir, entry.table)
     table = DeltaTable(table_dir, version=version) if cached is None or version not in (None, cached.version()) else cached
     newest = cached or table
     initial_version = newest.version()
