@@ -6,15 +6,21 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from pfspark.spark.session import open_session
+from pfspark.spark import session
+from pfspark.storage.delta import delta_log
+from pfspark.storage.recovery import log_files
 from pfspark.sync import watch
 from pfspark.sync.files import events, target
 from tests.bench.resources import cpu_seconds, sample
 from tests.support.file_sync import contents, put
 from tests.support.hosts import TWO, Sites, declaration
+from tests.support.processes import HUGE_PAGES
 
-FILES = [f"project {number % 10}/document {number}.txt" for number in range(50)]
+FILES = [f"project {number % 25}/document {number}.txt" for number in range(100)]
 PEER_INTERVAL = 250
+LOG_CLEANUP_INTERVAL = 50
+KEPT_COMMITS = 600
+"""More than the ledger gets between two visits of the peer."""
 EVENT_WAIT_S = 1
 """The next pass waits for the event of a save, so that one pass deals with it and with the last round, as in a busy office."""
 STALL_S = 900
@@ -54,6 +60,8 @@ class Office:
             started = cpu_seconds(spark)
             for burst in range(done + 1, last + 1):
                 yield from self._save({FILES[burst % len(FILES)]: os.urandom(500).hex()})
+                if burst % LOG_CLEANUP_INTERVAL == 0:
+                    self._clean_logs()
                 if burst % PEER_INTERVAL == 0:
                     yield from self._exchange()
             print(json.dumps([last, (cpu_seconds(spark) - started) / (last - done), sample(spark)]), flush=True)
@@ -64,6 +72,11 @@ class Office:
         expected = self._stored + len(files)
         put(self._shares["redmond"], files)
         yield from until(lambda: self._stored >= expected)
+
+    def _clean_logs(self):
+        """Delete old log files, which delta-rs would list for each commit. The rows and the process's caches stay as they are."""
+        for log in self._sites.path("redmond").glob(f"*/{delta_log.LOG}"):
+            log_files.remove_expired(log.parent, "interval 1 minutes", delta_log.latest_version(log.parent) - KEPT_COMMITS)
 
     def _exchange(self):
         """Let Paris catch up and save a file, and wait until the shares are equal."""
@@ -85,8 +98,9 @@ def main(directory, *sampled_bursts):
     """Print a JSON line after each of the given bursts: its number, the CPU seconds per burst since the last, and a sample."""
     root = Path(directory).resolve()
     target.SETTLE_S, watch.FLUSH_INTERVAL_S, events.QUIET_MS = 0, 0, 20
+    session.JIT_OPTIONS = HUGE_PAGES  # in a run of hours, compiling at the default thresholds pays off
     organization = declaration(root, TWO, {"/Shared": ["PFS1", "PFS2"]}) | {"start": datetime.now(UTC)}
-    sites = Sites.create(open_session(lasting=True), organization)
+    sites = Sites.create(session.open_session(lasting=True), organization)
     while sum(bool(sites[host].run(flush=True)) for host in TWO):
         pass
     Office(sites, root).watch(map(int, sampled_bursts))

@@ -3,7 +3,8 @@
 pytest --bench -s tests/bench/test_long_run.py [--bench-bursts 3000]
 
 The sync has a new process, with the session that pfspark starts for a large lake. A burst is one save of 1 KB, with its pass and
-its flush. After every 250, a second host in that process catches up and saves a file. Only the pauses are shortened. `maintain`
+its flush. After every 250, a second host in that process catches up and saves a file. To save time, the pauses are
+shortened, the JIT compiler has its default thresholds, the heap uses huge pages, and old Delta log files are deleted. `maintain`
 does not run. The last sample is compared with the one after a sixth of the bursts.
 `resources.Sample` describes the columns.
 """
