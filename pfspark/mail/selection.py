@@ -46,7 +46,7 @@ class Selection:
     request: Request
     register: Register
     earlier_keys: Callable[[Iterable[Mapping[str, Any]]], Iterable[tuple[str, str]]]
-    """See `import_history.earlier_keys`."""
+    """See `mail_history.earlier_keys`."""
     counts: Counts = field(default_factory=lambda: defaultdict(Counter))
 
     def select(self, mails: pa.Table) -> pa.Table:

@@ -118,9 +118,11 @@ class _LakeStore:
             return {folder: self._context.default_time(self.org, self.name, folder) for folder in folders}
 
     def submit(self, edits: pa.Table, bodies: Bodies | None) -> None:
+        self.tables.compact_before_append("edits")
         append_edits(self._context, edits, bodies=bodies)
 
     def submit_rows(self, rows: DataFrame) -> None:
+        self.tables.compact_before_append("edits")
         submit(self._context, rows, self.name, self.root, org=self.org)
 
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:

@@ -343,6 +343,10 @@ def compact(table_dir: Path) -> None:
     with attempt("compact", table_dir), open_plain(table_dir) as table:
         _require_writable(table, table_dir)
         _compact(table_dir, table, TARGET_FILE_SIZE)
+        if table_dir.name == "edits":
+            # A repair empties a damaged commit after the last checkpoint. That would revive the files that were merged here,
+            # and double their rows if a later compaction has merged them again.
+            _checkpoint(table_dir, table)
 
 
 def _compact(table_dir: Path, table: DeltaTable, target_size: int) -> None:
@@ -451,8 +455,10 @@ def count_appended(table_dir: Path, first: int, last: int) -> int | None:
 
 def read_appended(table_dir: Path, schema: pa.Schema, first: int, last: int) -> pa.Table | None:
     """Return the rows appended after version `first` up to `last`, or None if they cannot be read within the cache limits."""
-    if (appended := count_appended(table_dir, first, last)) is None or appended > limits.cache_rows():
-        return None
+    if not _adds_little(table_dir, first, last):
+        appended = count_appended(table_dir, first, last)
+        if appended is None or appended > limits.cache_rows():
+            return None
     with attempt("read the change feed of", table_dir), open_table(table_dir) as table:
         result = schema.empty_table()
         for batch in pa.RecordBatchReader.from_stream(table.load_cdf(starting_version=first + 1, ending_version=last)):
@@ -463,6 +469,20 @@ def read_appended(table_dir: Path, schema: pa.Schema, first: int, last: int) -> 
                 return None
         return result
     return None
+
+
+def _adds_little(table_dir: Path, first: int, last: int) -> bool:
+    """Return whether the commits after version `first` up to `last` add so few bytes that reading is cheaper than counting."""
+    with attempt("read the commits of", table_dir):
+        size = 0
+        for version in range(first + 1, last + 1):
+            if (commit := delta_log.read_commit(table_dir, version)) is None:
+                return False
+            size += sum(commit.added.values())
+            if size > SMALL_SIZE:
+                return False
+        return True
+    return False
 
 
 def appended_files(table_dir: Path, first: int, last: int) -> list[str] | None:

@@ -686,7 +686,7 @@ class TableIO(WithAliases):
             self._try_optimize(LEDGER)
 
     def compact_before_append(self, name: str) -> None:
-        """Compact an optional table that gets many small appends, if that is due. Its readers open every file."""
+        """Compact a table to which a sync makes many small appends, if that is due. Its readers open every file."""
         self._appends[name] += 1
         if table_dir := self.local_path(name):
             if delta_rs.file_count(table_dir, delta_rs.SMALL_SIZE) > MAX_LEDGER_FILES:
