@@ -25,6 +25,7 @@ from pfspark.replication.scheduling import PeerWork, round_times_at, round_times
 from pfspark.replication.state import Clocks, ReplicationState
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.jobs import labels
+from pfspark.spark.runtime.free_memory import PeriodicRelease
 from pfspark.spark.runtime.requirements import validate_session
 from pfspark.spark.scratch.checkpoint import Materializer
 from pfspark.storage.failures import SPARK_ERRORS
@@ -130,7 +131,9 @@ class Runner:
                 yield result
             return
         last_reported: object = None
+        memory_release = PeriodicRelease()
         while True:
+            memory_release.run_if_due()
             checked_at = datetime.now(UTC)
             result = self._run_continuous_round(checked_at)
             if result.turns:

@@ -11,6 +11,7 @@ from typing import NamedTuple, NoReturn, Protocol
 from pfspark.errors import OtherWriterError, PfsparkError
 from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
+from pfspark.spark.runtime.free_memory import PeriodicRelease
 from pfspark.storage.sidecars import locks
 from pfspark.sync import activity
 from pfspark.sync.exclusion import Renew
@@ -63,7 +64,9 @@ def watch(store: Store, target: Watched, passes: Passes, reports: Reports, renew
     activity.logger.info("Watching %s for folder %s of store %s.", target.lock_name, store.root_path, store.name)
     if runs_rounds and store.org in runner.head().hosts:  # a first pass must see what the peers have sent meanwhile
         rounds.run()
+    memory_release = PeriodicRelease()
     while True:
+        memory_release.run_if_due()
         renew()
         is_unflushed |= schedule.run_if_due(has_news)
         pause = runner.poll_interval_s()

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import pyarrow as pa
 
 from pfspark.spark.execution.prepared import PlanCache
+from pfspark.spark.runtime import free_memory
 from pfspark.storage.delta import delta_log
 from pfspark.storage.remote.log import FollowedLog
 from pfspark.storage.remote.parquet import ParquetReader
@@ -55,7 +56,7 @@ class Sample(NamedTuple):
 def sample(spark):
     """Measure a session in which no thread is working."""
     heap, processes = _live_heap(spark), _processes(spark)
-    pa.default_memory_pool().release_unused()
+    free_memory.release()  # as a service does every minute
     resident = int((processes[0] / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     tracked, seen = gc.get_objects(), set()
     caches = [each for each in tracked if type(each) in (PlanCache, FollowedLog, ParquetReader)]
