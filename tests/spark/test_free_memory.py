@@ -1,27 +1,45 @@
-"""A service returns the memory that its allocators keep."""
+"""A service returns the memory that its allocators keep. Each case has a new process, because it changes their settings."""
 
 import platform
-import resource
-from pathlib import Path
+import subprocess
+import sys
 
 import pytest
 
+pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+
+PRELUDE = """
+import resource, threading
 from pfspark.spark.runtime import free_memory
 
-BLOCK_BYTES, BLOCKS = 60_000, 2_000
+def resident_mb():
+    return int(open("/proc/self/statm").read().split()[1]) * resource.getpagesize() >> 20
+"""
+BETWEEN_LIVE_BLOCKS = """
+blocks = [b"x" * 50_000 for _ in range(600)][::20]
 
+def work():
+    pass
+"""
+IN_A_THREAD = """
+bytearray(30 << 20)  # freeing a large block makes glibc keep smaller ones
 
-def resident_bytes():
-    return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
-
-
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
-def test_memory_between_live_blocks_is_released_when_due(monkeypatch):
-    periodic = free_memory.PeriodicRelease()
-    blocks = [b"x" * BLOCK_BYTES for _ in range(BLOCKS)]
-    blocks[:] = blocks[::20]  # by itself, glibc returns only the end of its heap
+def work():
+    thread = threading.Thread(target=bytearray, args=(28 << 20,))
+    thread.start()
+    thread.join()
+"""
+TWO_TURNS = """
+periodic = free_memory.PeriodicRelease()
+for interval in (3600, 0):
+    free_memory.RELEASE_INTERVAL_S = interval
     periodic.run_if_due()
-    before = resident_bytes()
-    monkeypatch.setattr(free_memory, "RELEASE_INTERVAL_S", 0)
-    periodic.run_if_due()
-    assert before - resident_bytes() > BLOCK_BYTES * BLOCKS / 2
+    work()
+    print(resident_mb())
+"""
+
+
+@pytest.mark.parametrize("case", [BETWEEN_LIVE_BLOCKS, IN_A_THREAD], ids=["between live blocks", "in a thread"])
+def test_free_memory_is_released_when_due(case):
+    before, after = map(int, subprocess.check_output([sys.executable, "-c", PRELUDE + case + TWO_TURNS]).split())
+    assert before - after > 20

@@ -12,16 +12,21 @@ import time
 import pyarrow as pa
 
 RELEASE_INTERVAL_S = 60.0
+M_TRIM_THRESHOLD = -1
+"""The `mallopt` parameter for the free space that glibc keeps at the end of each heap. By default, that rises to 64 MiB."""
+TRIM_THRESHOLD_BYTES = 1 << 20
 
 
 def release() -> None:
-    """Release the free pages of Arrow's allocator and of the C library's."""
+    """Release the free pages of Arrow's allocator and of glibc's, and limit what glibc keeps from now on."""
     pa.default_memory_pool().release_unused()
     if sys.platform == "linux":
         import ctypes  # most commands start faster without it
 
-        if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):  # only glibc has it
-            trim(ctypes.c_size_t(0))
+        libc = ctypes.CDLL(None)
+        if hasattr(libc, "malloc_trim"):  # only glibc has it
+            libc.malloc_trim(ctypes.c_size_t(0))
+            libc.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)  # `malloc_trim` skips the ends of the threads' heaps
 
 
 class PeriodicRelease:
