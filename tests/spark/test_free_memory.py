@@ -1,10 +1,10 @@
 """A service returns the memory that its allocators keep. Each case has a new process, because it changes their settings."""
 
 import platform
-import subprocess
-import sys
 
 import pytest
+
+from tests.support.processes import python
 
 pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
 
@@ -41,5 +41,7 @@ for interval in (3600, 0):
 
 @pytest.mark.parametrize("case", [BETWEEN_LIVE_BLOCKS, IN_A_THREAD], ids=["between live blocks", "in a thread"])
 def test_free_memory_is_released_when_due(case):
-    before, after = map(int, subprocess.check_output([sys.executable, "-c", PRELUDE + case + TWO_TURNS]).split())
+    result = python(PRELUDE + case + TWO_TURNS)
+    assert result.returncode == 0, result.stderr
+    before, after = map(int, result.stdout.split())
     assert before - after > 20
