@@ -7,6 +7,7 @@ deletes anything, and to rewrite the tables that it has compacted in advance. Ot
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, nullcontext
@@ -32,6 +33,8 @@ from pfspark.storage.rounds.round_commit import Purpose
 from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 
+logger = logging.getLogger(__name__)
+
 
 def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[str, int]:
     """Run all steps, and return the number of rows removed per table."""
@@ -51,6 +54,7 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
         removed = Counter({"content": purge.complete(head)})
         removed += _remove_uncommitted(tables, head.snapshot, begin)
         if IMAP_MAPPING in (optional := table_creation.optional_tables(tables)):
+            _shorten_mapping_history(tables)
             removed[IMAP_MAPPING] = _compact_mapping(head, begin)
         compacted = compaction.compact(head.snapshot, head.state.evaluator)
         if head.snapshot.first_round > 1:  # a former backup, which no longer needs the versions that its `copied` row pins
@@ -92,6 +96,13 @@ def _remove_uncommitted(tables: Tables, snapshot: Snapshot, begin: Progress) -> 
             tables.delete(name, f"round IN ({', '.join(map(str, rows_by_round))})")
         removed[name] = sum(rows_by_round.values())
     return removed
+
+
+def _shorten_mapping_history(tables: Tables) -> None:
+    try:
+        table_creation.shorten_mapping_history(tables)
+    except LakeError as error:  # a user may be allowed to write the table, but not to alter it
+        logger.warning("Table `%s` keeps more history than it needs. %s", IMAP_MAPPING, error)
 
 
 def _compact_mapping(head: Head, begin: Progress) -> int:

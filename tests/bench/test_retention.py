@@ -10,24 +10,30 @@ import os
 import shutil
 import subprocess
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from statistics import median
 
 import pytest
 
 from pfspark.lake import Lake
-from pfspark.model.schemas import TABLES
+from pfspark.model.schemas import IMAP_MAPPING, TABLES
 from pfspark.spark.data.conversion import rows_of
 from pfspark.storage import cleanup
 from pfspark.storage.backup import backup_files
-from pfspark.storage.delta import delta_rs_cache
+from pfspark.storage.delta import delta_rs_cache, table_creation
 from pfspark.storage.delta.delta_log import SYNCED
 from pfspark.storage.recovery import durability
 from pfspark.storage.sidecars.sidecar_files import BACKUP
+from tests.support.file_sync import contents, put
 from tests.support.golden_lakes import golden_lake
 from tests.support.lakes import failed_checks
 from tests.support.retained_files import add_saves, without_spark
+from tests.support.syncs import exchange, lake_with_stores, sync
 
 SAVES_PER_DAY = 1_000
+MAPPING_COMMITS = 6
+"""The commits to `imap_mapping` for one save."""
+WARM_UP, MEASURED_SAVES = 3, 7
 
 
 @contextmanager
@@ -86,5 +92,39 @@ def test_work_with_retained_files(days, spark, tmp_path):
             for step, verify in (("a day's backup", False), ("backup without changes", False), ("the same, verified", True)):
                 with timed(step):
                     lake.backup(target, verify=verify)
+    finally:
+        shutil.rmtree(tmp_path)
+
+
+def test_save_with_retained_files(spark, tmp_path):
+    """A save goes from one store's directory to another's, alternately in a new lake and just before a nightly `maintain`."""
+
+    def save(lake, shares):
+        put(shares["A"], {"plan.txt": (text := os.urandom(500).hex())})
+        started = time.perf_counter()
+        sync(lake, shares["A"], "A", delete=True)
+        lake.run(flush=True)
+        sync(lake, shares["B"], "B", delete=True)
+        seconds = time.perf_counter() - started
+        assert contents(shares["B"]) == {"plan.txt": text}
+        return seconds
+
+    try:
+        with ExitStack() as stack:
+            sites = []
+            for age in ("new", "aged"):
+                shares = {store: tmp_path / age / store for store in "AB"}
+                for share in shares.values():
+                    share.mkdir(parents=True)
+                with lake_with_stores(root := tmp_path / age / "lake", spark) as lake:
+                    exchange(lake, shares)
+                if age == "aged":
+                    mapping_days = table_creation.MIN_HISTORY.days + 1
+                    add_saves(root, mapping_days * SAVES_PER_DAY * MAPPING_COMMITS, mapping_days, (IMAP_MAPPING,))
+                    add_saves(root, 31 * SAVES_PER_DAY, 31)
+                sites.append((stack.enter_context(Lake.open(root, spark, ahead=True)), shares))
+            pairs = [[save(*each) for each in sites] for _ in range(WARM_UP + MEASURED_SAVES)][WARM_UP:]
+        new, aged = map(median, zip(*pairs, strict=True))
+        print(f"\nA save after a month: {aged:.1f} s, {aged / new:.2f} times the {new:.1f} s in a new lake")
     finally:
         shutil.rmtree(tmp_path)

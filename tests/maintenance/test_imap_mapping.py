@@ -25,6 +25,7 @@ from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.delta_log import LOG, Log, commit_name
 from pfspark.storage.tables import Tables
 from tests.support.lakes import DAY, SimulatedCrash, crash_at, failed_checks, two_stores
+from tests.support.retained_files import retentions
 
 pytestmark = pytest.mark.integration
 
@@ -63,6 +64,10 @@ def append(lake, *rows):
 def fill(lake):
     append(lake, *HIDDEN)
     append(lake, *KEPT, *UNUSED)
+
+
+def retain_like_an_earlier_release(lake):
+    lake._context.tables.set_properties(IMAP_MAPPING, table_creation.retention(lake._context.tables))
 
 
 def stored(where, spark):
@@ -156,10 +161,13 @@ def test_maintenance_keeps_current_rows_and_those_of_a_concurrent_sync(mapped, t
         return delete(tables, name, *args, **options)
 
     monkeypatch.setattr(Tables, "delete_matching", delete_after_a_sync)
+    retain_like_an_earlier_release(mapped)
     assert mapped.maintain(f"{DAY}00:05:00Z")[IMAP_MAPPING] == len(HIDDEN) + len(UNUSED)
     assert stored(mapped.where, spark) == ids([*KEPT, *concurrent])
     log = Log(table)
-    assert [log.commit(each).info["operation"] for each in range(3, log.latest + 1)] == ["WRITE", "MERGE", "OPTIMIZE"]
+    operations = [log.commit(each).info["operation"] for each in range(4, log.latest + 1)]
+    assert operations == ["SET TBLPROPERTIES", "WRITE", "MERGE", "OPTIMIZE"]
+    assert retentions(mapped._context.tables, IMAP_MAPPING) == {"interval 48 hours"}
 
 
 INCONSISTENT = [
@@ -285,7 +293,9 @@ def check_catalog_lake(spark, directory):
         assert Log(target / IMAP_MAPPING).commit(2).info["operationMetrics"]["numOutputRows"] == "1"
         check_repair_of_rows(lake)
         kept = [new, *(each for each in KEPT if each != KEPT[1])]
+        retain_like_an_earlier_release(lake)
         assert lake.maintain(f"{DAY}00:05:00Z")[IMAP_MAPPING] == len(rows) + 1 - len(kept)
+        assert retentions(lake._context.tables, IMAP_MAPPING) == {"interval 48 hours"}
         lake.backup(target)
         assert ids(lake.table(IMAP_MAPPING)) == stored(target, spark) == ids(kept)
         Lake.open(target, spark).backup(f"{schema}_restored", verify=False)

@@ -9,7 +9,7 @@ import pytest
 
 from pfspark.errors import DamageError, LakeError, UsageError
 from pfspark.maintenance.backup import back_up
-from pfspark.model.schemas import IMAP_MAPPING, TABLES
+from pfspark.model.schemas import IMAP_MAPPING, MICRO_BATCHES, TABLES
 from pfspark.spark.data.conversion import rows_of
 from pfspark.storage import cleanup
 from pfspark.storage.backup import backup_files
@@ -31,7 +31,7 @@ from pfspark.storage.rounds.ledger import LEDGER
 from pfspark.storage.tables import Tables
 from tests.support.golden_lakes import golden_lake
 from tests.support.peers import opened_paths
-from tests.support.retained_files import add_saves, without_spark
+from tests.support.retained_files import add_saves, retentions, without_spark
 
 AGED = (LEDGER, "content")
 LAST = 313
@@ -175,7 +175,7 @@ def test_failed_first_backup_mentions_no_earlier_one(lake, tmp_path):
 
 
 def test_history_can_be_shortened(lake):
-    table_creation.add_tables(tables := without_spark(lake), [IMAP_MAPPING])
+    table_creation.add_tables(tables := without_spark(lake), [IMAP_MAPPING, MICRO_BATCHES])
     table_creation.retain_versions(tables, "edits")
     for unsafe in (timedelta(days=-1), timedelta(hours=47), timedelta.max):
         with pytest.raises(UsageError, match="must be between 2 and 36,000 days"):
@@ -185,13 +185,36 @@ def test_history_can_be_shortened(lake):
         assert tables.version("content") == LAST + 1
     assert table_creation.UNLIMITED.items() <= tables.properties("edits").items()
     table_creation.reset_retention(tables, "edits")
-    values = {tables.properties(name)[key] for name in (*TABLES, IMAP_MAPPING) for key in table_creation.RETENTION}
-    assert values == {"interval 168 hours"}
+    assert retentions(tables, *TABLES, MICRO_BATCHES) == {"interval 168 hours"}
+    assert retentions(tables, IMAP_MAPPING) == {"interval 48 hours"}
     count = tables.count("content")
     tables.optimize_and_vacuum("content")
     cleanup.clean_logs(tables.snapshot(), [IMAP_MAPPING])
     assert min(Log(lake / "content").commits) == 200 and len([*lake.glob("content/*.parquet")]) < 70
     assert (tables.count("content"), tables.damaged_files()) == (count, [])
+
+
+@pytest.mark.data_loss
+def test_sync_records_of_an_earlier_release_lose_only_their_history(lake, tmp_path, monkeypatch):
+    """The previous backup is older than the history that remains."""
+    monkeypatch.setenv(durability.VARIABLE, "off")
+    table_creation.add_tables(tables := without_spark(lake), [IMAP_MAPPING])
+    tables.set_properties(IMAP_MAPPING, table_creation.retention(tables))
+    tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"id": "old"}]))
+    backup(tables, target := tmp_path / "backup")
+    add_saves(lake, 310, 9, (IMAP_MAPPING,))
+    tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{"id": "new"}]))
+    for _ in range(2):
+        table_creation.shorten_mapping_history(tables)
+    tables.optimize_and_vacuum(IMAP_MAPPING, optimize=False)
+    cleanup.clean_logs(tables.snapshot(), [IMAP_MAPPING])
+    log = Log(lake / IMAP_MAPPING)
+    assert min(log.commits) == 200
+    assert [log.commit(each).info["operation"] for each in log.commits].count("SET TBLPROPERTIES") == 1
+    assert len([*lake.glob(f"{IMAP_MAPPING}/*.parquet")]) < 120
+    backup(tables, target)
+    for each in (tables, without_spark(target)):
+        assert (sorted(each.arrow(IMAP_MAPPING)["id"].to_pylist()), each.damaged_log_files(IMAP_MAPPING)) == (["new", "old"], [])
 
 
 @pytest.mark.exhaustive
@@ -200,5 +223,5 @@ def test_history_of_a_catalog_lake_can_be_changed(spark, tmp_path):
     for name in TABLES:
         spark.sql(f"CREATE TABLE pfspark_history.{name} USING DELTA LOCATION '{tmp_path}/lake/{name}'")
     table_creation.set_history(tables := Tables(spark, "spark_catalog.pfspark_history"), timedelta(days=2))
-    assert {tables.properties(name)[key] for name in TABLES for key in table_creation.RETENTION} == {"interval 48 hours"}
+    assert retentions(tables, *TABLES) == {"interval 48 hours"}
     spark.sql("DROP SCHEMA pfspark_history CASCADE")

@@ -19,6 +19,7 @@ from deltalake import DeltaTable
 
 from pfspark.model.constants import RoundKind
 from pfspark.spark.data.conversion import arrow_schema_of
+from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.delta_log import CHECKPOINT_INTERVAL, LAST_CHECKPOINT, LOG, checkpoint_name, commit_name
 from pfspark.storage.recovery import durability
 from pfspark.storage.rounds.ledger import LEDGER
@@ -39,6 +40,11 @@ def without_spark(lake: Path) -> Tables:
         raise AssertionError("Spark was started")
 
     return Tables.open(no_session, f"file:{lake}")
+
+
+def retentions(tables: Tables, *names: str) -> set[str]:
+    """Return the distinct values of the retention properties of these tables."""
+    return {tables.properties(name)[key] for name in names for key in table_creation.RETENTION}
 
 
 def add_saves(lake: Path, saves: int, days: float, names: tuple[str, ...] = BUSY_TABLES) -> None:

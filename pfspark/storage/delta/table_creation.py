@@ -13,7 +13,7 @@ from pathlib import Path
 from pyspark.errors import PySparkException
 
 from pfspark.errors import LakeError, UsageError
-from pfspark.model.schemas import ADDED_COLUMNS, OPTIONAL_TABLES, STATE_TABLES, STORED_TABLES, TABLES
+from pfspark.model.schemas import ADDED_COLUMNS, IMAP_MAPPING, OPTIONAL_TABLES, STATE_TABLES, STORED_TABLES, TABLES
 from pfspark.model.table import Table
 from pfspark.spark.data.conversion import arrow_schema_of
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
@@ -53,7 +53,7 @@ def set_history(tables: TableIO, history: timedelta) -> None:
     """Change how long all tables of a lake retain past rounds. The next maintenance deletes what is older.
 
     The caller must hold the writer role. The ledger changes last, and a repeated call completes an interrupted one. A table under
-    `retain_versions` gets the new value from `reset_retention`.
+    `retain_versions` gets the new value from `reset_retention`. `imap_mapping` is left to `shorten_mapping_history`.
 
     Raises:
         UsageError: If the history is out of range, in which case nothing is changed.
@@ -63,10 +63,24 @@ def set_history(tables: TableIO, history: timedelta) -> None:
     wanted = _retention_for(history)
     # Older formats have no state tables.
     names = [name for name in TABLES if name != LEDGER and (name not in STATE_TABLES or exists(tables, name))]
-    for name in (*names, *optional_tables(tables), LEDGER):
+    optional = [name for name in optional_tables(tables) if name != IMAP_MAPPING]
+    for name in (*names, *optional, LEDGER):
         current = tables.properties(name).items()
         if not (wanted.items() <= current or (name in USER_TABLES and UNLIMITED.items() <= current)):
             tables.set_properties(name, wanted)
+
+
+def shorten_mapping_history(tables: TableIO) -> None:
+    """Give an `imap_mapping` of an earlier release the `MIN_HISTORY` with which that table is created.
+
+    Queries of past rounds select its rows by time, so none reads an old version. It also gets six commits for each saved file,
+    and the time of a delta-rs commit grows with the number of files in the log.
+
+    Raises:
+        LakeError: If the table cannot be altered.
+    """
+    if not (wanted := _retention_for(MIN_HISTORY)).items() <= tables.properties(IMAP_MAPPING).items():
+        tables.set_properties(IMAP_MAPPING, wanted)
 
 
 def validate_history(history: timedelta) -> None:
@@ -122,6 +136,7 @@ def _create(tables: TableIO, name: str, properties: Mapping[str, str]) -> bool:
     settings = {
         "delta.checkpointInterval": str(delta_log.CHECKPOINT_INTERVAL),
         **properties,
+        **(_retention_for(MIN_HISTORY) if name == IMAP_MAPPING else {}),  # see `shorten_mapping_history`
         "delta.enableChangeDataFeed": str(name == "edits").lower(),
         **tables.required_properties(name),
     }
