@@ -167,15 +167,24 @@ def test_compacted_damage_holds_up_nothing_and_is_backfilled_from_another_peer(t
 
 @pytest.mark.exhaustive
 def test_damaged_history_is_neither_a_rollback_nor_a_confirmed_copy(two_hosts, spark):
-    def error():
-        return Exchange(two_hosts["paris"]._context.tables).peers(two_hosts["paris"]._context.runner.head())[0].error
+    def poll():
+        return Exchange(two_hosts["paris"]._context.tables).peers(two_hosts["paris"]._context.runner.head())[0]
+
+    def damaged_digest(round):
+        [file] = (each for each in delta_rs.paths(peer / "rounds") if pq.read_table(each)["round"].to_pylist() == [round])
+        return damaged(file, silent_flip, rng, ["digest"])
 
     peer, rng = two_hosts.path("redmond"), random.Random(0)
+    for name in "cd":  # so that the check of the last row does not cover the row under the cursor
+        two_hosts.post("PFS1", "/Sales", name)
+        two_hosts.step("redmond")
+    intact = poll()
     with hidden(peer / "rounds" / commit_name(2)):
-        assert f"{commit_name(2)} is missing" in error()
-    first = min(delta_rs.paths(peer / "rounds"), key=lambda file: file.stat().st_mtime_ns)
-    with damaged(first, silent_flip, rng, ["digest"]):
-        assert "Run `pfspark audit` there" in error()
+        assert f"{commit_name(2)} is missing" in poll().error
+    with damaged_digest(intact.record.cursor.round):
+        assert f"damaged at round {intact.record.cursor.round}. Run `pfspark audit` there" in poll().error
+    with damaged_digest(1):  # the last row has a copy of this digest, which identifies the lake
+        assert ((found := poll()).error, found.position, found.unread_after) == (None, intact.position, intact.unread_after)
     for table in CNSET_TABLES:
         with damaged(newest_file(peer / table), silent_flip, rng), pytest.raises(LakeError, match=table):
             require_intact(Evaluator(spark), remote_tables.open_peer(spark, str(peer)).snapshot(), [table])

@@ -70,6 +70,7 @@ def test_large_bodies_never_share_a_row_group(spark, tmp_path, monkeypatch):
     older = content_table(spark, tmp_path / "older")
     for row in intact:
         older.append("content", rows_of("content", [row]))
+    monkeypatch.setattr(delta_rs, "LARGE_FILE_SIZE", 8 * MB)  # otherwise these files would not be merged
     older.optimize_and_vacuum("content")
     assert (row_group_sizes(older), delta_rs.file_count(older.local_dir / "content")) == ([1] * 4, 1)
 
