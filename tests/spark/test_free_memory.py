@@ -1,10 +1,12 @@
-"""A service returns the memory that its allocators keep. Each case has a new process, because it changes their settings."""
+"""A service returns the memory that its allocators keep. A release changes their settings, so it runs in a new process."""
 
 import platform
 
 import pytest
 
+from pfspark.spark.runtime import free_memory
 from tests.support.processes import python
+from tests.support.syncs import Killed, lake_with_stores, sync
 
 pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
 
@@ -45,3 +47,20 @@ def test_free_memory_is_released_when_due(case):
     assert result.returncode == 0, result.stderr
     before, after = map(int, result.stdout.split())
     assert before - after > 20
+
+
+@pytest.mark.exhaustive
+def test_continuous_run_and_watching_sync_release_free_memory(spark, tmp_path, monkeypatch):
+    def stop(_):
+        raise Killed
+
+    releases = []
+    monkeypatch.setattr(free_memory, "RELEASE_INTERVAL_S", 0)
+    monkeypatch.setattr(free_memory, "release", lambda: releases.append(service))
+    (share := tmp_path / "share").mkdir()
+    with lake_with_stores(tmp_path / "lake", spark, "A") as lake:
+        services = {"run": lambda: lake.run(on_idle=stop), "sync": lambda: sync(lake, share, watch=True, on_pass=stop)}
+        for service in services:
+            with pytest.raises(Killed):
+                services[service]()
+    assert {*releases} == {"run", "sync"}
