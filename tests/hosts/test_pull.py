@@ -344,13 +344,14 @@ def test_host_that_cannot_read_a_peers_format_says_so_and_catches_up(two_hosts, 
             patch.setattr("pfspark.storage.tables.FORMAT", FORMAT)
             sites.step("paris")
 
+    sites.post("PFS1", "/Sales", "c")
+    sites.post("PFS2", "/Sales", "d")
+    sites.step("redmond")
+    # The upgrade comes last, because a newer release would write all later rows in its format too.
     monkeypatch.setattr("pfspark.storage.tables.FORMAT", FORMAT + 1)
     with sites["redmond"]._context.runner.exclusive() as (_, writer):
         writer.record(replace(writer.last, round=writer.last.round + 1, kind="maintained", format=FORMAT + 1))
     sites.stop("redmond")
-    sites.post("PFS1", "/Sales", "c")
-    sites.post("PFS2", "/Sales", "d")
-    sites.step("redmond")
     step_at_older_version()
     [warning] = caplog.messages
     assert warning.startswith("Host redmond is unreachable") and "Upgrade pfspark at this host" in warning
