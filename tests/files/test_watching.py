@@ -11,10 +11,10 @@ import pytest
 
 from pfspark.errors import RefusedError
 from pfspark.sync.activity import MAX_LINES, Activity, Event
-from pfspark.sync.files import monitor
-from pfspark.sync.files.disk import Disk, GrowingError
+from pfspark.sync.files import disk, monitor
 from pfspark.sync.files.mounts import Mounts
 from pfspark.sync.files.scanner import Scanner
+from tests.support.clocks import replaced_sleep
 from tests.support.file_sync import put
 from tests.support.peers import opened_paths
 from tests.support.processes import kill
@@ -92,16 +92,19 @@ def test_directory_that_hangs_blocks_only_one_thread(watching, monkeypatch):
 
 
 @pytest.mark.data_loss
-def test_growing_file_is_read_only_once_it_has_settled(tmp_path, monkeypatch):
-    file, sleep = tmp_path / "copy", time.sleep
-    file.write_bytes(b"part")
+def test_growing_file_is_read_only_once_it_has_settled(tmp_path):
+    (file := tmp_path / "copy").write_bytes(b"part")
 
     def read():
-        disk = Disk(bytes(tmp_path), settle_s=5)
-        return disk.read(".", "copy", disk.mounts.stamp(file.stat()))[0].body
+        root = disk.Disk(bytes(tmp_path), settle_s=5)
+        return root.read(".", "copy", root.mounts.stamp(file.stat()))[0].body
 
-    with monkeypatch.context() as patch, pytest.raises(GrowingError):
-        patch.setattr(time, "sleep", lambda seconds: sleep(seconds) or (seconds > 0.05 and file.write_bytes(b"whole file")))
+    def grow_while_settling(seconds):
+        time.sleep(seconds)
+        if seconds > 0.05:
+            file.write_bytes(b"whole file")
+
+    with replaced_sleep(disk, grow_while_settling), pytest.raises(disk.GrowingError):
         read()
     assert read() == b"whole file"
 

@@ -18,6 +18,7 @@ from pfspark.storage.rounds import round_commit
 from pfspark.storage.rounds.round_commit import Purpose
 from pfspark.storage.sidecars import locks
 from pfspark.storage.tables import Tables
+from tests.support.clocks import replaced_sleep
 from tests.support.lakes import DAY, assert_same_state, failed_checks, registered, run_at, stored_state
 from tests.support.selection import only
 
@@ -43,8 +44,7 @@ def test_writers_wait_for_a_step_of_maintenance_and_say_so(tmp_path, monkeypatch
             wait_until(lambda: "waiting for maintenance" in caplog.text and "waiting for another process" in caplog.text)
             time.sleep(2 * round_commit.LOCK_POLL_S)
         assert [each.result() for each in waiting] == [2, None]
-        with monkeypatch.context() as patch:
-            patch.setattr(locks.time, "sleep", (pauses := []).append)
+        with replaced_sleep(locks, (pauses := []).append):
             give_way()
             give_way()
         assert pauses.count(locks.MAINTENANCE_PAUSE_S) == 1

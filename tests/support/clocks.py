@@ -1,9 +1,10 @@
-"""A wrong system clock, as the package sees it."""
+"""A wrong system clock, and other pauses, as the package sees them."""
 
 import sys
 import time
 from contextlib import contextmanager
 from datetime import datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 
@@ -33,4 +34,12 @@ def clock_ahead(lead=timedelta(days=365)):
         for name, module in [*sys.modules.items()]:
             if name.startswith("pfspark.") and vars(module).get("datetime") is datetime:
                 patch.setattr(module, "datetime", Clock)
+        yield
+
+
+@contextmanager
+def replaced_sleep(module, sleep):
+    """Replace `time.sleep` for one module. A patch of `time` itself would also reach other threads, such as Py4J's finalizer."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, "time", SimpleNamespace(**vars(time) | {"sleep": sleep}))
         yield
