@@ -50,7 +50,7 @@ def create(tables: TableIO, name: str, history: timedelta) -> bool:
 
 
 def set_history(tables: TableIO, history: timedelta) -> None:
-    """Change how long all tables of a lake retain past rounds. The next maintenance deletes what is older.
+    """Change how long the tables of a lake retain past rounds. The next maintenance deletes what is older.
 
     The caller must hold the writer role. The ledger changes last, and a repeated call completes an interrupted one. A table under
     `retain_versions` gets the new value from `reset_retention`. `imap_mapping` is left to `shorten_mapping_history`.
