@@ -11,7 +11,8 @@ from tests.support.syncs import Killed, lake_with_stores, sync
 pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
 
 PRELUDE = """
-import resource, threading
+import resource
+from concurrent.futures import ThreadPoolExecutor
 from pfspark.spark.runtime import free_memory
 
 def resident_mb():
@@ -25,11 +26,10 @@ def work():
 """
 IN_A_THREAD = """
 bytearray(30 << 20)  # freeing a large block makes glibc keep smaller ones
+worker = ThreadPoolExecutor(1)  # both turns need the same heap, and a new thread may get another one
 
 def work():
-    thread = threading.Thread(target=bytearray, args=(28 << 20,))
-    thread.start()
-    thread.join()
+    worker.submit(lambda: len(bytearray(28 << 20))).result()
 """
 TWO_TURNS = """
 periodic = free_memory.PeriodicRelease()
