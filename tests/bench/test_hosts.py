@@ -4,7 +4,6 @@ pytest --bench -s tests/bench/test_hosts.py [-k 100k | million | real] [--bench-
 
 `--bench-items` caps all sizes. All contenders get the same mails. Loading the source and verifying the copies are not timed.
 The test of real sizes has 50,000 mails that average 50 KB, of which one in 10,000 has 20 MB. It needs 25 GB of disk space.
-The tests' session has a larger heap than the default, so run it with PFSPARK_MEMORY=2g.
 
 - pfspark: the source's round, which numbers and sends the posts, then one round at each target, which pulls them.
 - Bare copy: for each target in turn, one Spark job that reads the source's `content`, checks the hashes and appends.
