@@ -276,6 +276,9 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
             "spark.broadcast.blockSize": "64k",
             "spark.broadcast.compress": "false",  # every stage broadcasts its tasks, here within one process
             "spark.default.parallelism": "2",
+            # Parallel GC's old generation is two thirds of the heap, and must hold both a large sort and the prepared plans.
+            # With the default of 0.6, a sort fills it before it spills, and then spends most of its time in full collections.
+            "spark.memory.fraction": "0.4",
             **SMALL_SETTINGS,
             "spark.sql.sources.parallelPartitionDiscovery.parallelism": "4",
         }

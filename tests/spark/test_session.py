@@ -29,7 +29,7 @@ from pfspark.lake import Lake
 from pfspark.spark import session
 from pfspark.spark.data.conversion import SINGLE_PARTITION_ROWS, local_frame, struct
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.execution import small
+from pfspark.spark.execution import prepared, small
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.execution.small import child_session
 from pfspark.spark.jobs.threads import inheriting_thread_pool
@@ -307,6 +307,22 @@ except Exception as error:
     ]  # fmt: skip
     assert os.listdir(tmp_path) == ["table"]
     assert {stat.S_IMODE(file.stat().st_mode) for file in tmp_path.rglob("*") if file.is_file()} == {0o640}
+
+
+@pytest.mark.exhaustive
+def test_old_generation_holds_a_large_sort_and_the_prepared_plans(tmp_path: Path) -> None:
+    script = """
+from pfspark.spark.session import open_session
+jvm = open_session()._jvm
+print(jvm.org.apache.spark.SparkEnv.get().memoryManager().maxOnHeapStorageMemory())
+# The pools' own class is not public. The largest pool is the old generation.
+usage = jvm.java.lang.Class.forName("java.lang.management.MemoryPoolMXBean").getMethod("getUsage", None)
+print(max(usage.invoke(pool, None).getMax() for pool in jvm.java.lang.management.ManagementFactory.getMemoryPoolMXBeans()))
+"""
+    done = python(script, cwd=tmp_path, PFSPARK_MEMORY="")
+    assert done.returncode == 0, done.stderr
+    spark_memory, old_generation = map(int, done.stdout.split())
+    assert spark_memory + prepared.CAPACITY * (2 << 20) < old_generation
 
 
 @pytest.mark.exhaustive
