@@ -29,7 +29,7 @@ from pfspark.lake import Lake
 from pfspark.spark import session
 from pfspark.spark.data.conversion import SINGLE_PARTITION_ROWS, local_frame, struct
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.execution import prepared, small
+from pfspark.spark.execution import small
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.execution.small import child_session
 from pfspark.spark.jobs.threads import inheriting_thread_pool
@@ -312,8 +312,10 @@ except Exception as error:
 @pytest.mark.exhaustive
 def test_old_generation_holds_a_large_sort_and_the_prepared_plans(tmp_path: Path) -> None:
     script = """
+from pfspark.spark.execution.prepared import CAPACITY
 from pfspark.spark.session import open_session
 jvm = open_session()._jvm
+print(CAPACITY * (2 << 20))  # the tests' own session raises the capacity
 print(jvm.org.apache.spark.SparkEnv.get().memoryManager().maxOnHeapStorageMemory())
 # The pools' own class is not public. The largest pool is the old generation.
 usage = jvm.java.lang.Class.forName("java.lang.management.MemoryPoolMXBean").getMethod("getUsage", None)
@@ -321,8 +323,8 @@ print(max(usage.invoke(pool, None).getMax() for pool in jvm.java.lang.management
 """
     done = python(script, cwd=tmp_path, PFSPARK_MEMORY="")
     assert done.returncode == 0, done.stderr
-    spark_memory, old_generation = map(int, done.stdout.split())
-    assert spark_memory + prepared.CAPACITY * (2 << 20) < old_generation
+    plans, spark_memory, old_generation = map(int, done.stdout.split())
+    assert plans + spark_memory < old_generation
 
 
 @pytest.mark.exhaustive
