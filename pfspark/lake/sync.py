@@ -235,7 +235,7 @@ class Sync:
         """
         from pfspark.lake.editing.sync_store import open_store
         from pfspark.sync.supervision import delegate_reset, starting
-        from pfspark.sync.table.run import key_names, synchronize
+        from pfspark.sync.table.table_sync import key_names, synchronize
         from pfspark.sync.table.user_table import TableName
 
         options, names = Options(direction, (), delete, False, max_delete, dry_run, reset, watch, rounds, wait), key_names(key)

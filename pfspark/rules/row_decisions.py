@@ -8,7 +8,7 @@ arrived since. If the winner then differs from the table's row, it is written. `
 from __future__ import annotations
 
 from dataclasses import dataclass
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
@@ -48,7 +48,7 @@ class Wait(StrEnum):
 
 
 YIELDING = f"{Wait.PULL}, yielding"
-"""The `waits_for` of a row that must lose to the folder's version even if only a later pass sends it. See `Mode`."""
+"""The `waits_for` of a row that must lose to the folder's version even if only a later pass sends it. See `Situation`."""
 
 
 class Edit(StrEnum):
@@ -72,30 +72,67 @@ class RowAction(StrEnum):
     """The store no longer has its values."""
 
 
+class Situation(Enum):
+    """How the table, its records and the folder relate at the start of a pass."""
+
+    ROUTINE = auto()
+    """The records describe an earlier version of the table, so a row that differs from its record is a user's edit."""
+    FIRST = auto()
+    """The table is new to the folder. Equal rows are paired, and a differing one yields to the folder's version."""
+    RESET = auto()
+    """The user has asked to forget the records. This is a first pass that deletes nothing."""
+    RECOVERY = auto()
+    """The table has a history that the records lack, as after a restore of the lake.
+
+    A row that differs from its record may then be an old version and no edit, so it yields to any concurrent version.
+    """
+    RESEND = auto()
+    """A recovery in which the folder has lost versions of this table, for example to an age limit. They are sent again."""
+
+    @property
+    def is_first(self) -> bool:
+        """Whether the table's rows are paired with the folder's as those of a new site."""
+        return self in (Situation.FIRST, Situation.RESET)
+
+    @property
+    def is_recovery(self) -> bool:
+        """Whether the records are brought up to date from the folder and the table's history."""
+        return self in (Situation.RECOVERY, Situation.RESEND)
+
+
+class Allowed(Enum):
+    """What a pass may send, or what it may write."""
+
+    NOTHING = auto()
+    ROWS = auto()
+    ROWS_AND_DELETIONS = auto()
+
+
+class Shape(Enum):
+    """What is known about the inputs of `decide`. It changes no result, but allows a simpler plan."""
+
+    GENERAL = auto()
+    ONE_SIDED = auto()
+    """There are no records, and either no rows or no incoming versions, and no key has two versions."""
+    ONE_SIDED_AND_UNIQUE = auto()
+    """In addition, the table has no key twice, which saves a shuffle."""
+
+
 @dataclass(frozen=True)
 class Mode:
-    """What a pass may do, and what it knows about the table.
+    """What a pass may do, and what it knows about its inputs.
 
     Attributes:
         is_full: Whether all rows are compared, and not only those of the changed keys.
-        is_first: Whether the table is new to the folder. A row of its own yields to the folder's version.
-        is_recovering: Whether the table has a history that the records lack. A row that differs from them may then be an old
-            version and no edit, so it yields to any concurrent version.
         has_mixed_columns: Whether the versions of a key can lack different columns.
-        is_one_sided: Whether there are no records, and either no rows or no incoming versions, and no key has two of those.
-        are_keys_unique: Whether the table is known to have no key twice, which saves a shuffle.
     """
 
-    pulls: bool
-    pushes: bool
-    sends_deletions: bool
-    removes_rows: bool
+    situation: Situation
+    sends: Allowed
+    writes: Allowed
     is_full: bool
-    is_first: bool
-    is_recovering: bool
     has_mixed_columns: bool
-    is_one_sided: bool = False
-    are_keys_unique: bool = False
+    shape: Shape = Shape.GENERAL
 
 
 @rule(RECORD, adds="recorded_row boolean", inline=True)
@@ -155,7 +192,7 @@ def decide(
         mode: The options.
         approved: The keys whose deletions are sent or carried out even if the mode allows no others.
     """
-    if mode.are_keys_unique:
+    if mode.shape is Shape.ONE_SIDED_AND_UNIQUE:
         present = rows.select("key", F.col("hash").alias("found"), F.lit(1).cast("bigint").alias("copies"))
     else:
         present = rows.groupBy("key").agg(F.min("hash").alias("found"), F.count(F.lit(1)).alias("copies"))
@@ -187,7 +224,9 @@ def decide(
 
 
 def _with_versions(rows: DataFrame, version: Column, more: Column, mode: Mode) -> DataFrame:
-    return row_versions.with_only_version(rows, version) if mode.is_one_sided else row_versions.with_versions(rows, version, more)
+    if mode.shape is Shape.GENERAL:
+        return row_versions.with_versions(rows, version, more)
+    return row_versions.with_only_version(rows, version)
 
 
 def _own_version() -> Column:
@@ -196,7 +235,7 @@ def _own_version() -> Column:
 
 
 def _had_seen() -> Column:
-    """Return what an edit supersedes, or null for nothing but versions of this writer."""
+    """Return the versions that an edit of the row would supersede, or null if these are only the writer's own."""
     has_only_own = F.expr("losers is null and superseded is null and (winner is null or winner.origin = writer)")
     return F.coalesce("seen", F.when(~has_only_own, row_versions.all_known()))
 
@@ -209,21 +248,26 @@ def _with_edits(rows: DataFrame, mode: Mode) -> DataFrame:
     """Add the outcome of a user's `edit`, and the new version if it is `sent`."""
     current, winner = F.col("current"), F.col("winner")
     is_lost = F.lit(False)
-    if mode.is_recovering:
+    if mode.situation.is_recovery:
         is_own_loss = F.exists(
             row_versions.heads(), lambda each: (each["origin"] == F.col("writer")) & (each["cn"] > F.col("resend_above"))
         )
         is_lost = F.when(F.col("resend_above").isNull(), False).otherwise(is_own_loss)
     is_paired = _is_paired(mode)
     repeats_deletion = is_lost & F.col("hash").isNull()  # the options and the limit have allowed it before
-    may_send = F.lit(mode.pulls) & (current.isNotNull() | F.lit(mode.sends_deletions) | F.col("is_approved") | repeats_deletion)
+    may_delete = F.lit(mode.sends is Allowed.ROWS_AND_DELETIONS) | F.col("is_approved") | repeats_deletion
+    may_send = F.lit(mode.sends is not Allowed.NOTHING) & (current.isNotNull() | may_delete)
     edit = (
         F.when(F.col("is_invalid"), Edit.INVALID)
         .when(~is_lost & (current.eqNullSafe(F.col("hash")) | is_paired), F.lit(None))
         .when(may_send, Edit.SENT)
         .otherwise(Edit.WITHHELD)
     )
-    yields = F.lit(mode.is_recovering) | (F.lit(mode.is_first) & winner.isNotNull()) | F.col("waits_for").eqNullSafe(YIELDING)
+    yields = (
+        F.lit(mode.situation.is_recovery)
+        | (F.lit(mode.situation.is_first) & winner.isNotNull())
+        | F.col("waits_for").eqNullSafe(YIELDING)
+    )
     others = or_null(F.filter("had_seen", lambda each: each["origin"] != F.col("writer")))
     sent = F.struct(
         F.greatest(F.coalesce("commit_cn", "number"), F.col("floor") + 1).alias("cn"),
@@ -235,11 +279,15 @@ def _with_edits(rows: DataFrame, mode: Mode) -> DataFrame:
 
 
 def _is_paired(mode: Mode) -> Column:
-    """Return whether a row that differs from its record is a version that the folder has, and therefore no edit."""
-    if not (mode.is_first or mode.is_recovering):
+    """Return whether a row that differs from its record equals a version in the folder, and so is not sent as an edit.
+
+    In a routine pass, it never is. In a first pass, it may equal the winner or a loser. In a recovery, it may also equal a
+    superseded version of another writer that the records have not seen: the sync wrote that version, and then lost its records.
+    """
+    if not (mode.situation.is_first or mode.situation.is_recovery):
         return F.lit(False)
     current, hashes = F.col("current"), or_empty(F.col("losers.hash"))
-    if mode.is_recovering:
+    if mode.situation.is_recovery:
         incoming = F.when(F.col("version").isNotNull(), F.concat(F.array("version"), or_empty(F.col("more"))))
         # A row can return to a version that the table has left behind only through an edit.
         unseen = F.filter(
@@ -253,13 +301,13 @@ def _is_paired(mode: Mode) -> Column:
 def _with_actions(rows: DataFrame, mode: Mode) -> DataFrame:
     """Add the hash of the row that the table should show (`target`), and the `action` if it shows another."""
     current, target, is_withheld = F.col("current"), F.col("target"), F.col("edit").eqNullSafe(Edit.WITHHELD)
+    may_remove = F.lit(mode.writes is Allowed.ROWS_AND_DELETIONS) | F.col("is_approved")
     action = (
-        F.when(F.lit(not mode.pushes) | F.col("winner").isNull() | F.col("is_invalid") | target.eqNullSafe(current), F.lit(None))
+        F.when(F.lit(mode.writes is Allowed.NOTHING), F.lit(None))
+        .when(F.col("winner").isNull() | F.col("is_invalid") | target.eqNullSafe(current), F.lit(None))
         .when(is_withheld & target.eqNullSafe(F.col("hash")), F.lit(None))
         .when(is_withheld & current.isNotNull(), RowAction.BLOCKED)
-        .when(
-            target.isNull(), F.when(F.lit(mode.removes_rows) | F.col("is_approved"), RowAction.REMOVE).otherwise(RowAction.SPARE)
-        )
+        .when(target.isNull(), F.when(may_remove, RowAction.REMOVE).otherwise(RowAction.SPARE))
         .when(F.col("is_unavailable"), RowAction.UNAVAILABLE)
         .otherwise(RowAction.WRITE)
     )
@@ -290,7 +338,7 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
         "waits_for": F.when(shows_winner, F.lit(None)).when(is_unsent, pull).when(F.col("winner").isNotNull(), Wait.PUSH),
     }
     is_same = new["hash"].eqNullSafe(F.col("hash")) & new["waits_for"].eqNullSafe(F.col("waits_for"))
-    is_contested = F.lit(mode.pushes and mode.has_mixed_columns) & F.col("losers").isNotNull()
+    is_contested = F.lit(mode.writes is not Allowed.NOTHING and mode.has_mixed_columns) & F.col("losers").isNotNull()
     is_rewritten = action.eqNullSafe(RowAction.WRITE) & ~_has_arrived(F.col("winner"))
     return rows.withColumns(
         {
@@ -304,40 +352,6 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
             "waited_for": F.col("waits_for"),
         }
     )
-
-
-COUNTS = {
-    "sent_rows": f"edit = '{Edit.SENT}' and current is not null",
-    "sent_deletions": f"edit = '{Edit.SENT}' and current is null",
-    "deleted_rows": f"edit = '{Edit.SENT}' and current is null and had_row",
-    "written": f"action = '{RowAction.WRITE}'",
-    "removed": f"action = '{RowAction.REMOVE}'",
-    "spared": f"action = '{RowAction.SPARE}'",
-    "blocked": f"action = '{RowAction.BLOCKED}'",
-    "unavailable": f"action = '{RowAction.UNAVAILABLE}'",
-    "known": "current is not null and edit is null and action is null",
-    "shown_edits": f"edit = '{Edit.SENT}' and current is not null and action is null",
-    "keys": "true",
-    "need_values": "needs_values",
-    "updated_records": "is_updated",
-    "new_keys": "is_updated and recorded_row is null",
-    "recorded_rows": "recorded_row",
-    "rows_before": "had_row",
-    "rows_in_table": "current is not null",
-    "rows_after": "hash is not null",
-    "waited_for_pull": f"waited_for in ('{Wait.PULL}', '{YIELDING}')",
-    "waited_for_push": f"waited_for = '{Wait.PUSH}'",
-    "wait_for_pull": f"waits_for in ('{Wait.PULL}', '{YIELDING}')",
-    "wait_for_push": f"waits_for = '{Wait.PUSH}'",
-}
-"""The conditions by which `totals` counts decisions."""
-
-
-@rule(", ".join(f"{name} bigint" for name in (*COUNTS, "invalid_rows")))
-def totals(decisions: DataFrame) -> DataFrame:
-    """Return one row with the `COUNTS`, and with the number of rows whose key is null or not unique."""
-    invalid = F.coalesce(F.sum(F.when(F.col("edit") == Edit.INVALID, F.col("copies"))), F.lit(0))
-    return decisions.agg(*(F.count_if(F.expr(each)).alias(name) for name, each in COUNTS.items()), invalid.alias("invalid_rows"))
 
 
 @rule(row_versions.VERSIONS, inline=True)

@@ -101,7 +101,7 @@ def with_versions(rows: DataFrame, version: Column, more: Column) -> DataFrame:
 
 
 def with_only_version(rows: DataFrame, version: Column) -> DataFrame:
-    """Do the same as `with_versions` for keys that get no other version.
+    """Make a `version` the `winner` of its key, which must have no other version.
 
     Spark expands a filter's columns before it simplifies them, which for those of `with_versions` would never end.
     """

@@ -1,6 +1,7 @@
 """Kills, concurrent commits, missing batches, and lakes that are restored or rebuilt."""
 
 import shutil
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -11,7 +12,7 @@ from pfspark.spark.execution.small import shared_child_session
 from pfspark.spark.runtime.tuning import BULK_SETTINGS
 from pfspark.sync.table import encoding, table_writes
 from pfspark.sync.table.row_identity import RowIdentity
-from pfspark.sync.table.user_table import TableName, UserTable
+from pfspark.sync.table.user_table import TableName, read_table
 from tests.support.hosts import TWO, Sites, declaration
 from tests.support.selection import only
 from tests.support.syncs import Killed, killing
@@ -50,8 +51,8 @@ def test_write_checks_only_matching_rows_with_all_optimizer_rules(spark, tmp_pat
     session, name = shared_child_session(spark, BULK_SETTINGS), f"delta.`{tmp_path}`"
     session.sql(f"CREATE TABLE {name} (id INT NOT NULL, v STRING NOT NULL) USING delta")
     session.sql(f"INSERT INTO {name} SELECT id, 'old' FROM range(0, 3, 1, 1)")
-    table = UserTable(session, TableName("t", name, str(tmp_path)))
-    table.spark, identity = session, RowIdentity(table.schema, ("id",))
+    table = replace(read_table(session, TableName("t", name, str(tmp_path))), spark=session)
+    identity = RowIdentity(table.schema, ("id",))
     [expected] = table.rows().where("c0 = 1").selectExpr(identity.hash).first()
     rows = f"VALUES ('1', {expected}L, false, 1, 'new'), ('5', NULL, false, 5, 'new') AS w(key, expected, is_removal, c0, c1)"
     table_writes.merge(table, session.sql(rows), table.schema, ("id",), "marker")

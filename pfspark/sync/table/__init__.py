@@ -4,5 +4,6 @@
 - A *change set* is the batches that one pass submits together. Its *manifest* is a property of each.
 - The *records* are the lake's table `table_records`. They have a row for each key, and the *state* of the sync.
 
-Start reading at `table_pass`, which orders the steps of a pass. The decisions are made in `rules.row_decisions`.
+Start reading at `table_pass`, which is the chain of the steps in `steps`. The other modules read and write what the steps work
+on: the user's table, the folder's batches and the records. The decisions about rows are made in `rules.row_decisions`.
 """

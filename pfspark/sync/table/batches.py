@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from itertools import combinations
 
 from pyspark.sql import DataFrame
@@ -26,23 +27,33 @@ from pfspark.sync.table.row_identity import RowIdentity
 AUDIT = "Run `pfspark audit --repair-plan`."
 ROWS_PER_TASK = 100_000
 """A change set with fewer versions is encoded in one task, so that a scan of many files does not make many tiny batches."""
+_BODIES = "hash string, body binary"
 
 
+@dataclass(frozen=True)
 class BatchReader:
-    """The versions of some complete change sets, in the columns of a portable `schema` that includes all of theirs."""
+    """The versions of some complete change sets.
 
-    def __init__(self, listing: Listing, manifests: Collection[Manifest], schema: StructType) -> None:
-        """Find the bodies without reading them. Raise LakeError if one is missing."""
-        self._listing, self._schema, self._key = listing, schema, listing.key
-        self._manifests = [each for each in manifests if each.versions]
-        self.count = sum(each.versions for each in self._manifests)
+    Attributes:
+        manifests: The change sets that have versions.
+        schema: The portable schema in which values are returned. It includes the columns of all these change sets.
+        bodies: The `hash` and `body` of each of their batches, unread.
+    """
+
+    listing: Listing
+    manifests: Sequence[Manifest]
+    schema: StructType
+    bodies: Relation
+
+    @property
+    def count(self) -> int:
         """The number of versions, with any repetitions."""
-        self._bodies = self._locate() if self._manifests else None
+        return sum(each.versions for each in self.manifests)
 
     @property
     def are_keys_unique(self) -> bool:
         """Whether no key can have several versions."""
-        return len(self._manifests) < 2
+        return len(self.manifests) < 2
 
     def versions(self) -> Relation:
         """Return the `row_versions.VERSIONS`, unread. They may repeat. Of the values, only the key columns are decoded."""
@@ -54,47 +65,56 @@ class BatchReader:
         )
 
     def with_values(self) -> DataFrame:
-        """Return each version once, with its `key`, its `origin` and the columns of a batch."""
+        """Return the versions with their `key`, their `origin` and the columns of a batch.
+
+        A version can be in two change sets if one replaces the other, and is then returned once.
+        """
         if not self.count:
-            spark, stored = self._listing.lookup.evaluator.spark, encoding.batch_schema(self._schema)
+            spark, stored = self.listing.lookup.evaluator.spark, encoding.batch_schema(self.schema)
             return spark.createDataFrame([], StructType([*struct("key string, origin string"), *stored]))
         versions = self._decode(has_values=True)
         overlaps = (
             first.writer == second.writer and first.previous < second.number and second.previous < first.number
-            for first, second in combinations(self._manifests, 2)
+            for first, second in combinations(self.manifests, 2)
         )
         return versions.dropDuplicates([*row_versions.IDENTITY]) if any(overlaps) else versions
 
-    def _locate(self) -> Relation:
-        """Return rows of `content` among which each batch has exactly one."""
-        lookup, ids = self._listing.lookup, [each.id for each in self._manifests]
-        assert lookup.snapshot is not None
-        evaluator, content = lookup.evaluator, content_of(lookup.snapshot)
-        hashes = evaluator.run(_distinct_hashes(lookup.where(self._listing.batches, id=ids).node))
-        stored = evaluator.matching(content.select(LOCATIONS), hashes).fetched()
-        [found] = evaluator.collect(_extent(stored.node)).to_pylist() or [{"bodies": 0}]
-        if found["bodies"] != hashes.count:
-            raise LakeError(f"A batch of rows in folder {self._listing.path} has no body. {AUDIT}")
-        bodies = added_between(content, found["first"], found["last"]).select(struct("hash string, body binary"))
-        bodies = evaluator.matching(bodies, hashes)
-        return bodies if found["rows"] == found["bodies"] else evaluator.view(_one_intact_copy(bodies.node))
-
     def _decode(self, *, has_values: bool) -> DataFrame:
         by_schema = defaultdict[str, list[Manifest]](list)
-        for each in self._manifests:
+        for each in self.manifests:
             by_schema[each.table_schema.json()].append(each)
         return union_all(*(self._decode_alike(each, has_values) for each in by_schema.values()))
 
     def _decode_alike(self, manifests: Sequence[Manifest], has_values: bool) -> DataFrame:
-        assert self._bodies is not None
-        lookup, stored = self._listing.lookup, manifests[0].table_schema
-        spark, identity = lookup.evaluator.spark, RowIdentity(stored, self._key)
-        batches = lookup.where(self._listing.batches, "id", "writer", "hash", id=[each.id for each in manifests]).frame(spark)
+        lookup, stored = self.listing.lookup, manifests[0].table_schema
+        spark, identity = lookup.evaluator.spark, RowIdentity(stored, self.listing.key)
+        batches = lookup.where(self.listing.batches, "id", "writer", "hash", id=[each.id for each in manifests]).frame(spark)
         wanted = batches.distinct().select(F.col("writer").alias("origin"), "hash")
-        bodies = self._bodies.frame(spark).join(F.broadcast(wanted), "hash")
+        bodies = self.bodies.frame(spark).join(F.broadcast(wanted), "hash")
         decoded = encoding.decode(bodies, stored, [*(range(len(stored)) if has_values else identity.key_fields)])
         versions = f"{identity.key} AS key", *row_versions.FIELDS, "predecessors"
-        return decoded.selectExpr(*versions, *(in_columns(stored, self._schema) if has_values else ()))
+        return decoded.selectExpr(*versions, *(in_columns(stored, self.schema) if has_values else ()))
+
+
+def open_batches(listing: Listing, manifests: Collection[Manifest], schema: StructType) -> BatchReader:
+    """Find the bodies of some change sets without reading them. Raise LakeError if one is missing."""
+    with_versions = [each for each in manifests if each.versions]
+    bodies = _locate_bodies(listing, [each.id for each in with_versions]) if with_versions else Relation.empty(struct(_BODIES))
+    return BatchReader(listing, with_versions, schema, bodies)
+
+
+def _locate_bodies(listing: Listing, ids: Collection[str]) -> Relation:
+    """Return the rows of `content` for the batches of the change sets with these IDs, one for each batch."""
+    lookup = listing.lookup
+    assert lookup.snapshot is not None
+    evaluator, content = lookup.evaluator, content_of(lookup.snapshot)
+    hashes = evaluator.run(_distinct_hashes(lookup.where(listing.batches, id=ids).node))
+    stored = evaluator.matching(content.select(LOCATIONS), hashes).fetched()
+    [found] = evaluator.collect(_extent(stored.node)).to_pylist() or [{"bodies": 0}]
+    if found["bodies"] != hashes.count:
+        raise LakeError(f"A batch of rows in folder {listing.path} has no body. {AUDIT}")
+    bodies = evaluator.matching(added_between(content, found["first"], found["last"]).select(struct(_BODIES)), hashes)
+    return bodies if found["rows"] == found["bodies"] else evaluator.view(_one_intact_copy(bodies.node))
 
 
 def in_columns(source: StructType, target: StructType) -> list[str]:

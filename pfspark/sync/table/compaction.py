@@ -9,6 +9,7 @@ from __future__ import annotations
 import uuid
 from collections import defaultdict
 from collections.abc import Sequence
+from enum import Enum, auto
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
@@ -20,12 +21,11 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.store import Store
 from pfspark.sync.table import batches
-from pfspark.sync.table.batches import BatchReader
-from pfspark.sync.table.manifests import Listing, Manifest
-from pfspark.sync.table.records import Records, State
+from pfspark.sync.table.batches import open_batches
+from pfspark.sync.table.manifests import Listing, Manifest, list_change_sets
+from pfspark.sync.table.records import State, read_records
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.sizing import for_join
-from pfspark.sync.table.survey import Survey, open_folder
 
 MAX_CHANGE_SETS = 32
 """The number of one writer's change sets above which the small ones are merged."""
@@ -35,22 +35,41 @@ CHECKS_PER_TURNOVER = 8
 """Counting the superseded versions reads all of the store's, so it waits until this fraction of their number are new."""
 
 
-def may_be_mostly_superseded(survey: Survey, state: State, sent: int) -> bool:
-    """Return whether to count the store's superseded versions after a pass. Each key has at least one that is not."""
-    applied = [each for each in survey.listing.complete if each.number <= state.cursors.get(each.writer, START)]
-    own = sent + sum(each.versions for each in applied if each.store == survey.request.store.name)
+class Due(Enum):
+    """The compaction that is to follow a pass."""
+
+    NOTHING = auto()
+    SMALL_SETS = auto()
+    """A writer may have too many change sets."""
+    SUPERSEDED = auto()
+    """In addition, most of a writer's versions may be superseded."""
+
+
+def schedule(request: Request, listing: Listing, state: State, sent: int) -> tuple[Due, State]:
+    """Return what is due after a pass that sends this many versions, and its next `state` with that check counted."""
+    if request.options.pulls and _may_be_mostly_superseded(listing, state, sent):
+        return Due.SUPERSEDED, state.model_copy(update={"tally": state.tally.model_copy(update={"unchecked": 0})})
+    own_sets = sum(each.writer == state.writer for each in listing.complete)
+    return Due.SMALL_SETS if sent and own_sets >= MAX_CHANGE_SETS else Due.NOTHING, state
+
+
+def _may_be_mostly_superseded(listing: Listing, state: State, sent: int) -> bool:
+    """Return whether it pays to count the store's superseded versions. Each key has at least one version that is not."""
+    applied = [each for each in listing.complete if not each.follows(state.cursors)]
+    own = sent + sum(each.versions for each in applied if each.store == listing.store)
     superseded = sent + sum(each.versions for each in applied) - state.tally.keys
     return 0 < own < 2 * superseded and state.tally.unchecked * CHECKS_PER_TURNOVER >= own
 
 
-def compact(request: Request, state: State, *, counts_superseded: bool) -> bool:
+def compact(request: Request, state: State, due: Due) -> bool:
     """Replace the change sets that are due, given the state that a pass has just committed. Return whether any were."""
+    if due is Due.NOTHING:
+        return False
     store, lookup = request.store, request.store.current()
-    folder = open_folder(lookup, store.org, store.name, store.root, store.root_path)
-    listing = Listing(lookup, store.org, store.name, folder, store.root_path, state.cursors)
-    records, has_edits = Records(store.tables, lookup.evaluator, request.pair).of_state(state), False
+    listing = list_change_sets(lookup, store.org, store.name, store.root, store.root_path, state.cursors)
+    records, has_edits = read_records(store.tables, lookup.evaluator, request.pair).of_state(state), False
     for manifests in _by_writer(listing, state, store.name):
-        if counts_superseded and _replace(store, listing, manifests, records, if_mostly_superseded=True):
+        if due is Due.SUPERSEDED and _replace(store, listing, manifests, records, if_mostly_superseded=True):
             has_edits = True
         elif len(manifests) > MAX_CHANGE_SETS:
             has_edits = _replace(store, listing, _small_ones(manifests), records, if_mostly_superseded=False)
@@ -83,7 +102,7 @@ def _replace(
     """Post one change set and delete the batches of consecutive ones, in one commit. Return whether that was done."""
     evaluator, complete = listing.lookup.evaluator, [each for each in manifests if each in listing.complete]
     schema = listing.schema(complete)
-    reader = BatchReader(listing, complete, schema)
+    reader = open_batches(listing, complete, schema)
     versions = evaluator.run(reader.versions().node)
     relevant = row_decisions.current_records(_with_keys_of(records.node, versions=versions.node))
     survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant))

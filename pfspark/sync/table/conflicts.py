@@ -11,25 +11,24 @@ from pfspark.query.lookup import Lookup
 from pfspark.rules import row_versions
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table import columns
-from pfspark.sync.table.batches import BatchReader
-from pfspark.sync.table.manifests import Listing
-from pfspark.sync.table.run import reporting_failures
+from pfspark.sync.table.batches import open_batches
+from pfspark.sync.table.manifests import list_change_sets
 from pfspark.sync.table.sizing import for_join, reusable
-from pfspark.sync.table.survey import open_folder
+from pfspark.sync.table.table_sync import reporting_failures
 
 
 def row_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str) -> DataFrame:
-    """See `Lake.row_conflicts`."""
-    listing, evaluator = Listing(lookup, org, store, open_folder(lookup, org, store, folder, path), path, {}), lookup.evaluator
+    """Return the losing versions in the table's columns, followed by `_store`, `_at` and `_deleted`."""
+    listing, evaluator = list_change_sets(lookup, org, store, folder, path, {}), lookup.evaluator
     if not listing.sets:
         raise UsageError(f"Folder {path} has no table at {store}. Synchronize one with it, or run rounds until its rows arrive.")
     schema = listing.schema(each.manifest for each in listing.sets)
     has_rivals = len({each.writer for each in listing.complete}) > 1
     with reporting_failures(f"The conflicts of folder {path} cannot be listed"):
-        reader = BatchReader(listing, listing.complete if has_rivals else (), schema)
+        reader = open_batches(listing, listing.complete if has_rivals else (), schema)
         losers = evaluator.run(row_versions.conflicts(reusable(evaluator, reader.versions()).node))
         if losers.is_empty:
-            reader = BatchReader(listing, (), schema)
+            reader = open_batches(listing, (), schema)
         rows = reader.with_values().join(for_join(evaluator.spark, losers), [*row_versions.IDENTITY], "left_semi")
         described = rows.select(
             *columns.value_names(schema), cnset.store_of("origin").alias("store"), "made_at", F.isnull("hash").alias("is_deleted")

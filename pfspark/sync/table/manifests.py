@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import cached_property, reduce
 from typing import Any, Literal, NamedTuple
 
@@ -10,21 +11,18 @@ from pydantic import BaseModel, ValidationError, field_validator
 from pyspark.sql.types import StructType
 
 from pfspark.errors import RefusedError
+from pfspark.query import pending
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView
 from pfspark.query.items import documents
 from pfspark.query.lookup import Lookup
 from pfspark.query.state import store_state
 from pfspark.rules import change_sets
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table import columns
+from pfspark.sync.table.history import Commit
 
 NEW_FOLDER = "synchronize the tables with a new folder"
-
-
-class Commit(BaseModel, frozen=True):
-    """A version of a Delta table. Its time in microseconds tells it from one of a restored copy of the table's files."""
-
-    version: int
-    micros: int
 
 
 class Manifest(BaseModel, frozen=True):
@@ -70,6 +68,10 @@ class Manifest(BaseModel, frozen=True):
         """The parsed `columns`."""
         return columns.parsed(self.columns)
 
+    def follows(self, cursors: Mapping[str, int]) -> bool:
+        """Return whether the change set ends above its writer's cursor."""
+        return self.number > cursors.get(self.writer, change_sets.START)
+
 
 class ChangeSet(NamedTuple):
     """A row of `change_sets.in_order`."""
@@ -80,28 +82,23 @@ class ChangeSet(NamedTuple):
     is_ready: bool
 
 
+@dataclass(frozen=True)
 class Listing:
     """The batches of a folder at a store, after its pending edits.
 
     Attributes:
+        folder: The ID of the folder, or `@EDIT_ID` if its creation is pending.
         batches: The `change_sets.BATCHES`.
         sets: Their change sets, oldest first. Compaction keeps them few.
     """
 
-    def __init__(self, lookup: Lookup, org: str, store: str, folder: str, path: str, cursors: Mapping[str, int]) -> None:
-        """Raise RefusedError if a manifest cannot be read."""
-        self.lookup, self.path, self._scope = lookup, path, {"org": org, "store": store, "folder": folder}
-        evaluator = lookup.evaluator
-        self.batches = evaluator.run(change_sets.batches(documents.current_items(lookup, org, store, [folder]).node))
-        positions = Relation.of(({"writer": each, "cursor": number} for each, number in cursors.items()), change_sets.CURSORS)
-        rows = evaluator.records(change_sets.in_order(self.batches.node, cursors=positions.node), ["manifest"])
-        try:
-            sets = [ChangeSet(Manifest.model_validate_json(row.pop("manifest")), **row) for row in rows]
-        except ValidationError as error:
-            raise RefusedError(
-                f"Folder {path} has batches of rows that cannot be read here. Upgrade pfspark and Spark at this site."
-            ) from error
-        self.sets = sorted(sets, key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))
+    lookup: Lookup
+    org: str
+    store: str
+    folder: str
+    path: str
+    batches: Relation
+    sets: Sequence[ChangeSet]
 
     @property
     def complete(self) -> list[Manifest]:
@@ -128,6 +125,38 @@ class Listing:
 
     def stores_with_lost_changes(self) -> set[str]:
         """Return the stores whose missing change sets no peer can supply."""
-        scope = Relation.of([self._scope], "org string, folder string")
-        gaps = self.lookup.where(self.lookup.evaluator.run(store_state.gaps(self.lookup.state.restricted(scope))), **self._scope)
-        return self.lookup.values(self.lookup.evaluator.run(change_sets.stores_with_lost_changes(gaps.node)), "store")
+        lookup, replica = self.lookup, {"org": self.org, "store": self.store, "folder": self.folder}
+        state = lookup.state.restricted(Relation.of([replica], "org string, folder string"))
+        gaps = lookup.where(lookup.evaluator.run(store_state.gaps(state)), **replica)
+        return lookup.values(lookup.evaluator.run(change_sets.stores_with_lost_changes(gaps.node)), "store")
+
+
+def list_change_sets(lookup: Lookup, org: str, store: str, folder: str, path: str, cursors: Mapping[str, int]) -> Listing:
+    """Return the change sets of a folder. Those that follow the `cursors` without a gap are ready.
+
+    Raises:
+        RefusedError: If the store has no replica of the folder, or a manifest cannot be read.
+    """
+    folder, evaluator = _open_folder(lookup, org, store, folder, path), lookup.evaluator
+    batches = evaluator.run(change_sets.batches(documents.current_items(lookup, org, store, [folder]).node))
+    positions = Relation.of(({"writer": each, "cursor": number} for each, number in cursors.items()), change_sets.CURSORS)
+    rows = evaluator.records(change_sets.in_order(batches.node, cursors=positions.node), ["manifest"])
+    try:
+        sets = [ChangeSet(Manifest.model_validate_json(row.pop("manifest")), **row) for row in rows]
+    except ValidationError as error:
+        raise RefusedError(
+            f"Folder {path} has batches of rows that cannot be read here. Upgrade pfspark and Spark at this site."
+        ) from error
+    sets.sort(key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))
+    return Listing(lookup, org, store, folder, path, batches, sets)
+
+
+def _open_folder(lookup: Lookup, org: str, store: str, folder: str, path: str) -> str:
+    """Return the present ID of a folder, or raise RefusedError unless the store has a replica of it."""
+    folder = pending.resolve(lookup, org, folder) if folder.startswith("@") else folder
+    view = StoreView(RelatedFolders(lookup, org, store).of_folders([folder]), store)
+    if view.path(folder) is None:
+        raise RefusedError(f"Folder {path} is deleted or unknown at {store}. Choose another folder.")
+    if not view.folders[folder].is_open:
+        raise RefusedError(f"Store {store} has no replica of folder {path}. Add one with `pfspark replica add`, and run a round.")
+    return folder

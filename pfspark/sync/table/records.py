@@ -7,8 +7,9 @@ A pass appends its records together with its state, in one commit. If it also wr
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import cached_property
 from typing import Any
 
 from pydantic import BaseModel
@@ -27,7 +28,8 @@ from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.tables import Tables
 from pfspark.sync.table import columns
-from pfspark.sync.table.manifests import Commit
+from pfspark.sync.table.history import Commit
+from pfspark.sync.table.notices import Notice
 
 MIN_SUPERSEDED = 1_000
 MIN_WRITES = 200
@@ -37,7 +39,7 @@ KEYS_PER_WRITE = 1_000
 _STAMP = "pair string, step bigint, at timestamp"
 
 
-class Tally(BaseModel):
+class Tally(BaseModel, frozen=True):
     """Running counts, which save a scan of the records.
 
     Attributes:
@@ -55,43 +57,22 @@ class Tally(BaseModel):
     waiting: dict[Wait, int] = {}
 
 
-class State(BaseModel):
-    """What a pass has left behind.
+class TablePosition(BaseModel, frozen=True):
+    """The version of the table that the records describe.
 
     Attributes:
-        first_step: The step from which records count.
-        marker: The text by which the last write of the sync is found in the table's history.
         table_id: The Delta ID of the table, or None until it has been created.
-        commit: The version of the table that the records describe.
-        columns: The portable schema that the table had then, as JSON.
-        incarnation: That of the store's replica. It changes when the store recovers from a loss.
-        cursors: See `rules.change_sets`.
-        past_gaps: The IDs of the change sets that were applied although earlier ones are lost.
-        options: A digest of the options that can release a waiting key.
-        held: The directions in which the limit holds deletions back.
-        is_feed_advised: Whether the user was told that a change feed would be faster.
-        known: The number of rows that both sides have.
-        notices: The reasons and amounts that a pass without work repeats.
+        commit: That version, or None until then.
+        columns: The portable schema that the table had in it, as JSON.
+        key: The names of its key columns.
+        marker: The text by which the last write of the sync is found in the table's history.
     """
 
-    step: int = 0
-    first_step: int = 0
-    is_intended: bool = False
-    marker: str | None = None
-    writer: str
-    key: tuple[str, ...]
     table_id: str | None = None
     commit: Commit | None = None
     columns: dict[str, Any]
-    incarnation: int
-    cursors: dict[str, int] = {}
-    past_gaps: list[str] = []
-    options: str = ""
-    held: list[Wait] = []
-    is_feed_advised: bool = False
-    known: int = 0
-    notices: list[tuple[str, int]] = []
-    tally: Tally = Tally()
+    key: tuple[str, ...]
+    marker: str | None = None
 
     @property
     def table_schema(self) -> StructType:
@@ -99,42 +80,89 @@ class State(BaseModel):
         return columns.parsed(self.columns)
 
 
+class FolderPosition(BaseModel, frozen=True):
+    """The change sets of the folder that the records include.
+
+    Attributes:
+        writer: The label of the table's own change sets.
+        incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
+        cursors: For each writer, the number up to which the records have all its versions.
+        past_gaps: The IDs of the change sets that were applied although earlier ones are lost.
+    """
+
+    writer: str
+    incarnation: int
+    cursors: dict[str, int] = {}
+    past_gaps: list[str] = []
+
+
+class PassSummary(BaseModel, frozen=True):
+    """What a pass without work needs to know about the last one, to repeat its result.
+
+    Attributes:
+        options: A digest of the options that can release a waiting key.
+        held: The directions in which the limit holds deletions back.
+        is_feed_advised: Whether the user was told that a change feed would be faster.
+        known: The number of rows that both sides have.
+        notices: What the pass has left out.
+    """
+
+    options: str = ""
+    held: list[Wait] = []
+    is_feed_advised: bool = False
+    known: int = 0
+    notices: list[Notice] = []
+
+
+class State(TablePosition, FolderPosition, PassSummary, frozen=True):
+    """What a pass has left behind. It is stored as one JSON object.
+
+    Attributes:
+        step: The number under which the pass has appended its records.
+        first_step: The step from which records count.
+        is_intended: Whether the pass was about to write the table.
+    """
+
+    step: int = 0
+    first_step: int = 0
+    is_intended: bool = False
+    tally: Tally = Tally()
+
+
 def next_step(after: int) -> int:
     """Return a new step. It is the system time if possible, so that a restored lake does not use a marker twice."""
     return max(time.time_ns() // 1000, after + 1)
 
 
+@dataclass(frozen=True)
 class Records:
-    """The records of a pair as a pass found them, and their writer."""
+    """The records of a pair as a pass found them, and their writer.
 
-    def __init__(self, tables: Tables, evaluator: Evaluator, pair: str) -> None:
-        """Nothing is read yet."""
-        self._tables, self._evaluator, self.pair = tables, evaluator, pair
+    Attributes:
+        stored: All rows of the pair, including superseded ones. They are not read yet, unless they are few.
+        states: The last two states, newest first.
+    """
 
-    @cached_property
-    def _stored(self) -> Relation:
-        return (
-            self._tables.recent_snapshot().relation(TABLE_RECORDS, cache=True).where(lambda column: column("pair") == self.pair)
-        )
+    tables: Tables
+    evaluator: Evaluator
+    pair: str
+    stored: Relation
+    states: Sequence[State]
 
-    @cached_property
-    def states(self) -> list[State]:
-        """The last state, and the last confirmed one before it."""
-        stored = self._stored.where(lambda column: column("state") != "").select(
-            struct("step bigint, state string, at timestamp")
-        )
-        rows = self._evaluator.collect(_last_states(stored.node)).sort_by([("step", "descending")])
-        return [*map(State.model_validate_json, rows["state"].to_pylist())]
+    @property
+    def unsettled_states(self) -> Sequence[State]:
+        """The states of which one counts: the last, and the one before it if the last is only intended."""
+        return self.states if self.states and self.states[0].is_intended else self.states[:1]
 
     def is_outdated(self) -> bool:
-        """Return whether another process has written a state since this one was read."""
-        return Records(self._tables, self._evaluator, self.pair).states[:1] != self.states[:1]
+        """Return whether another process has written a state since these were read."""
+        return read_records(self.tables, self.evaluator, self.pair).states[:1] != self.states[:1]
 
-    def of_state(self, state: State) -> Relation:
-        """Return the rows from which `row_decisions.current_records` selects."""
-        if not state.tally.keys:
+    def of_state(self, state: State | None) -> Relation:
+        """Return the rows from which `row_decisions.current_records` selects. Without a state, there are none."""
+        if state is None or not state.tally.keys:
             return Relation.empty(schema_of(TABLE_RECORDS))
-        in_steps = self._stored.where(lambda column: (column("step") >= state.first_step) & (column("step") <= state.step))
+        in_steps = self.stored.where(lambda column: (column("step") >= state.first_step) & (column("step") <= state.step))
         return in_steps.where(lambda column: column("key") >= row_decisions.NULL_KEY)
 
     def append(self, state: State, records: Relation | None = None) -> None:
@@ -142,10 +170,10 @@ class Records:
         stamp = {"pair": self.pair, "step": state.step, "at": datetime.now(UTC)}
         rows = Relation.of([stamp | {"state": state.model_dump_json()}], schema_of(TABLE_RECORDS))
         if records is not None and not records.is_empty:
-            rows = self._evaluator.view(_stamped(records.node, stamp=Relation.of([stamp], _STAMP).node)).union(rows)
-        if not self.states and not table_creation.has_optional(self._tables, TABLE_RECORDS):
-            table_creation.add_tables(self._tables, [TABLE_RECORDS])
-        self._tables.append(TABLE_RECORDS, self._evaluator.writable(rows))
+            rows = self.evaluator.view(_stamped(records.node, stamp=Relation.of([stamp], _STAMP).node)).union(rows)
+        if not self.states and not table_creation.has_optional(self.tables, TABLE_RECORDS):
+            table_creation.add_tables(self.tables, [TABLE_RECORDS])
+        self.tables.append(TABLE_RECORDS, self.evaluator.writable(rows))
 
     def discard(self, intended: State) -> None:
         """Delete the rows of a pass that did not write the table."""
@@ -156,17 +184,26 @@ class Records:
         self._delete(f"step < {state.first_step}")
 
     def _delete(self, condition: str) -> None:
-        self._tables.delete(TABLE_RECORDS, f"pair = {literal(self.pair)} AND {condition}")
+        self.tables.delete(TABLE_RECORDS, f"pair = {literal(self.pair)} AND {condition}")
 
     def rewrite_if_due(self, state: State) -> None:
-        """Replace the records with a copy of the current ones, if that removes enough."""
+        """Replace the records with a copy of the current ones, if that removes enough. `state` is the one just written."""
         tally = state.tally
-        is_due = tally.stored - tally.keys > max(tally.keys, MIN_SUPERSEDED)
-        if is_due or tally.writes > max(MIN_WRITES, tally.keys // KEYS_PER_WRITE):
+        are_mostly_superseded = tally.stored - tally.keys > max(tally.keys, MIN_SUPERSEDED)
+        if are_mostly_superseded or tally.writes > max(MIN_WRITES, tally.keys // KEYS_PER_WRITE):
             step, tally = next_step(state.step), tally.model_copy(update={"stored": tally.keys, "writes": 1})
             rewritten = state.model_copy(update={"step": step, "first_step": step, "tally": tally})
-            self.append(rewritten, self._evaluator.view(row_decisions.current_records(self.of_state(state).node)))
+            stored = read_records(self.tables, self.evaluator, self.pair).of_state(state)
+            self.append(rewritten, self.evaluator.view(row_decisions.current_records(stored.node)))
             self.discard_before(rewritten)
+
+
+def read_records(tables: Tables, evaluator: Evaluator, pair: str) -> Records:
+    """Read the last states of a pair."""
+    stored = tables.recent_snapshot().relation(TABLE_RECORDS, cache=True).where(lambda column: column("pair") == pair)
+    states = stored.where(lambda column: column("state") != "").select(struct("step bigint, state string, at timestamp"))
+    rows = evaluator.collect(_last_states(states.node)).sort_by([("step", "descending")])
+    return Records(tables, evaluator, pair, stored, [*map(State.model_validate_json, rows["state"].to_pylist())])
 
 
 @rule("step bigint, state string")

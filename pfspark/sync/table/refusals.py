@@ -8,11 +8,12 @@ from pyspark.sql.types import StructType
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.sync.table import columns
+from pfspark.sync.table.history import LoggedCommit
 from pfspark.sync.table.manifests import NEW_FOLDER
 from pfspark.sync.table.records import State
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.row_identity import RowIdentity
-from pfspark.sync.table.user_table import LoggedCommit, UserTable
+from pfspark.sync.table.user_table import UserTable
 
 _RESET = "Run the sync once with --reset, which deletes nothing and lists differing rows as conflicts."
 
@@ -22,11 +23,13 @@ def require_same_table(request: Request, table: UserTable | None, state: State) 
     assert state.commit is not None
     if table is None:
         problem = "was dropped"
-    elif table.id != state.table_id and not table.has_commit(state.commit):  # CREATE OR REPLACE keeps the history, but not the ID
+    elif table.id != state.table_id and not table.history.has_commit(
+        state.commit
+    ):  # CREATE OR REPLACE keeps the history, but not the ID
         problem = "was dropped and created again"
     elif table.commit.version < state.commit.version:
         problem = f"is at version {table.commit.version}, but was at version {state.commit.version}, so its files were replaced"
-    elif table.has_other_commit(state.commit):
+    elif table.history.has_other_commit(state.commit):
         problem = f"has another commit of version {state.commit.version} than the last pass found, so its files were replaced"
     else:
         return table

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from pfspark.sync.options import Options
 from pfspark.sync.records import digest
 from pfspark.sync.store import Store
-from pfspark.sync.table.user_table import MARKER_PREFIX, TableName
+from pfspark.sync.table.history import MARKER_PREFIX
+from pfspark.sync.table.user_table import TableName
 
 
 @dataclass(frozen=True)

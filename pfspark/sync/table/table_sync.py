@@ -20,9 +20,10 @@ from pfspark.sync.store import Store
 from pfspark.sync.summaries import Deferred
 from pfspark.sync.supervision import supervise
 from pfspark.sync.table import batches, encoding
-from pfspark.sync.table.manifests import Commit
+from pfspark.sync.table.history import Commit, read_history
+from pfspark.sync.table.notices import PassLog
 from pfspark.sync.table.request import Request
-from pfspark.sync.table.table_pass import TablePass
+from pfspark.sync.table.table_pass import Supervisor, run_pass
 from pfspark.sync.table.user_table import TableName
 
 logger = logging.getLogger(__name__)
@@ -39,20 +40,20 @@ def key_names(key: str | Iterable[str] | None) -> tuple[str, ...]:
 def synchronize(
     store: Store, name: TableName, key: tuple[str, ...], options: Options, reports: Reports, *, is_full: bool
 ) -> Counts:
-    """See `Lake.sync_table`."""
+    """Make one pass over a table, or watch it, under the lock of its sync. Return the counts of `Lake.sync_table`."""
     request, clock_warnings = Request(store, name, key, options, is_full), ClockWarnings()
 
-    def run_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> TablePass:
-        table_pass = TablePass(replace(request, options=options), reports, renew, holds, clock_warnings)
+    def make_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> PassLog:
+        log = PassLog(store.root_path, reports)
         try:
             with reporting_failures(f"Table {name.shown} cannot be synchronized"):
-                table_pass.run()
+                run_pass(replace(request, options=options), Supervisor(log, renew, holds, clock_warnings))
         finally:
             if not options.dry_run:
-                Activity().log({store.root_path: table_pass.counts}, "row")
-        return table_pass
+                Activity().log({store.root_path: log.counts}, "row")
+        return log
 
-    return supervise(store, name.sql, _WatchedTable(request), run_pass, options, reports, defers_lease=True)
+    return supervise(store, name.sql, _WatchedTable(request), make_pass, options, reports, defers_lease=True)
 
 
 @contextmanager
@@ -78,7 +79,7 @@ class _WatchedTable:
         earlier = self._latest
         try:
             with suppress_error_logs():
-                self._latest = self._request.name.history(self._request.store.tables.spark, 1)[0].commit
+                self._latest = read_history(self._request.store.tables.spark, self._request.name.sql, 1).latest
         except SPARK_ERRORS as error:  # the pass reports it, unless the table has yet to be created
             logger.info("Cannot read the history of %s: %s", self._request.name.shown, short_cause(error))
             self._latest = None

@@ -1,0 +1,98 @@
+"""Run `row_decisions.decide` on the inputs of a pass, and count its results."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from pyspark.sql import DataFrame
+
+from pfspark.rules import row_decisions, row_totals
+from pfspark.rules.row_decisions import Allowed, Mode, Shape
+from pfspark.rules.row_totals import Totals
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.sync.table.steps.inputs import Inputs
+from pfspark.sync.table.steps.plan import Plan
+
+
+@dataclass(frozen=True)
+class Decisions:
+    """The result of `row_decisions.decide`, with the arguments from which later steps can compute it again.
+
+    Attributes:
+        rows: A decision for each key that is not settled. In a first copy, they are a plan that each reader computes.
+    """
+
+    plan: Plan
+    inputs: Inputs
+    mode: Mode
+    rows: Relation
+    totals: Totals
+
+    @property
+    def evaluator(self) -> Evaluator:
+        """The evaluator of the pass."""
+        return self.plan.observed.lookup.evaluator
+
+    @property
+    def untouched_rows(self) -> int:
+        """The number of recorded rows about which there was nothing to decide."""
+        return self.plan.observed.tally.rows - self.totals.recorded_rows
+
+    def materialized(self) -> Decisions:
+        """Return the decisions with stored `rows`. In a plan, a filter on `action` would become a huge expression."""
+        return self if self.rows.count is not None else replace(self, rows=self.evaluator.run(self.rows.node))
+
+
+def decide(plan: Plan, inputs: Inputs, mode: Mode | None = None) -> Decisions:
+    """Return the decisions. The `mode` defaults to what the options of the pass allow."""
+    evaluator = plan.observed.lookup.evaluator
+    mode = replace(mode or _initial_mode(plan, inputs), shape=_shape(inputs))
+    decided = _decided(inputs, mode)
+    # In a first copy, the decisions are a projection of the one side that has rows. That costs less than storing them.
+    rows = evaluator.run(decided) if mode.shape is Shape.GENERAL else evaluator.plan(decided)
+    [counts] = evaluator.collect(row_totals.totals(rows.node)).to_pylist() or [{}]
+    totals = Totals(**counts)
+    if mode.shape is Shape.ONE_SIDED and not totals.invalid_rows:
+        mode = replace(mode, shape=Shape.ONE_SIDED_AND_UNIQUE)
+        rows = evaluator.plan(_decided(inputs, mode))
+    return Decisions(plan, inputs, mode, rows, totals)
+
+
+def _initial_mode(plan: Plan, inputs: Inputs) -> Mode:
+    options = plan.observed.request.options
+    allowed = Allowed.ROWS_AND_DELETIONS if options.delete and not options.reset else Allowed.ROWS
+    return Mode(
+        situation=plan.situation,
+        sends=allowed if options.pulls else Allowed.NOTHING,
+        writes=allowed if plan.pushes else Allowed.NOTHING,
+        is_full=inputs.scope.is_full,
+        has_mixed_columns=_has_mixed_columns(plan),
+    )
+
+
+def _has_mixed_columns(plan: Plan) -> bool:
+    """Return whether the table, or some version in the folder, lacks a column that another one has."""
+    table, manifests = plan.observed.table, plan.observed.listing.complete
+    schemas = [*(each.table_schema for each in manifests), *([table.schema] if table else [])]
+    return any(each.is_mixed for each in manifests) or any(len(each) < len(plan.columns.schema) for each in schemas)
+
+
+def _shape(inputs: Inputs) -> Shape:
+    """Return `ONE_SIDED` for a first copy that is too large to have been materialized."""
+    has_only_rows = inputs.incoming.is_empty and inputs.scope.changed.is_empty
+    is_one_sided = inputs.records.is_empty and (inputs.rows.is_empty or has_only_rows) and inputs.reader.are_keys_unique
+    return Shape.ONE_SIDED if is_one_sided and None in (inputs.rows.count, inputs.incoming.count) else Shape.GENERAL
+
+
+def _decided(inputs: Inputs, mode: Mode) -> DataFrame:
+    return row_decisions.decide(
+        inputs.rows.node,
+        changed=inputs.scope.changed.node,
+        incoming=inputs.incoming.node,
+        records=inputs.records.node,
+        targets=inputs.targets.node,
+        settings=inputs.settings.node,
+        mode=mode,
+        approved=None if inputs.approved.is_empty else inputs.approved.node,
+    )

@@ -1,0 +1,65 @@
+"""Compute the state that holds once the decisions of a pass are carried out."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pfspark.rules.row_decisions import Wait
+from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.records import State, Tally, next_step
+from pfspark.sync.table.steps.decisions import Decisions
+from pfspark.sync.table.steps.deletion_limit import Held
+from pfspark.sync.table.user_table import CHANGE_FEED
+
+
+def next_state(decisions: Decisions, held: Held, notices: Sequence[Notice]) -> State:
+    """Return the state after the pass, with the `notices` that passes without work are to repeat."""
+    plan, totals, observed = decisions.plan, decisions.totals, decisions.plan.observed
+    last, table = observed.state, observed.table
+    step = next_step(max((each.step for each in observed.records.states), default=0))
+    return State(
+        step=step,
+        first_step=last.first_step if last else step,
+        tally=_tally(decisions),
+        table_id=table.id if table else None,
+        commit=table.commit if table else None,
+        marker=last.marker if last else None,
+        columns=(table.schema if table else plan.columns.schema).jsonValue(),
+        key=plan.columns.key,
+        writer=plan.writer.label,
+        incarnation=observed.incarnation,
+        cursors=_cursors(decisions),
+        past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others else [],
+        options=plan.options_digest,
+        held=[*held.by_direction],
+        is_feed_advised=bool((last and last.is_feed_advised) or (table and not table.is_enabled(CHANGE_FEED))),
+        known=decisions.untouched_rows + totals.known + totals.shown_edits + totals.written,
+        notices=[*notices],
+    )
+
+
+def _cursors(decisions: Decisions) -> dict[str, int]:
+    """Return the cursors after the pass. They stay before a gap, so that a change set which fills it is still applied."""
+    plan = decisions.plan
+    cursors = dict(plan.observed.cursors)
+    for each in plan.incoming:
+        if each not in plan.arrivals.past_gaps:
+            cursors[each.writer] = max(each.number, cursors.get(each.writer, each.number))
+    if decisions.totals.sent or plan.must_announce:
+        cursors[plan.writer.label] = plan.writer.number
+    return cursors
+
+
+def _tally(decisions: Decisions) -> Tally:
+    before, totals = decisions.plan.observed.tally, decisions.totals
+    return Tally(
+        keys=before.keys + totals.new_keys,
+        rows=decisions.untouched_rows + totals.rows_after,
+        stored=before.stored + totals.updated_records,
+        writes=before.writes + 1,
+        unchecked=before.unchecked + totals.sent + decisions.inputs.reader.count,
+        waiting={
+            Wait.PULL: before.waiting.get(Wait.PULL, 0) - totals.waited_for_pull + totals.wait_for_pull,
+            Wait.PUSH: before.waiting.get(Wait.PUSH, 0) - totals.waited_for_push + totals.wait_for_push,
+        },
+    )

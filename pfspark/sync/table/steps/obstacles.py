@@ -1,0 +1,46 @@
+"""Find the reasons for which a pass must wait for a table, for rows or for a backfill."""
+
+from __future__ import annotations
+
+from pfspark.errors import RefusedError, UsageError
+from pfspark.query.state.readiness import lags
+from pfspark.rules.row_decisions import Situation
+from pfspark.sync.first_pass import waiting_notice
+from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.steps.observation import Observation
+
+
+def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
+    """Return why the pass cannot start yet, or None if it can.
+
+    Raises:
+        UsageError: If the table does not exist and the pass cannot create it. A watching sync gets a RefusedError, and waits.
+    """
+    request, options = observed.request, observed.request.options
+    if observed.table is None:
+        if observed.progress.abandoned is None:  # otherwise the files are those of an interrupted creation
+            request.name.require_no_files(request.store.tables.spark)
+        if not options.pushes:
+            error = RefusedError if options.watch else UsageError
+            raise error(f"Table {request.name.shown} does not exist. Check its name, or use --direction push to create it.")
+        if not observed.listing.sets:
+            return f"table {request.name.shown} does not exist, and no rows have arrived in the folder to create it from", 1
+    elif options.wait and situation is not Situation.ROUTINE and (observed.table.size or observed.tally.keys):
+        return _lag(observed)
+    return None
+
+
+def find_rollback(observed: Observation, versions: int) -> Notice | None:
+    """Return a notice if this many new versions must not be sent, because the lake has lost rounds that a peer knows."""
+    store, options = observed.request.store, observed.request.options
+    if versions and options.wait and store.runner.is_rolled_back(store.org):
+        return waiting_notice("the lake was rolled back, and no round has recovered it yet", options, "row"), versions
+    return None
+
+
+def _lag(observed: Observation) -> Notice | None:
+    """Return a notice if the store has not caught up. It would then take the rows that others have deleted for new ones."""
+    store, folder = observed.request.store, observed.listing.folder
+    if lag := lags(observed.lookup, store.org, store.name, [folder], store.runner.settled_stores).get(folder):
+        return waiting_notice(lag.describe(store.name, "the folder"), observed.request.options, "row"), 1
+    return None

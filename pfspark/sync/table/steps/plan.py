@@ -1,0 +1,137 @@
+"""Plan a pass before any row is read: its key, its columns, and the change sets that it applies."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from pyspark.sql.types import StructType
+
+from pfspark.rules.row_decisions import Situation
+from pfspark.sync.holds import Holds
+from pfspark.sync.records import digest
+from pfspark.sync.table import columns, refusals, table_writes
+from pfspark.sync.table.columns import Difference
+from pfspark.sync.table.history import LoggedCommit
+from pfspark.sync.table.manifests import Manifest
+from pfspark.sync.table.steps.observation import Observation
+from pfspark.sync.table.steps.situation import Classification, Writer
+
+
+@dataclass(frozen=True)
+class Columns:
+    """The columns of the two sides.
+
+    Attributes:
+        key: The names of the key columns.
+        schema: The portable schema that holds the values of both.
+        are_new_to_folder: Whether the table has columns or types that the folder lacks.
+        missing: The changes that a push makes to the table's schema.
+        required_statements: What a user must run before Delta allows these changes.
+    """
+
+    key: tuple[str, ...]
+    schema: StructType
+    are_new_to_folder: bool
+    missing: Sequence[Difference]
+    required_statements: Sequence[str]
+
+
+@dataclass(frozen=True)
+class Arrivals:
+    """The change sets of other writers that the records lack.
+
+    Attributes:
+        ready: Those that are complete and in order.
+        past_gaps: The complete ones that follow changes which no peer can supply.
+        waiting: Those that must wait for a backfill.
+    """
+
+    ready: Sequence[Manifest]
+    past_gaps: Sequence[Manifest]
+    waiting: Sequence[Manifest]
+
+
+@dataclass(frozen=True)
+class Plan:
+    """What a pass is to do. See `Classification` for the `situation`, the `writer` and the `unrecorded_write`."""
+
+    observed: Observation
+    situation: Situation
+    writer: Writer
+    unrecorded_write: LoggedCommit | None
+    columns: Columns
+    arrivals: Arrivals
+
+    @property
+    def pushes(self) -> bool:
+        """Whether the pass may write the table."""
+        return self.observed.request.options.pushes and not self.columns.required_statements
+
+    @property
+    def reads_others(self) -> bool:
+        """Whether the pass takes in the change sets of other writers. One that cannot write needs them only to pair rows."""
+        return self.pushes or self.situation is not Situation.ROUTINE
+
+    @property
+    def incoming(self) -> list[Manifest]:
+        """The change sets that the pass adds to the records. The table's own are among them after an interruption or a loss."""
+        state, cursors = self.observed.state, self.observed.cursors
+        own = [each for each in self.writer.change_sets if self.situation.is_recovery or each.follows(cursors)]
+        past_gaps = (each for each in self.arrivals.past_gaps if not (state and each.id in state.past_gaps))
+        return [*own, *self.arrivals.ready, *past_gaps] if self.reads_others else own
+
+    @property
+    def must_announce(self) -> bool:
+        """Whether a change set is due even if no row has changed."""
+        return self.observed.request.options.pulls and (self.columns.are_new_to_folder or self.situation is Situation.RESEND)
+
+    @property
+    def options_digest(self) -> str:
+        """A digest of everything other than rows that decides whether a key must wait."""
+        options = self.observed.request.options
+        return digest(options.pulls, self.pushes, options.delete, options.max_delete, options.reset)
+
+
+def make_plan(observed: Observation, classified: Classification) -> Plan:
+    """Return the plan. Raise RefusedError or UsageError if the key or the columns of the two sides cannot be combined."""
+    situation, writer = classified.situation, classified.writer
+    combined, arrivals = _combine_columns(observed, situation), _find_arrivals(observed, writer)
+    return Plan(observed, situation, writer, classified.unrecorded_write, combined, arrivals)
+
+
+def has_work(plan: Plan, holds: Holds) -> bool:
+    """Return whether the pass must compare rows or write anything. Otherwise the results of the last pass still hold."""
+    observed, state = plan.observed, plan.observed.state
+    if state is None or plan.situation is not Situation.ROUTINE or observed.request.is_full:
+        return True
+    was_interrupted = observed.progress.confirmed or observed.progress.abandoned
+    has_table_changed = observed.user_commits or not observed.has_all_commits
+    have_columns_changed = plan.must_announce or (plan.pushes and plan.columns.missing)
+    may_release_keys = any(state.tally.waiting.values()) and state.options != plan.options_digest
+    have_holds_changed = holds.request or {*state.held} != {*holds.current}
+    return any((was_interrupted, has_table_changed, plan.incoming, have_columns_changed, may_release_keys, have_holds_changed))
+
+
+def _combine_columns(observed: Observation, situation: Situation) -> Columns:
+    request, table, listing = observed.request, observed.table, observed.listing
+    key = refusals.agreed_key(request, listing.key or (observed.state.key if observed.state else ()))
+    of_folder = listing.schema(listing.complete)
+    if table is None:
+        return Columns(key, of_folder, are_new_to_folder=False, missing=[], required_statements=[])
+    schema = refusals.combined_schema(request, of_folder, table, key, is_new=situation is Situation.FIRST)
+    missing = [*columns.differences(table.schema, schema)] if request.options.pushes else []
+    return Columns(key, schema, schema != of_folder, missing, table_writes.widening_statements(table, missing))
+
+
+def _find_arrivals(observed: Observation, writer: Writer) -> Arrivals:
+    listing = observed.listing
+    others = [each for each in listing.sets if each.manifest.writer != writer.label]
+    ready = [each.manifest for each in others if each.is_ready and each.manifest.follows(observed.cursors)]
+    # A change set that is not ready needs no wait if one that is ready replaces it.
+    reached = {**observed.cursors, **{each.writer: each.number for each in sorted(ready, key=lambda each: each.number)}}
+    not_ready = [each for each in others if each.manifest.follows(reached)]
+    complete = [each.manifest for each in not_ready if each.is_complete]
+    lost = listing.stores_with_lost_changes() if complete else set()
+    past_gaps = [each for each in complete if each.store in lost]
+    return Arrivals(ready, past_gaps, waiting=[each.manifest for each in not_ready if each.manifest not in past_gaps])

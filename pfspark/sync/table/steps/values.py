@@ -1,0 +1,156 @@
+"""Give the decisions of a pass their values: the table's for the rows to send, and those of batches for the rows to write."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from pyspark.sql import Column, DataFrame
+from pyspark.sql import functions as F
+from pyspark.sql.types import StructType
+
+from pfspark.rules import row_decisions, row_versions
+from pfspark.rules.dataframe_ops import union_all
+from pfspark.rules.row_decisions import TARGETS, RowAction
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.sync.table import columns
+from pfspark.sync.table.batches import in_columns, open_batches
+from pfspark.sync.table.manifests import Manifest
+from pfspark.sync.table.row_identity import RowIdentity
+from pfspark.sync.table.sizing import for_join, hinted, lazy
+from pfspark.sync.table.steps.decisions import Decisions, decide
+
+
+@dataclass(frozen=True)
+class Composed:
+    """The rows of the keys whose values do not simply come from an incoming winner.
+
+    Attributes:
+        rows: The result of `row_versions.composed`.
+        sources: What that plan reads. Scratch data lasts only as long as it is referenced.
+    """
+
+    rows: DataFrame
+    sources: tuple[object, ...]
+
+
+def compose_rows(decisions: Decisions) -> tuple[Decisions, Composed | None]:
+    """Look up the rows of the keys that need values, if any, and decide again with their hashes.
+
+    A key needs values if its winner arrived in an earlier pass, or if it may take a column from a losing version.
+    """
+    if not decisions.totals.need_values:
+        return decisions, None
+    plan, evaluator, spark = decisions.plan, decisions.evaluator, decisions.evaluator.spark
+    table, schema = plan.observed.table, plan.columns.schema
+    needy = evaluator.run(_needing_values(decisions.rows.node))
+    heads = evaluator.run(row_versions.live_heads(needy.node, with_losers=decisions.mode.has_mixed_columns))
+    reader = open_batches(plan.observed.listing, _change_sets_with(decisions, heads), schema)
+    versions = reader.with_values()
+    if table and decisions.totals.sent_rows:
+        own = outgoing_versions(decisions).selectExpr(*row_versions.IDENTITY, "hash", *in_columns(table.schema, schema))
+        versions = union_all(versions, own)
+    wanted = versions.join(for_join(spark, heads), [*row_versions.IDENTITY], "left_semi")
+    names = {name: each.name.lower() for name, each in zip(columns.value_names(schema), schema, strict=True)}
+    rows = row_versions.composed(heads.frame(spark), versions=wanted, columns=names)
+    hashes = rows.selectExpr("key", f"{RowIdentity(schema, plan.columns.key).hash} AS composed_hash")
+    found = (
+        needy.frame(spark).select("key").join(hashes, "key", "left").selectExpr("*", "composed_hash IS NULL AS is_unavailable")
+    )
+    inputs = replace(decisions.inputs, targets=evaluator.run(lazy(found, TARGETS, reader.count).node))
+    return decide(plan, inputs, decisions.mode), Composed(rows, sources=(decisions, heads, reader))
+
+
+def _change_sets_with(decisions: Decisions, heads: Relation) -> list[Manifest]:
+    """Return the complete change sets whose range of numbers may include one of the `heads`."""
+    spans = {row["origin"]: row for row in decisions.evaluator.collect(_spans(heads.node)).to_pylist()}
+    return [
+        each
+        for each in decisions.plan.observed.listing.complete
+        if (span := spans.get(each.writer)) and each.previous < span["last"] and span["first"] <= each.number
+    ]
+
+
+def outgoing_versions(decisions: Decisions) -> DataFrame:
+    """Return the new versions with their `key` and `origin`, in the columns of a batch of the table."""
+    table, totals = decisions.plan.observed.table, decisions.totals
+    assert table is not None
+    identity, spark = RowIdentity(table.schema, decisions.plan.columns.key), table.spark
+    sent = row_decisions.sent_versions(decisions.rows.frame(spark), settings=decisions.inputs.settings.frame(spark))
+    rows = table.rows().withColumn("key", F.expr(identity.key))
+    if _sends_all_alike(decisions):  # this saves a shuffle of the whole table
+        versions = rows.crossJoin(F.broadcast(sent.drop("key", "hash").limit(1))).withColumn("hash", F.expr(identity.hash))
+    else:
+        versions = rows.join(hinted(sent.where("hash is not null"), totals.sent_rows), "key")
+    deletions = sent.where("hash is null").selectExpr("*", *_key_values(table.schema, identity))
+    parts = [part for part, count in ((versions, totals.sent_rows), (deletions, totals.sent_deletions)) if count]
+    return union_all(*parts or [deletions]).withColumn("lacks", F.lit(None).cast("array<string>"))
+
+
+def _sends_all_alike(decisions: Decisions) -> bool:
+    """Return whether all rows of the table are sent, with versions that differ only in their hash, as in the first copy."""
+    inputs, totals = decisions.inputs, decisions.totals
+    is_alone = inputs.records.is_empty and inputs.incoming.is_empty and inputs.scope.changed.is_empty
+    return is_alone and inputs.scope.is_full and totals.sent_rows == totals.rows_in_table
+
+
+def rows_to_write(decisions: Decisions, composed: Composed | None) -> DataFrame:
+    """Return the changes to the table as `table_writes` takes them, in the session that suits a statement which reads it all."""
+    observed, reader, totals = decisions.plan.observed, decisions.inputs.reader, decisions.totals
+    names: list[Column | str] = ["key", "expected", *columns.value_names(reader.schema), F.lit(False).alias("is_removal")]
+    if fills_empty_table(decisions):  # this saves a shuffle of the whole table
+        writes = reader.with_values().withColumn("expected", F.lit(None).cast("bigint")).select(*names)
+    else:
+        parts = [each.select(*names) for each in _written_rows(decisions, composed)]
+        writes = union_all(*parts, *([_removed_rows(decisions)] if totals.removed or not parts else []))
+    size = max(observed.table.estimated_rows if observed.table else 0, observed.tally.rows, reader.count)
+    return decisions.evaluator.frame(Relation(lambda _spark: writes, estimated_rows=size))
+
+
+def fills_empty_table(decisions: Decisions) -> bool:
+    """Return whether every incoming version is written, into a table that has no rows. The decisions then need not be read."""
+    totals = decisions.totals
+    return totals.written == decisions.inputs.reader.count and not (totals.rows_in_table or totals.need_values)
+
+
+def _written_rows(decisions: Decisions, composed: Composed | None) -> list[DataFrame]:
+    """Return the rows to insert or update: those of incoming winners, and the composed ones."""
+    totals, parts = decisions.totals, []
+    written = _with_action(decisions, RowAction.WRITE)
+    if totals.written:
+        winners = written.where("not needs_values").select("key", "winner.origin", "winner.cn", "expected")
+        parts.append(decisions.inputs.reader.with_values().join(hinted(winners, totals.written), [*row_versions.IDENTITY]))
+    if composed:
+        parts.append(
+            composed.rows.join(hinted(written.where("needs_values").select("key", "expected"), totals.need_values), "key")
+        )
+    return parts
+
+
+def _removed_rows(decisions: Decisions) -> DataFrame:
+    schema, key = decisions.plan.columns.schema, decisions.plan.columns.key
+    removed = _with_action(decisions, RowAction.REMOVE).select("key", "expected", F.lit(True).alias("is_removal"))
+    return removed.selectExpr("*", *_key_values(schema, RowIdentity(schema, key)))
+
+
+def _with_action(decisions: Decisions, action: RowAction) -> DataFrame:
+    """Return the materialized decisions for one action, each with the hash of the row that the table is `expected` to have."""
+    rows = decisions.rows.frame(decisions.evaluator.spark)
+    return rows.where(F.col("action") == action).withColumnRenamed("current", "expected")
+
+
+def _key_values(schema: StructType, identity: RowIdentity) -> list[str]:
+    """Return SQL for the values of a deleted row: its key columns, and nulls."""
+    decoded, names = identity.decoded_key(), columns.value_names(schema)
+    nulls = (f"CAST(NULL AS {columns.sql_type(each.dataType)})" for each in schema)
+    return [f"{decoded.get(index, null)} AS {names[index]}" for index, null in enumerate(nulls)]
+
+
+@rule(like="decisions")
+def _needing_values(decisions: DataFrame) -> DataFrame:
+    return decisions.where("needs_values")
+
+
+@rule("origin string, first bigint, last bigint")
+def _spans(heads: DataFrame) -> DataFrame:
+    return heads.groupBy("origin").agg(F.min("cn").alias("first"), F.max("cn").alias("last"))
