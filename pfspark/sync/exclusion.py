@@ -2,27 +2,36 @@
 
 from __future__ import annotations
 
+import logging
+import threading
 import uuid
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime
 
 from pyspark.sql import functions as F
 
 from pfspark.config.process import has_exited, process_name
-from pfspark.errors import OtherWriterError
+from pfspark.errors import OtherWriterError, PfsparkError
 from pfspark.model.constants import MIN_TIME, MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.model.units import MAX_AHEAD, TICK
 from pfspark.query.syncs.imap_mapping import current_rows
 from pfspark.query.syncs.sync_health import MAX_SILENCE
 from pfspark.spark.data.conversion import rows_of, to_arrow
+from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.storage.delta import table_creation
+from pfspark.storage.failures import SPARK_ERRORS, short_cause
 from pfspark.storage.tables import Tables
 from pfspark.sync.records import LeaseRecord
 
+logger = logging.getLogger(__name__)
+
 LEASE = MAX_SILENCE
 """How long a sync that was killed on another machine keeps others out."""
+CHECK_INTERVAL_S = 30.0
+"""How often the background thread checks whether the lease is due for renewal, or retries a failed one."""
 
 Renew = Callable[[], None]
 
@@ -30,7 +39,8 @@ Renew = Callable[[], None]
 def exclusive(tables: Tables, scope: Mapping[str, str], *, is_deferred: bool = False) -> AbstractContextManager[Renew]:
     """Exclude other syncs of the `endpoint` in `scope`, or raise OtherWriterError. Yield a function to call before each batch.
 
-    A lease that `is_deferred` starts with the first such call, so that a sync without work commits nothing.
+    A lease that `is_deferred` starts with the first such call, so that a sync without work commits nothing. From then on, a
+    thread renews it until the block ends. The function shows that the sync does not hang, and raises if a renewal has failed.
     """
     lock = tables.sync_lock(scope["endpoint"])
     return _Lease(tables, scope).held(is_deferred) if lock is None else _locked(lock, scope["endpoint"])
@@ -49,39 +59,78 @@ def _locked(lock: AbstractContextManager[bool], account: str) -> Iterator[Renew]
 
 
 class _Lease:
-    """Each sync writes its lease before it reads those of others, so at least one of two sees the other and stops."""
+    """Each sync writes its lease before it reads those of others, so at least one of two sees the other and stops.
+
+    The thread that renews it would also do so for a sync that hangs. Each row therefore records how long the sync was silent.
+    """
 
     def __init__(self, tables: Tables, scope: Mapping[str, str]) -> None:
-        self._tables, self._account = tables, scope["endpoint"]
-        self._row = {**scope, **LeaseRecord(id=uuid.uuid4().hex, holder=process_name()).row()}
-        self._written = MIN_TIME
+        self._tables, self._scope, self._account = tables, scope, scope["endpoint"]
+        self._id, self._holder = uuid.uuid4().hex, process_name()
+        self._written = self._last_sign = MIN_TIME
+        self._renewed = self._reported_sign = MIN_TIME
+        """The `_written` and `_last_sign` of the last renewal that succeeded."""
+        self._lock, self._ended = threading.Lock(), threading.Event()
+        self._renewals: Future[None] | None = None
+        self._failure: Exception | None = None
 
     @contextmanager
     def held(self, is_deferred: bool) -> Iterator[Renew]:
         if not table_creation.has_optional(self._tables, IMAP_MAPPING):
             table_creation.add_tables(self._tables, [IMAP_MAPPING])
+        pool = inheriting_thread_pool(self._tables.spark, 1)
         try:
             if is_deferred:
                 self._require_no_other(datetime.now(UTC))
             else:
-                self._renew()
-            yield self._renew
+                self._give_sign(pool)
+            yield lambda: self._give_sign(pool)
         finally:
+            self._ended.set()
+            pool.shutdown()  # a renewal that is under way must not follow the tombstone
             if self._written > MIN_TIME:
                 self._write(deleted=True)
 
+    def _give_sign(self, pool: ThreadPoolExecutor) -> None:
+        with self._lock:
+            self._last_sign = datetime.now(UTC)
+            failure, self._failure = self._failure, None
+            if failure is not None:
+                raise failure
+            self._renew_if_due(self._reported_sign)
+            if self._renewals is None:
+                self._renewals = pool.submit(self._keep_renewing)
+            elif self._renewals.done():  # raises the unexpected error that has ended the thread
+                self._renewals.result()
+
+    def _keep_renewing(self) -> None:
+        """Renew the lease until the block ends, even after a failure, because the sync's current step is still running."""
+        while not self._ended.wait(CHECK_INTERVAL_S):
+            with self._lock:
+                try:
+                    self._renew_if_due(self._renewed)
+                except (PfsparkError, *SPARK_ERRORS) as error:
+                    level = logging.INFO if self._failure else logging.WARNING
+                    logger.log(level, "Cannot renew the lease of the sync of %s: %s", self._account, short_cause(error))
+                    if not isinstance(self._failure, OtherWriterError):  # a watching sync may retry after any other error
+                        self._failure = error
+
     def _write(self, *, deleted: bool) -> None:
         self._written = max(datetime.now(UTC), self._written + TICK)
-        self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [{**self._row, "deleted": deleted, "at": self._written}]))
+        silent_s = int((self._written - self._last_sign).total_seconds())
+        row = {**self._scope, **LeaseRecord(id=self._id, holder=self._holder, silent_s=silent_s).row()}
+        self._tables.append(IMAP_MAPPING, rows_of(IMAP_MAPPING, [row | {"deleted": deleted, "at": self._written}]))
 
-    def _renew(self) -> None:
+    def _renew_if_due(self, since: datetime) -> None:
         if self._written > datetime.now(UTC) + LEASE:  # the clock was set back, and no row could replace the last one
             self._write(deleted=True)
-            self._row, self._written = self._row | {"id": uuid.uuid4().hex}, MIN_TIME
-        if datetime.now(UTC) - self._written < LEASE / 3:
+            self._id, self._last_sign = uuid.uuid4().hex, min(self._last_sign, datetime.now(UTC))
+            self._written = self._renewed = self._reported_sign = MIN_TIME
+        elif datetime.now(UTC) - since < LEASE / 3:
             return
         self._write(deleted=False)
         self._require_no_other(self._written)
+        self._renewed, self._reported_sign = self._written, self._last_sign
 
     def _require_no_other(self, now: datetime) -> None:
         is_lease = (F.col("kind") == MappingKind.LEASE) & (F.col("endpoint") == self._account)
@@ -89,5 +138,5 @@ class _Lease:
         recent = mapping.where(is_lease & (F.col("at") > F.lit(now - LEASE)))
         for other in to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist():
             is_misdated = other["at"] > now + MAX_AHEAD  # it would keep others out for as long as its clock was ahead
-            if other["id"] != self._row["id"] and not (is_misdated or has_exited(other["stamp"])):
+            if other["id"] != self._id and not (is_misdated or has_exited(other["stamp"])):
                 raise _running(self._account, f" (process {other['stamp']}, whose lease ends at {other['at'] + LEASE:%H:%M} UTC)")

@@ -182,7 +182,8 @@ class BodyRecord(Record):
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseRecord(Record):
-    """A running sync, as `HOST:PROCESS`."""
+    """A running sync, as `HOST:PROCESS`, and the seconds since its last sign of life."""
 
     KIND = MappingKind.LEASE
     holder: str = _stored_as("stamp")
+    silent_s: int = _stored_as("occurrence")

@@ -3,7 +3,7 @@
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -11,7 +11,7 @@ import pytest
 from pyspark.sql import SparkSession
 
 from pfspark.spark.runtime.tuning import SMALL_SETTINGS
-from tests.support.processes import SHORT_LIVED, SPARK_HOME, environment, spark_submit
+from tests.support.processes import SHORT_LIVED, SPARK_HOME, environment, python, spark_submit
 
 SERVER = "org.apache.spark.sql.connect.service.SparkConnectServer"
 STARTUP_TIMEOUT = 120
@@ -67,6 +67,19 @@ def service(spark: SparkSession) -> Iterator[str]:
         connect_service.stop(java.scala.Option.empty(), java.scala.Option.empty())
         for name in settings:
             context.conf().remove(name)
+
+
+def call_as_client(url: str, function: Callable[..., None], *args: object) -> None:
+    """Call a function of a test module with a Spark Connect session and with `args` as strings.
+
+    It runs in another process, because PySpark cannot have a classic session and a remote one at once.
+    """
+    script = (
+        f"import runpy, sys; from pyspark.sql import SparkSession; module = runpy.run_path({function.__code__.co_filename!r}); "
+        f"module[{function.__name__!r}](SparkSession.builder.getOrCreate(), *sys.argv[1:])"
+    )
+    done = python(script, *map(str, args), SPARK_REMOTE=url)
+    assert done.returncode == 0, done.stderr
 
 
 def free_port() -> int:

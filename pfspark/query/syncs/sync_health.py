@@ -148,7 +148,9 @@ def is_watching(snapshot: Snapshot, health: Health) -> bool:
 def _by_lease(snapshot: Snapshot, lock_name: str, process: str) -> Presence:
     leases = latest_rows(snapshot, IMAP_MAPPING, "id", kind=MappingKind.LEASE, endpoint=lock_name, stamp=process)
     exists = any(not each["deleted"] for each in leases) and not has_exited(process)
-    return Presence(exists, max((each["at"] for each in leases), default=None))
+    # A lease is renewed even while its sync hangs, and records for how long. That of an earlier release does neither.
+    signs = (each["at"] - timedelta(seconds=each["occurrence"] or 0) for each in leases)
+    return Presence(exists, max(signs, default=None))
 
 
 def records(snapshot: Snapshot, org: str) -> list[JsonRecord]:
