@@ -3,6 +3,7 @@
 On a cluster, under `spark-submit`, with Spark Connect or if a session is already active, that session is used. It must
 support Delta and use UTC. Otherwise a tuned local session is started, which binds to the loopback interface and logs to a file.
 Its ports require authentication, its temporary files are private, and its JVM gets none of this process's capabilities.
+`runtime.user_settings` decides which of the user's settings replace or extend those of that session.
 
 One setting of a supplied session is changed, to allow reading old table versions. Unless `runtime.private_api` forbids it, rounds
 also patch PySpark and Py4J for the rest of the process. The patches act only in pfspark's threads, except for a faster decoder of
@@ -16,7 +17,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -25,7 +26,7 @@ from pfspark.config import capabilities
 from pfspark.config.process import current_umask, defer_interrupts
 from pfspark.errors import SparkStartError
 from pfspark.spark.jobs.labels import CALL_SITE
-from pfspark.spark.runtime import private_api
+from pfspark.spark.runtime import private_api, user_settings
 from pfspark.spark.runtime.external_session import external_session_variable, is_classic
 from pfspark.spark.runtime.installation import class_archive, delta_jars, find_java, last_lines, require_pyspark, spark_home
 from pfspark.spark.runtime.lazy_pandas import enable_pandas
@@ -64,6 +65,7 @@ A factor of 100 or more is slower.
 """
 LOG_CONTEXT_SELECTOR = "org.apache.logging.log4j.core.selector.BasicContextSelector"
 """The default selector walks the stack whenever a logger is looked up, which Spark does for every plan that it analyzes."""
+MEMORY_VARIABLE = "PFSPARK_MEMORY"
 LOCAL_DIRS_VARIABLE = "SPARK_LOCAL_DIRS"
 EXIT_WAIT_S = 0.5
 """Seconds to wait for the exit status of a JVM whose connection has already failed."""
@@ -86,7 +88,8 @@ def open_session(
             execution.
         lasting: Keep the optimizing JIT compiler enabled in a small session that will run for minutes. The first minute is
             slower, and after the second it is 25% faster.
-        memory: The JVM heap size, such as "2g". Defaults to `PFSPARK_MEMORY`, or else `DEFAULT_MEMORY`.
+        memory: The JVM heap size, such as "2g". Defaults to `PFSPARK_MEMORY`, the user's `spark.driver.memory` or
+            `DEFAULT_MEMORY`, in that order. A size in `PYSPARK_SUBMIT_ARGS` overrides all of these.
         app: The Spark application name.
         archive_into: The file to which the JVM writes its loaded classes at exit (`cli/class_archive.py`).
 
@@ -99,7 +102,9 @@ def open_session(
     if has_existing_session():
         return _existing_session()
     capabilities.withhold_from_children()
-    spark_home()
+    configured = user_settings.read(spark_home())
+    if memory or os.environ.get(MEMORY_VARIABLE):
+        configured.pop(user_settings.MEMORY, None)
     java = find_java()
     jars = delta_jars(java.path)
     sweep()
@@ -109,12 +114,13 @@ def open_session(
     if archive_into or archive.is_file():
         classes = f"ArchiveClassesAtExit={archive_into}" if archive_into else f"SharedArchiveFile={archive}"
         settings["spark.driver.extraJavaOptions"] += f' "-XX:{classes}"'
-    return _start(settings, temp_dir / "java.log")
+    local_dirs = os.environ.get(LOCAL_DIRS_VARIABLE) or configured.get("spark.local.dir")
+    return _start(user_settings.combine(settings, configured), local_dirs, temp_dir / "java.log")
 
 
 def _heap(memory: str | None) -> str:
     """Return the configured heap size, or raise SparkStartError if it is not a valid JVM size."""
-    heap = memory or os.environ.get("PFSPARK_MEMORY") or DEFAULT_MEMORY
+    heap = memory or os.environ.get(MEMORY_VARIABLE) or DEFAULT_MEMORY
     if not re.fullmatch(r"[1-9][0-9]{0,9}[kmgt]", heap, re.IGNORECASE):
         raise SparkStartError(f"Invalid heap size {heap!r}. Set PFSPARK_MEMORY to a value such as 4g.")
     return heap
@@ -285,12 +291,8 @@ def _settings(temp_dir: Path, jars: list[Path], *, small: bool, lasting: bool, m
     return settings | {"spark.driver.extraJavaOptions": java_options}
 
 
-@contextmanager
-def _private_local_dirs() -> Iterator[None]:
-    """Point `SPARK_LOCAL_DIRS`, which overrides `spark.local.dir`, at private subdirectories. Shuffle files follow the umask."""
-    if not (configured := os.environ.get(LOCAL_DIRS_VARIABLE)):
-        yield
-        return
+def _private_local_dirs(configured: str) -> str:
+    """Create a private subdirectory in each of the user's local directories, because shuffle files follow the umask."""
     private = []
     for parent in configured.split(","):
         try:
@@ -298,15 +300,26 @@ def _private_local_dirs() -> Iterator[None]:
             sweep(parent)
             private.append(str(create_temp_dir(parent)))
         except OSError as error:  # Spark also continues without a failed disk
-            logger.warning("Not using %r of %s: %s. Make it a writable directory.", parent, LOCAL_DIRS_VARIABLE, error.strerror)
-    os.environ[LOCAL_DIRS_VARIABLE] = ",".join(private) or str(create_temp_dir())
+            logger.warning("Not using Spark's local directory %r: %s. Make it a writable directory.", parent, error.strerror)
+    return ",".join(private) or str(create_temp_dir())
+
+
+@contextmanager
+def _launch_environment(settings: Mapping[str, str], local_dirs: str | None) -> Iterator[None]:
+    """Set the variables that override the settings of a new JVM, and restore the user's afterwards."""
+    variables = {LOCAL_DIRS_VARIABLE: _private_local_dirs(local_dirs)} if local_dirs else {}
+    variables[user_settings.SUBMIT_VARIABLE] = user_settings.submit_arguments(settings)
+    previous = {name: os.environ[name] for name in variables if name in os.environ}
+    os.environ.update(variables)
     try:
         yield
     finally:
-        os.environ[LOCAL_DIRS_VARIABLE] = configured
+        for name in variables:
+            del os.environ[name]
+        os.environ.update(previous)
 
 
-def _start(settings: dict[str, str], log: Path) -> SparkSession:
+def _start(settings: dict[str, str], local_dirs: str | None, log: Path) -> SparkSession:
     """Start a session whose JVM output goes to `log`. If startup fails, the error includes the end of the log."""
     from py4j.protocol import Py4JError
     from pyspark import SparkConf, SparkContext
@@ -325,7 +338,7 @@ def _start(settings: dict[str, str], log: Path) -> SparkSession:
     try:
         # Defer interrupts: the JVM exits with its parent only once it is watching its standard input. If the parent exits
         # earlier, the JVM cannot report its port and stays alive forever.
-        with log.open("a") as log_file, _private_local_dirs(), defer_interrupts():
+        with log.open("a") as log_file, _launch_environment(settings, local_dirs), defer_interrupts():
             gateway = SparkContext._gateway or launch_gateway(conf, {"stdout": log_file, "stderr": log_file})
         # Every local user can reach a loopback port. With a local master, Spark generates the secret and keeps it in memory.
         # As a launch option, this would also apply to a later session of the user's in this JVM, whose master may need a secret.

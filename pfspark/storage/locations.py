@@ -128,7 +128,8 @@ def require_persistent(location: str, session: Callable[[], SparkSession]) -> No
     if contains(schema_location(spark, path) or spark.conf.get("spark.sql.warehouse.dir") or ""):
         raise LakeError(
             f"Schema {path} would be stored in a temporary directory and deleted when this command's Spark session ends. "
-            "Specify a directory, or use a catalog in an external Spark session (SPARK_REMOTE, spark-submit or Databricks)."
+            "Specify a directory, set spark.sql.warehouse.dir and a metastore in PYSPARK_SUBMIT_ARGS, or use a catalog in an "
+            "external Spark session (SPARK_REMOTE, spark-submit or Databricks)."
         )
 
 

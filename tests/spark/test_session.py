@@ -61,7 +61,7 @@ def test_temporary_files_of_spark_are_private(spark: SparkSession, tmp_path: Pat
     assert private in Path(spark._jsc.hadoopConfiguration().get("fs.s3a.buffer.dir")).parents
     monkeypatch.setattr(temp_dirs, "_DIRECTORIES", [])
     monkeypatch.setenv("SPARK_LOCAL_DIRS", configured := f"{tmp_path}/first,{os.devnull}/unusable,{tmp_path}/second")
-    with session._private_local_dirs():
+    with session._launch_environment(dict(spark.sparkContext.getConf().getAll()), configured):
         used = [*map(Path, os.environ["SPARK_LOCAL_DIRS"].split(","))]
     assert [each.parent.name for each in used] == ["first", "second"] and os.environ["SPARK_LOCAL_DIRS"] == configured
     assert {stat.S_IMODE(each.stat().st_mode) for each in (private, *used)} == {0o700}
