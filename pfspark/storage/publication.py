@@ -133,7 +133,7 @@ class PublicationTarget(TableIO):
         properties = {**table_creation.retention(self._lake), "delta.enableChangeDataFeed": "true", LAKE_PROPERTY: lake_id}
 
         def create(name: str) -> None:
-            self.spark.sql(f"CREATE TABLE {self.name(name)} {table_creation.definition(ALL_TABLES[name], properties)}")
+            self.spark.sql(f"CREATE TABLE {self.name(name)} {table_creation.definition(self, ALL_TABLES[name], properties)}")
             self.sync(name)
 
         if names and PUBLICATIONS.name not in names:  # a new table uses the versions of the dropped one again

@@ -28,6 +28,7 @@ from pfspark.storage.sidecars.locks import append_lock
 
 logger = logging.getLogger(__name__)
 
+BINARY_COLLATION = "UTF8_BINARY"
 RETENTION = ("delta.logRetentionDuration", "delta.deletedFileRetentionDuration")
 """The table properties that limit time travel."""
 UNLIMITED = dict.fromkeys(RETENTION, "interval 5200 weeks")
@@ -124,10 +125,18 @@ def retention(tables: TableIO) -> dict[str, str]:
     return {key: value for key, value in tables.properties(LEDGER).items() if key in RETENTION}
 
 
-def definition(table: Table, properties: Mapping[str, str]) -> str:
-    """Return the part of `CREATE TABLE` that follows the name, with comments for the table and its columns."""
+def definition(tables: TableIO, table: Table, properties: Mapping[str, str]) -> str:
+    """Return the part of `CREATE TABLE` that follows the name, with comments for the table and its columns.
+
+    All strings get the binary collation. Another one would make different names equal, and keep the table out of a Delta Share.
+    """
     columns = ", ".join(f"`{each.name}` {each.type} COMMENT {quoting.literal(each.description)}" for each in table.columns)
-    return f"({columns}) USING DELTA COMMENT {quoting.literal(table.row_description)} {quoting.table_properties(properties)}"
+    # Delta stores the clause as a table property, so it is given only where it is needed. With `COLLATE` on each column, Delta
+    # would store the type `string collate UTF8_BINARY`, which other readers do not know.
+    is_binary = (tables.default_collation() or BINARY_COLLATION).upper() == BINARY_COLLATION
+    collation = "" if is_binary else f" DEFAULT COLLATION {BINARY_COLLATION}"
+    comment = quoting.literal(table.row_description)
+    return f"({columns}) USING DELTA{collation} COMMENT {comment} {quoting.table_properties(properties)}"
 
 
 def _create(tables: TableIO, name: str, properties: Mapping[str, str]) -> bool:
@@ -149,7 +158,7 @@ def _create(tables: TableIO, name: str, properties: Mapping[str, str]) -> bool:
                 return True
             except DeltaRsUnsupportedError as error:
                 logger.info("Creating %s with Spark, because delta-rs cannot: %s", name, error)
-        is_new = _create_with_spark(tables, name, definition(table, settings))
+        is_new = _create_with_spark(tables, name, definition(tables, table, settings))
         tables.sync(name)
         return is_new
     except Exception as error:

@@ -271,6 +271,18 @@ class TableIO(WithAliases):
                     f"Cannot create schema {self.where}: {short_cause(error)}. Check the name and your permissions."
                 ) from error
 
+    def default_collation(self) -> str | None:
+        """Return the collation that new tables inherit from the lake's schema, or None if there is none or it is not shown."""
+        if self._schema is None:
+            return None
+        try:
+            with suppress_error_logs():
+                described = self.spark.sql(f"DESCRIBE SCHEMA EXTENDED {quoting.identifier(*self._schema)}").collect()
+        except SPARK_ERRORS as error:
+            logger.info("Assuming that schema %s has no default collation: %s", self.where, short_cause(error))
+            return None
+        return next((str(row[1]) for row in described if row[0] == "Collation" and row[1]), None)
+
     def name(self, table: str) -> str:
         """Return the quoted SQL identifier of a table."""
         return (
