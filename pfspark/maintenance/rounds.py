@@ -62,7 +62,7 @@ def run_maintenance_round(
     """Run `work` in a round of its own. It returns a result and the digest of each table that it rewrote."""
     started = datetime.now(UTC)
     with runner.exclusive(purpose) as (head, writer):
-        runner.invalidate()  # the tables may be rewritten, and the scratch data removed
+        runner.invalidate()  # the tables may be rewritten
         result, digests = work(head)
         row, tables = head.snapshot.row, runner.tables
         # Advance these versions past compaction commits only, so that the next round still sees new user writes.

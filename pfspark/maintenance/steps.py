@@ -40,7 +40,6 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
     """Run all steps, and return the number of rows removed per table."""
     tables, started = runner.tables, datetime.now(UTC)
     runner.release_writer()
-    leftovers = scratch.existing(tables)  # later scratch tables belong to running processes
     with tables.announcing_maintenance() as give_way:
 
         def begin(step: str) -> None:
@@ -63,8 +62,9 @@ def maintain(runner: Runner, now: datetime | None, progress: Progress) -> dict[s
         _compact_files(tables, [*TABLES, *optional], compacted.rows, begin)
         cleanup.clean_logs(head.snapshot, optional)
         cleanup.remove_old_snapshots(tables)
+        scratch.sweep(tables, started - scratch.MAX_AGE)
         give_way()
-        return dict(removed + run_maintenance_round(runner, partial(_rewrite, compacted, leftovers, progress), Purpose.REWRITE))
+        return dict(removed + run_maintenance_round(runner, partial(_rewrite, compacted, progress), Purpose.REWRITE))
 
 
 def set_history(runner: Runner, history: timedelta) -> None:
@@ -126,12 +126,9 @@ def _compact_files(tables: Tables, names: Collection[str], to_rewrite: Collectio
             begin(f"skipped OPTIMIZE or VACUUM of {name}: its catalog manages the table and must run them")
 
 
-def _rewrite(
-    compacted: Compacted, leftovers: Collection[str], progress: Progress, head: Head
-) -> tuple[Counter[str], dict[str, str]]:
+def _rewrite(compacted: Compacted, progress: Progress, head: Head) -> tuple[Counter[str], dict[str, str]]:
     """Return the number of rows that the rewrite removes from each table, and the tables' new digests."""
     snapshot, evaluator = head.snapshot, head.state.evaluator
     current = compaction.with_later_rounds(compacted, snapshot, evaluator)
     digests = compaction.rewrite(snapshot, evaluator, current.rows, progress)
-    scratch.sweep(snapshot.tables, leftovers)
     return Counter(current.removed), digests

@@ -7,29 +7,34 @@
 | any other | local checkpoints |
 | compute that refuses checkpoints (serverless) | Delta tables in the lake's schema, or files under `_scratch` |
 
-Scratch data is removed when it is no longer referenced. Maintenance removes what a killed process left behind.
+Scratch data is removed when it is no longer referenced. Maintenance cannot tell the data of a killed process from that of a
+running one, so it removes only data that was last written `MAX_AGE` ago.
 """
 
 from __future__ import annotations
 
 import logging
+import os
 import re
 import shutil
-from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import uuid4
 from weakref import ref
 
 from pyspark.errors import PySparkException
+from pyspark.sql import functions as F
 
 from pfspark.spark.data import row_groups
 from pfspark.spark.runtime import file_systems, tuning
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.requirements import STRICT_READ
 from pfspark.spark.scratch import spill
 from pfspark.spark.scratch.checkpoint import Materialized, Materializer, fetch_if_small, unpersist_released
 from pfspark.storage.delta.table_io import TableIO
-from pfspark.storage.failures import SPARK_ERRORS
+from pfspark.storage.failures import SPARK_ERRORS, is_missing, short_cause
 from pfspark.storage.sidecars.sidecar_files import SCRATCH
 
 if TYPE_CHECKING:
@@ -38,6 +43,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 PREFIX = "pfspark_scratch_"
+MAX_AGE = timedelta(days=2)
+"""The age from which scratch data counts as abandoned."""
 
 UNSUPPORTED = re.compile("NOT_SUPPORTED|UNSUPPORTED|NOT_IMPLEMENTED|not supported")
 """Matches the errors of compute that offers no checkpoints or caching."""
@@ -91,7 +98,7 @@ class Scratch:
     def _write_scratch_data(self, frame: DataFrame) -> Materialized:
         """Materialize a DataFrame without a checkpoint: as a Delta table in the lake's schema, or else as Parquet files."""
         self.release()  # a process that only queries ends no round
-        name, tables = PREFIX + uuid4().hex, self._tables
+        name, tables = _new_name(self._tables), self._tables
         if tables.in_schema:
             frame.write.format("delta").saveAsTable(tables.name(name))
             stored = frame.sparkSession.table(tables.name(name))
@@ -105,15 +112,70 @@ class Scratch:
         return materialized
 
 
-def existing(tables: TableIO) -> list[str]:
-    """Return the names of a schema's scratch tables, or the empty name, which stands for the scratch directory."""
-    return tables.list_tables(PREFIX) if tables.in_schema else [""]
+def _new_name(tables: TableIO) -> str:
+    """Return an unused name. At a URL, where `_drop` leaves a directory behind, those of a day share one that `sweep` empties."""
+    name = PREFIX + uuid4().hex
+    return name if tables.in_schema or tables.local_dir else f"{PREFIX}{datetime.now(UTC):%Y%m%d}/{name}"
 
 
-def sweep(tables: TableIO, names: Iterable[str]) -> None:
-    """Remove `existing` scratch data. The caller must be the lake's writer, and must not use earlier results afterwards."""
-    for name in names:
-        _drop(tables, name)
+def sweep(tables: TableIO, before: datetime) -> None:
+    """Remove the scratch data of any process that was last written before a time. Data of unknown age is kept."""
+    if tables.in_schema:
+        written = _table_times(tables)
+    elif tables.local_dir is not None:
+        written = _directory_times(tables.local_dir / SCRATCH)
+    else:
+        written = _url_times(tables)
+    for name, timestamp in written.items():
+        if timestamp < before.timestamp():
+            _drop(tables, name)
+
+
+def _table_times(tables: TableIO) -> dict[str, float]:
+    """Return the Unix time of the last commit to each scratch table."""
+    times = {}
+    for name in tables.list_tables(PREFIX):
+        try:
+            with suppress_error_logs():
+                detail = tables.spark.sql(f"DESCRIBE DETAIL {tables.name(name)}")
+                [(millis,)] = detail.select(F.unix_millis("lastModified")).collect()
+        except SPARK_ERRORS as error:
+            _report_unknown_age(tables.name(name), error)
+        else:
+            if millis is not None:  # otherwise it has no commit
+                times[name] = millis / 1000
+    return times
+
+
+def _directory_times(root: Path) -> dict[str, float]:
+    """Return the Unix time of the last change within each subdirectory."""
+    times = {}
+    for name in next(os.walk(root), (root, [], []))[1]:
+        try:
+            times[name] = max(each.lstat().st_mtime for each in (root / name, *(root / name).rglob("*")))
+        except OSError as error:
+            _report_unknown_age(root / name, error)
+    return times
+
+
+def _url_times(tables: TableIO) -> dict[str, float]:
+    """Return the Unix time of the newest file in each scratch directory, except for those that `_drop` has emptied."""
+    # The file that `_drop` leaves is directly in the directory, and all others are in subdirectories.
+    name = F.regexp_extract("path", rf".*/{SCRATCH}/({PREFIX}\w+)/[^/]+/", 1).alias("name")
+    try:
+        reader = tables.spark.read.format("binaryFile").options(recursiveFileLookup="true", ignoreMissingFiles="true")
+        with suppress_error_logs():
+            newest = reader.load(_path(tables, "")).groupBy(name).agg(F.unix_millis(F.max("modificationTime"))).collect()
+    except SPARK_ERRORS as error:
+        _report_unknown_age(_path(tables, ""), error)
+        return {}
+    return {directory: millis / 1000 for directory, millis in newest if directory}
+
+
+def _report_unknown_age(location: object, error: Exception) -> None:
+    is_gone = isinstance(error, FileNotFoundError) or is_missing(error)  # its process has removed it, or it never existed
+    level = logging.INFO if is_gone else logging.WARNING
+    logger.log(level, "Not removing the scratch data in %s, because its age is unknown: %s", location, short_cause(error))
 
 
 def _path(tables: TableIO, name: str) -> str:

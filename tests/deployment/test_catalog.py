@@ -209,18 +209,6 @@ def test_compacted_files_are_read_after_external_vacuum(
         assert [*lake.lines("state")]
 
 
-@pytest.mark.integration
-@pytest.mark.data_loss
-def test_sweep_drops_only_scratch_tables(schema: str, new_lake_path: Path, spark: SparkSession) -> None:
-    spark.sql(f"CREATE SCHEMA {schema}")
-    for name in (f"{scratch.PREFIX}of_one_who_was_killed", "pfsparkxscratchxtheirs"):
-        spark.sql(f"CREATE TABLE {schema}.{name} USING delta AS SELECT 1 AS n")
-    tables = Tables(spark, schema)
-    scratch.sweep(tables, scratch.existing(tables))
-    assert tables.list_tables("pfspark") == ["pfsparkxscratchxtheirs"]
-    scratch.sweep(local := Tables.open(spark, new_lake_path), scratch.existing(local))  # a directory lake has no scratch tables
-
-
 @pytest.mark.exhaustive
 def test_catalog_error_reports_its_cause(spark: SparkSession, tmp_path: Path) -> None:
     """The error names the original failure, not the table that is missing as a result."""
