@@ -173,7 +173,8 @@ with step("stream"), tempfile.TemporaryDirectory() as files:
 # MAGIC %md
 # MAGIC ## Replicate a table
 # MAGIC
-# MAGIC A pass at PFS1 sends the rows of a table, and one at PFS2 creates a copy. An update of the copy then travels back. A pass
+# MAGIC A pass at PFS1 sends the rows of a table, and one at PFS2 creates a copy. An update and a deletion in the copy then travel
+# MAGIC back. The sync recognizes its own `MERGE` by a marker in the table's history, which must therefore show it. A pass
 # MAGIC dates its edits by the system clock, so the simulated time ends here.
 
 # COMMAND ----------
@@ -186,10 +187,13 @@ with step("table"):
     lake.run(flush=True)
     lake.sync_table(copy, "PFS2", "/Products", direction="push")
     spark.sql(f"UPDATE {copy} SET price = 110 WHERE sku = 'desk'")
-    lake.sync_table(copy, "PFS2", "/Products")
+    spark.sql(f"DELETE FROM {copy} WHERE sku = 'chair'")
+    lake.sync_table(copy, "PFS2", "/Products", delete=True)
     lake.run(flush=True)
-    lake.sync_table(source, "PFS1", "/Products", direction="push")
-    expect(dict(spark.table(source).collect()), {"chair": 45, "desk": 110})
+    lake.sync_table(source, "PFS1", "/Products", direction="push", delete=True)
+    expect(dict(spark.table(source).collect()), {"desk": 110})
+    merges = spark.sql(f"DESCRIBE HISTORY {source}").where("operation = 'MERGE'").collect()
+    expect(["pfspark-sync-" in str(each["operationParameters"]) for each in merges], [True])
 
 # COMMAND ----------
 # MAGIC %md

@@ -194,6 +194,8 @@ class Sync:
         rounds: bool = True,
         on_pass: Callable[[dict[str, dict[str, int]]], object] | None = None,
         wait: bool = True,
+        reseed: bool = False,
+        policy_exempt: bool = False,
     ) -> dict[str, dict[str, int]]:
         """Synchronize the rows of a Delta table with a folder, in one pass that runs no rounds.
 
@@ -220,6 +222,9 @@ class Sync:
             on_pass: Called with the counts of each pass.
             wait: Leave out a first pass, and one after a restore of the lake, until the store has caught up with its peers. With
                 False, an old copy can bring back what was deleted elsewhere.
+            reseed: Make this table, with its columns and its key, the content of the folder. The other sites then replace theirs.
+                If the same sync is watching and `key` is omitted, it makes the reseed.
+            policy_exempt: Declare that the session's user is exempt from the table's row filters and column masks.
 
         Returns:
             For the folder's path, the numbers of rows that were `pulled` (sent), `pushed` (written), `known`, `deleted` (sent as
@@ -235,18 +240,17 @@ class Sync:
         """
         from pfspark.lake.editing.sync_store import open_store
         from pfspark.sync.supervision import delegate_reset, starting
+        from pfspark.sync.table.request import Request
         from pfspark.sync.table.table_sync import key_names, synchronize
         from pfspark.sync.table.user_table import TableName
 
-        options, names = Options(direction, (), delete, False, max_delete, dry_run, reset, watch, rounds, wait), key_names(key)
-        reports = Reports.of(left_out, progress, on_pass)
-        tables = self._context.tables
+        options = Options(direction, (), delete, False, max_delete, dry_run, reset, watch, rounds, wait, reseed=reseed)
+        names, reports, tables = key_names(key), Reports.of(left_out, progress, on_pass), self._context.tables
         name = TableName(os.fspath(table), *locations.resolve_table(tables.spark, table))
         with starting(tables, org, store, folder, name.sql, options):
             opened = open_store(self._context, org, store, folder, options)
-        return delegate_reset(opened, name.sql, options, reports) or synchronize(
-            opened, name, names, options, reports, is_full=full
-        )
+        delegated = None if reseed and names else delegate_reset(opened, name.sql, options, reports)  # a request has no key
+        return delegated or synchronize(Request(opened, name, names, options, full, policy_exempt), reports)
 
     def row_conflicts(self, store: str, folder: str, *, org: str | None = None) -> DataFrame:
         """Return the versions of a synchronized table's rows that have lost a conflict, until somebody changes the row again.
@@ -258,7 +262,7 @@ class Sync:
 
         Returns:
             The table's columns, followed by `_store` (where the version was made), `_at` (the time of its commit) and `_deleted`.
-            A deletion has only its key columns.
+            A deletion has only its key columns. A column of the table that has one of these names gets an underscore appended.
 
         Raises:
             UsageError: If the store or folder is unknown, or the folder has no table.

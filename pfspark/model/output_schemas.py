@@ -529,6 +529,7 @@ target | string | directory, mailbox or table
 watching | boolean | whether it was last started with `--watch`
 problems | array<struct<{_SYNC_PROBLEM}>> | whether it is `stopped` or `blocked`, or has `held` deletions or `skipped` \
 entries, with their number, the start and age by the system time, and an explanation
+warning? | string | why the sync's writes to a table can overwrite the commit of another process
 """),
         _record(
             "held_deletion", "a deletion that a sync holds back", "syncs held", """

@@ -402,7 +402,7 @@ winner | {ROW_VERSION} | winning version; its `hash` is null for a deletion
 losers | array<{ROW_VERSION}> | other undominated versions; null if there are none
 superseded | array<{PREDECESSOR}> | merged predecessor lists of all known versions; null if empty
 seen | array<{PREDECESSOR}> | versions that an edit of the row supersedes; null for all known ones
-waits_for | string | pull (or `pull, yielding`) if the table's row cannot be sent yet; push if the winner cannot be written yet
+waits_for | string | starts with pull if the table's row cannot be sent yet, and with push if the winner cannot be written yet
 state | string | progress of the sync as JSON; null for a key
 at | timestamp | when the row was written
 """),
@@ -415,7 +415,7 @@ at | timestamp | when the row was written
             columns("""
 sync | string | ID of the sync
 id | string | ID of the request
-command | string | approve, reject, reset or `reset at once`
+command | string | approve, reject, reset, `reset at once` or reseed
 listed_at | timestamp | `at` of the latest held deletion that is approved or rejected; null for a reset
 run | string | run of the watching sync, with which a reset lapses
 at | timestamp | when the row was written

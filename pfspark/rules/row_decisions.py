@@ -21,8 +21,10 @@ from pfspark.spark.graph.dag import rule
 NULL_KEY = ""
 """Stands for all keys that have a null column."""
 ROWS = "key string, hash bigint"
-CHANGED = "key string, commit_cn bigint, commit_at timestamp"
-"""A key to compare, with its last commit if the change feed has one."""
+CHANGED = "key string, commit_cn bigint, commit_at timestamp, hash_before bigint, hash_after bigint"
+"""A key to compare. If the change feed lists it, it has its last commit, and the hashes that the feed claims for its row."""
+REFUSED = "key string, refusal string"
+"""A key whose winner the table cannot take, with the `RowAction` that says why."""
 SETTINGS = "writer string, floor bigint, number bigint, latest_at timestamp, resend_above bigint"
 """The pass's writer, which numbers its versions above `floor` and up to `number`. `latest_at` is the time of the table's last
 change. If the folder has lost versions of this writer, `resend_above` is the number up to which it has all."""
@@ -36,7 +38,7 @@ RECORD_COLUMNS = ("key", "hash", "winner", "losers", "superseded", "seen", "wait
 _SENT = f"struct<cn:bigint,made_at:timestamp,rank:int,predecessors:{predecessors.TYPE}>"
 _DECISIONS = (
     f"{RECORD}, current bigint, copies bigint, edit string, action string, sent {_SENT}, needs_values boolean, "
-    "is_updated boolean, had_row boolean, recorded_row boolean, waited_for string"
+    "is_updated boolean, had_row boolean, recorded_row boolean, waited_for string, target bigint, contradicts_feed boolean"
 )
 
 
@@ -49,6 +51,8 @@ class Wait(StrEnum):
 
 YIELDING = f"{Wait.PULL}, yielding"
 """The `waits_for` of a row that must lose to the folder's version even if only a later pass sends it. See `Situation`."""
+ALTERED = f"{Wait.PUSH}, altered"
+"""The `waits_for` of a row that the sync's own write has changed in a way that it did not intend. See `row_checks`."""
 
 
 class Edit(StrEnum):
@@ -70,6 +74,14 @@ class RowAction(StrEnum):
     """Writing it would overwrite an edit that is not sent."""
     UNAVAILABLE = "unavailable"
     """The store no longer has its values."""
+    UNFIT = "unfit"
+    """The table's partitioning cannot hold it, or the row that it replaces."""
+    APPEND_ONLY = "append_only"
+    """It changes a row, and the table takes only insertions."""
+    CONTENDED = "contended"
+    """It changes a row, and other writers keep Delta from committing anything but an append."""
+    ALTERED = "altered"
+    """The table has stored something else. Writing it again would do the same."""
 
 
 class Situation(Enum):
@@ -88,6 +100,10 @@ class Situation(Enum):
     """
     RESEND = auto()
     """A recovery in which the folder has lost versions of this table, for example to an age limit. They are sent again."""
+    RESEED = auto()
+    """The user has asked to make the table the content of the folder. All its rows are sent, as a new generation."""
+    REPLACEMENT = auto()
+    """Another site has reseeded the folder. The table's rows and columns are replaced with those of the new generation."""
 
     @property
     def is_first(self) -> bool:
@@ -178,7 +194,7 @@ def with_proven(records: DataFrame, *, proven: DataFrame) -> DataFrame:
 @rule(_DECISIONS, drives=("rows", "changed", "incoming", "records"))
 def decide(
     rows: DataFrame, *, changed: DataFrame, incoming: DataFrame, records: DataFrame, targets: DataFrame, settings: DataFrame,
-    mode: Mode, approved: DataFrame | None = None,
+    mode: Mode, approved: DataFrame | None = None, refused: DataFrame | None = None,
 ) -> DataFrame:  # fmt: skip
     """Return the decision and the new record for each key that is not settled.
 
@@ -191,6 +207,7 @@ def decide(
         settings: One row of `SETTINGS`.
         mode: The options.
         approved: The keys whose deletions are sent or carried out even if the mode allows no others.
+        refused: The `REFUSED` keys.
     """
     if mode.shape is Shape.ONE_SIDED_AND_UNIQUE:
         present = rows.select("key", F.col("hash").alias("found"), F.lit(1).cast("bigint").alias("copies"))
@@ -207,6 +224,7 @@ def decide(
         joined = joined.withColumn("is_approved", F.lit(False))
     else:
         joined = joined.join(approved.withColumn("is_approved", F.lit(True)), "key", "left")
+    joined = joined.withColumn("refusal", F.lit(None).cast("string")) if refused is None else joined.join(refused, "key", "left")
     is_compared = F.lit(True) if mode.is_full else F.col("is_listed").isNotNull()
     compared = joined.withColumns(
         {
@@ -214,13 +232,27 @@ def decide(
             "is_invalid": F.coalesce(F.col("copies") > F.when(F.col("key") == NULL_KEY, 0).otherwise(1), F.lit(False)),
         }
     )
-    unsettled = compared.where(
-        "not current <=> hash or is_invalid or version is not null or waits_for is not null or resend_above is not null"
-    )
+    checked = compared.withColumn("contradicts_feed", F.lit(False) if mode.is_full else _contradicts_feed())
+    is_settled = "current <=> hash and not (is_invalid or contradicts_feed) and version is null and waits_for is null"
+    unsettled = checked.where(f"not ({is_settled}) or resend_above is not null")
     known = _with_versions(unsettled.withColumn("had_seen", _had_seen()), F.col("version"), F.col("more"), mode)
     with_own = _with_edits(known, mode).withColumn("own", F.when(_is_sent(), _own_version()))
     resolved = _with_versions(with_own, F.col("own"), F.lit(None), mode)
     return _with_records(_with_actions(resolved, mode), mode)
+
+
+def _contradicts_feed() -> Column:
+    """Return whether the feed's account of a key does not lead from its record to its row. The feed may then lack other keys.
+
+    Neither a key that occurs twice nor one with an unsent edit has a row that its record describes, so these are not checked.
+    """
+    is_checked = F.col("commit_cn").isNotNull() & ~F.col("is_invalid") & ~is_waiting(Wait.PULL)
+    return is_checked & F.expr("not (hash_before <=> hash and hash_after <=> current)")
+
+
+def is_waiting(direction: Wait) -> Column:
+    """Return whether a record waits for a direction, for any reason."""
+    return F.coalesce(F.col("waits_for").startswith(direction), F.lit(False))
 
 
 def _with_versions(rows: DataFrame, version: Column, more: Column, mode: Mode) -> DataFrame:
@@ -302,11 +334,14 @@ def _with_actions(rows: DataFrame, mode: Mode) -> DataFrame:
     """Add the hash of the row that the table should show (`target`), and the `action` if it shows another."""
     current, target, is_withheld = F.col("current"), F.col("target"), F.col("edit").eqNullSafe(Edit.WITHHELD)
     may_remove = F.lit(mode.writes is Allowed.ROWS_AND_DELETIONS) | F.col("is_approved")
+    is_untouched = F.col("edit").isNull() & F.col("version").isNull() & ~target.eqNullSafe(current)
     action = (
-        F.when(F.lit(mode.writes is Allowed.NOTHING), F.lit(None))
+        F.when(F.col("waits_for").eqNullSafe(ALTERED) & is_untouched, RowAction.ALTERED)
+        .when(F.lit(mode.writes is Allowed.NOTHING), F.lit(None))
         .when(F.col("winner").isNull() | F.col("is_invalid") | target.eqNullSafe(current), F.lit(None))
         .when(is_withheld & target.eqNullSafe(F.col("hash")), F.lit(None))
         .when(is_withheld & current.isNotNull(), RowAction.BLOCKED)
+        .when(F.col("refusal").isNotNull(), F.col("refusal"))
         .when(target.isNull(), F.when(may_remove, RowAction.REMOVE).otherwise(RowAction.SPARE))
         .when(F.col("is_unavailable"), RowAction.UNAVAILABLE)
         .otherwise(RowAction.WRITE)
@@ -332,10 +367,11 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
     is_unsent = edit.isNotNull() & ~_is_sent()
     own_number = F.array_compact(F.array(F.when(_is_sent(), row_versions.number_of(F.col("own")))))
     pull = F.when(F.col("yields"), YIELDING).otherwise(Wait.PULL)
+    push = F.when(action.eqNullSafe(RowAction.ALTERED), ALTERED).when(F.col("winner").isNotNull(), Wait.PUSH)
     new = {
         "hash": F.when(shows_winner, F.col("target")).when(is_unsent, F.col("hash")).otherwise(current),
         "seen": F.when(~shows_winner, predecessors.merged(F.concat(or_empty(F.col("had_seen")), own_number))),
-        "waits_for": F.when(shows_winner, F.lit(None)).when(is_unsent, pull).when(F.col("winner").isNotNull(), Wait.PUSH),
+        "waits_for": F.when(shows_winner, F.lit(None)).when(is_unsent, pull).otherwise(push),
     }
     is_same = new["hash"].eqNullSafe(F.col("hash")) & new["waits_for"].eqNullSafe(F.col("waits_for"))
     is_contested = F.lit(mode.writes is not Allowed.NOTHING and mode.has_mixed_columns) & F.col("losers").isNotNull()

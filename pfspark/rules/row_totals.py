@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-from pyspark.sql import DataFrame
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.rules.row_decisions import YIELDING, Edit, RowAction, Wait
+from pfspark.rules.row_decisions import Edit, RowAction, Wait
 from pfspark.spark.graph.dag import rule
 
 
@@ -19,10 +19,18 @@ def _count_if(condition: str) -> Any:
 
 @dataclass(frozen=True)
 class Totals:
-    """The number of decisions of each kind. `invalid_rows` counts the rows whose key is null or not unique."""
+    """The number of decisions of each kind.
+
+    Attributes:
+        invalid_rows: The number of rows whose key is null or not unique.
+        added_hashes: The sum of the hashes of the rows that are written.
+        removed_hashes: The sum of the hashes of the rows that are overwritten or removed.
+    """
 
     keys: int = _count_if("true")
+    invalid_keys: int = _count_if(f"edit = '{Edit.INVALID}'")
     invalid_rows: int = 0
+    contradictions: int = _count_if("contradicts_feed")
 
     # The table's edits
     sent_rows: int = _count_if(f"edit = '{Edit.SENT}' and current is not null")
@@ -33,9 +41,16 @@ class Totals:
     # The folder's winners
     written: int = _count_if(f"action = '{RowAction.WRITE}'")
     removed: int = _count_if(f"action = '{RowAction.REMOVE}'")
+    overwritten: int = _count_if(f"action = '{RowAction.WRITE}' and current is not null")
+    added_hashes: int = 0
+    removed_hashes: int = 0
     spared: int = _count_if(f"action = '{RowAction.SPARE}'")
     blocked: int = _count_if(f"action = '{RowAction.BLOCKED}'")
     unavailable: int = _count_if(f"action = '{RowAction.UNAVAILABLE}'")
+    unfit: int = _count_if(f"action = '{RowAction.UNFIT}'")
+    append_only: int = _count_if(f"action = '{RowAction.APPEND_ONLY}'")
+    contended: int = _count_if(f"action = '{RowAction.CONTENDED}'")
+    altered: int = _count_if(f"action = '{RowAction.ALTERED}'")
     known: int = _count_if("current is not null and edit is null and action is null")
     need_values: int = _count_if("needs_values")
 
@@ -48,10 +63,10 @@ class Totals:
     # The records
     updated_records: int = _count_if("is_updated")
     new_keys: int = _count_if("is_updated and recorded_row is null")
-    waited_for_pull: int = _count_if(f"waited_for in ('{Wait.PULL}', '{YIELDING}')")
-    waited_for_push: int = _count_if(f"waited_for = '{Wait.PUSH}'")
-    wait_for_pull: int = _count_if(f"waits_for in ('{Wait.PULL}', '{YIELDING}')")
-    wait_for_push: int = _count_if(f"waits_for = '{Wait.PUSH}'")
+    waited_for_pull: int = _count_if(f"startswith(waited_for, '{Wait.PULL}')")
+    waited_for_push: int = _count_if(f"startswith(waited_for, '{Wait.PUSH}')")
+    wait_for_pull: int = _count_if(f"startswith(waits_for, '{Wait.PULL}')")
+    wait_for_push: int = _count_if(f"startswith(waits_for, '{Wait.PUSH}')")
 
     @property
     def sent(self) -> int:
@@ -63,9 +78,18 @@ CONDITIONS: dict[str, str] = {each.name: each.metadata["condition"] for each in 
 """The SQL condition of each count in `Totals`."""
 
 
-@rule(", ".join(f"{name} bigint" for name in (*CONDITIONS, "invalid_rows")))
+def sum_of_hashes(hashes: Column) -> Column:
+    """Return the exact sum of 64-bit hashes, which is 0 for none."""
+    return F.coalesce(F.sum(hashes.cast("decimal(28,0)")), F.lit(0).cast("decimal(38,0)"))
+
+
+@rule(f"{', '.join(f'{name} bigint' for name in CONDITIONS)}, invalid_rows bigint, added_hashes string, removed_hashes string")
 def totals(decisions: DataFrame) -> DataFrame:
-    """Return one row with the fields of `Totals`."""
-    invalid = F.coalesce(F.sum(F.when(F.col("edit") == Edit.INVALID, F.col("copies"))), F.lit(0))
-    counts = (F.count_if(F.expr(condition)).alias(name) for name, condition in CONDITIONS.items())
-    return decisions.agg(*counts, invalid.alias("invalid_rows"))
+    """Return one row with the fields of `Totals`. The sums are text, because they exceed 64 bits."""
+    is_written, is_removed = F.col("action") == RowAction.WRITE, F.col("action") == RowAction.REMOVE
+    return decisions.agg(
+        *(F.count_if(F.expr(condition)).alias(name) for name, condition in CONDITIONS.items()),
+        F.coalesce(F.sum(F.when(F.col("edit") == Edit.INVALID, F.col("copies"))), F.lit(0)).alias("invalid_rows"),
+        sum_of_hashes(F.when(is_written, F.col("target"))).cast("string").alias("added_hashes"),
+        sum_of_hashes(F.when(is_written | is_removed, F.col("current"))).cast("string").alias("removed_hashes"),
+    )

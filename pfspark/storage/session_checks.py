@@ -24,13 +24,10 @@ DELTA_CATALOG = "org.apache.spark.sql.delta.catalog.DeltaCatalog"
 
 def storage_risk(where: str, session: Callable[[], SparkSession]) -> str | None:
     """Return a warning about a lake's location, or None. The session is needed only for a schema or an S3 path."""
-    scheme = where.partition("://")[0].lower()
-    if "://" in where and scheme in S3_SCHEMES and _has_single_driver_log_store(session(), scheme):
+    if remedy := single_driver_remedy(where, session):
         return (
             f"Delta can lose commits if several Spark drivers write to {where} at once. Submit all edits and rounds from one "
-            f"driver at a time, or set spark.delta.logStore.{scheme}.impl to io.delta.storage.S3DynamoDBLogStore, which needs "
-            "the jars io.delta:delta-storage-s3-dynamodb and com.amazonaws:aws-java-sdk-bundle, and write access to DynamoDB and "
-            "the Delta log even in readers (see `pfspark docs deployment`)."
+            f"driver at a time, or {remedy}."
         )
     if (
         locations.SCHEMA.fullmatch(where)
@@ -44,13 +41,26 @@ def storage_risk(where: str, session: Callable[[], SparkSession]) -> str | None:
     return None
 
 
+def single_driver_remedy(location: str, session: Callable[[], SparkSession]) -> str | None:
+    """Return how to make a location safe for several writers, as a clause, or None if it is. Only S3 needs the session."""
+    scheme = location.partition("://")[0].lower()
+    if not ("://" in location and scheme in S3_SCHEMES and _has_single_driver_log_store(session(), scheme)):
+        return None
+    setting = f"spark.delta.logStore.{scheme}.impl"
+    return (
+        f"set {setting} to io.delta.storage.S3DynamoDBLogStore, which needs the jars "
+        "io.delta:delta-storage-s3-dynamodb and com.amazonaws:aws-java-sdk-bundle, and write access to DynamoDB and the Delta "
+        "log even in readers (see `pfspark docs deployment`)"
+    )
+
+
 def _has_single_driver_log_store(spark: SparkSession, scheme: str) -> bool:
     names = (f"{prefix}delta.logStore.{key}" for key in (f"{scheme}.impl", "class") for prefix in ("spark.", "", "spark.hadoop."))
     store = next(filter(None, (_setting(spark, name) for name in names)), None)
-    return not _is_databricks(spark) and (store is None or store.endswith("S3SingleDriverLogStore"))
+    return not is_databricks(spark) and (store is None or store.endswith("S3SingleDriverLogStore"))
 
 
-def _is_databricks(spark: SparkSession) -> bool:
+def is_databricks(spark: SparkSession) -> bool:
     """Return whether Databricks provides the session. It coordinates commits on S3 itself."""
     return "DATABRICKS_RUNTIME_VERSION" in os.environ or bool(_setting(spark, "spark.databricks.clusterUsageTags.sparkVersion"))
 

@@ -77,7 +77,7 @@ class HealthRecorder:
 
     def _replaces(self, direction: str) -> bool:
         """Return whether a pass of this run takes the place of one in that direction."""
-        return self._options.reset or {direction, self._options.direction} != {"pull", "push"}
+        return self._options.reset or self._options.reseed or {direction, self._options.direction} != {"pull", "push"}
 
     def _last_pass(self) -> LastPass:
         return next((each for direction, each in self.health.passes.items() if self._replaces(direction)), LastPass())

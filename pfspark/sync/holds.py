@@ -64,6 +64,7 @@ class Holds:
         self._store, self._recorder, self._options = store, recorder, options
         directions = (str(Wait.PULL),) * options.pulls + (str(Wait.PUSH),) * options.pushes
         self._directions = directions if options.delete or options.reset else ()  # any other pass sees no deletions
+        self._directions = (*map(str, Wait),) if options.reseed else self._directions  # it ends every hold
         self.request, self.has_rejected = request if request and self._directions and not request.is_reset else None, False
         self.is_unknown = is_unknown
         self.unreadable: list[str] = []

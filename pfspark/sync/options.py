@@ -35,6 +35,7 @@ class Options:
     wait: bool = True
     is_requested: bool = False
     """Whether these are the options of one pass that an administrator has asked a watching sync for."""
+    reseed: bool = False
 
     def __post_init__(self) -> None:
         for is_wrong, message in (
@@ -43,6 +44,9 @@ class Options:
             (self.delete_folders and not self.delete, "--delete-folders deletes items. Add --delete to allow that."),
             (self.watch and self.dry_run, "A dry run makes one pass. Omit --watch or --dry-run."),
             (self.watch and self.reset and not self.is_requested, "A reset makes one pass. Run it without --watch."),
+            (self.watch and self.reseed and not self.is_requested, "A reseed makes one pass. Run it without --watch."),
+            (self.reseed and self.reset, "--reset takes the folder's rows, and --reseed keeps the table's. Choose one."),
+            (self.reseed and not self.pulls, "A reseed sends the table's rows. Use --direction pull or both."),
             (not self.watch and not self.rounds, "Only a watching sync runs rounds. Add --watch, or omit --no-rounds."),
         ):
             if is_wrong:

@@ -28,6 +28,7 @@ class Command(StrEnum):
     RESET = "reset"
     RESET_AT_ONCE = "reset at once"
     """A reset that does not wait until the store has caught up."""
+    RESEED = "reseed"
 
 
 class AdminRequest(NamedTuple):
@@ -42,7 +43,7 @@ class AdminRequest(NamedTuple):
 
     @property
     def is_reset(self) -> bool:
-        """Whether it asks for a reset, and not about held deletions."""
+        """Whether it asks for a reset or a reseed, and not about held deletions."""
         return self.listed_at is None
 
 

@@ -36,9 +36,10 @@ logger = logging.getLogger(__name__)
 
 
 class FinishedPass(Protocol):
-    """A pass that has run. `has_edits` is whether it has submitted any."""
+    """A pass that has run. `has_edits` is whether it has submitted any, and `warning` is that of `Health`."""
 
     has_edits: bool
+    warning: str | None
 
     def result(self) -> Counts:
         """Return the counts as the API does."""
@@ -71,7 +72,9 @@ def supervise(
         recorder = HealthRecorder(store.tables, health, options)
         if options.watch:
             _watch(store, target, recorder, run_pass, options, reports, renew)
-        if health.row_at and not options.reset:  # a reset does not take the place of a watching sync that has died
+        if health.row_at and not (
+            options.reset or options.reseed
+        ):  # a reset does not take the place of a watching sync that has died
             recorder.update(folder=store.root_path, run=None, process=None)
         passes = _RecordedPasses(store, recorder, run_pass, options, renew)
         passes.check_requests()
@@ -91,7 +94,7 @@ def _watch(
 
         stay_alive()
         passes = _RecordedPasses(store, recorder, run_pass, options, stay_alive)
-        recorder.update(folder=store.root_path, run=uuid.uuid4().hex, process=process_name())
+        recorder.update(folder=store.root_path, run=uuid.uuid4().hex, process=process_name(), can_reseed=True)
         store.runner.exchange.reset()
         try:
             with store.runner.exchange.continuously():
@@ -123,10 +126,10 @@ class _RecordedPasses:
     def run(self, reports: Reports, deferred: Deferred) -> Outcome:
         request, options, reset = self._request, self._options, None
         if request and not options.dry_run:
-            subject = "a reset" if request.is_reset else f"the request to {request.command} the held deletions"
+            subject = f"a {request.command}" if request.is_reset else f"the request to {request.command} the held deletions"
             activity.logger.info("Carrying out %s.", subject)
         if request and request.is_reset and options.watch:
-            options, reset = replace(options, reset=True, wait=request.command == Command.RESET, is_requested=True), request.id
+            options, reset = _requested_options(options, request), request.id
         first, must_repeat = self._run_once(options, reports, deferred, reset)
         if not must_repeat:
             return first
@@ -158,23 +161,31 @@ class _RecordedPasses:
         counts, self._are_holds_unknown = finished.result(), False
         totals = sum(map(Counter, counts.values()), Counter[str]())
         answer = {"reset": Reset(request=reset, totals={name: totals[name] for name in COUNTS})} if reset else {}
-        recorder.record_pass(totals["unkept"] - holds.count, reasons, **answer)
+        recorder.record_pass(totals["unkept"] - holds.count, reasons, warning=finished.warning, **answer)
         return Outcome(counts, finished.has_edits), holds.has_rejected and not options.dry_run
 
 
+def _requested_options(options: Options, request: AdminRequest) -> Options:
+    """Return the options of the pass in which a watching sync makes a reset or a reseed."""
+    if request.command == Command.RESEED:
+        return replace(options, reseed=True, direction="both" if options.pushes else "pull", is_requested=True)
+    return replace(options, reset=True, wait=request.command == Command.RESET, is_requested=True)
+
+
 def delegate_reset(store: Store, name: str, options: Options, reports: Reports) -> Counts | None:
-    """If this is a reset and the target is being watched, let that sync make it, and return its totals. Otherwise return None.
+    """Let the sync that is watching the target make a reset or a reseed, and return its totals. Otherwise return None.
 
     Raises:
         RefusedError: If its pass fails, or it does not get to the request.
     """
-    if options.dry_run or not options.reset:
+    if options.dry_run or not (options.reset or options.reseed):
         return None
     snapshot, health = store.runner.last_snapshot(), _read(store, name)
-    if not (health and sync_health.is_watching(snapshot, health)):
+    if not (health and sync_health.is_watching(snapshot, health) and (options.reset or health.can_reseed)):
         return None
-    request = requests.submit(snapshot, health, Command.RESET if options.wait else Command.RESET_AT_ONCE)
-    logger.warning("Asked the running sync (process %s) for the reset. Waiting for its pass.", health.process)
+    subject, reset = "reseed" if options.reseed else "reset", Command.RESET if options.wait else Command.RESET_AT_ONCE
+    request = requests.submit(snapshot, health, Command.RESEED if options.reseed else reset)
+    logger.warning("Asked the running sync (process %s) for the %s. Waiting for its pass.", health.process, subject)
     while True:
         time.sleep(store.runner.poll_interval_s())
         is_awaited = requests.pending(snapshot, health) == request and sync_health.is_watching(snapshot, health)
@@ -183,11 +194,11 @@ def delegate_reset(store: Store, name: str, options: Options, reports: Reports) 
             break
         if not is_awaited:
             raise RefusedError(
-                "The running sync has stopped or got another request before it finished the reset. Check `pfspark status`, and "
-                "repeat the command."
+                f"The running sync has stopped or got another request before it finished the {subject}. Check `pfspark status`, "
+                "and repeat the command."
             )
     if health.reset.error:
-        raise RefusedError(f"The running sync could not make the reset. {health.reset.error}")
+        raise RefusedError(f"The running sync could not make the {subject}. {health.reset.error}")
     if health.reset.totals["unkept"]:
         reasons = (each.skip_reason for each in health.passes.values() if each.skipped)
         reports.left_out(store.root_path, next(reasons, "see the log of the running sync"))

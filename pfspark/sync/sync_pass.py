@@ -67,6 +67,7 @@ class SyncPass:
         counts: The `COUNTS` by folder path.
         submitted: The number of item edits of this pass, by folder.
         has_edits: Whether this pass has submitted any edit.
+        warning: None. Only the pass over a table has one.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class SyncPass:
         self.skipped: dict[str, Pair] = {}
         self.counts = defaultdict[str, Counter[str]](Counter)
         self.submitted, self.has_edits = Counter[str](), False
+        self.warning: str | None = None
         self.holds, self._activity = holds, Activity()
         self._times: dict[str, datetime] = {}
 

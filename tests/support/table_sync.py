@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import shutil
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
 from deltalake import DeltaTable
 
 from pfspark import Lake
 from pfspark.model.constants import ROW_BATCH
-from tests.support.syncs import lake_with_stores
+from pfspark.sync.table import table_writes
+from tests.support.syncs import Killed, lake_with_stores
 from tests.support.templates import built_once
 
 FOLDER = "/Shared"
 FEED = {"delta.enableChangeDataFeed": "true"}
+MAPPING = "ALTER TABLE $t SET TBLPROPERTIES (delta.columnMapping.mode = 'name')"
+OLD = dict.fromkeys(range(10), "old")
+"""The values of A's table in `paired_tables`."""
 
 
 class Copy:
@@ -29,6 +36,14 @@ class Copy:
         pairs = ", ".join(f"'{name}' = '{value}'" for name, value in properties.items())
         self.spark.sql(f"CREATE TABLE {self.name} USING delta {f'TBLPROPERTIES ({pairs})' if pairs else ''} AS {query}")
         return self
+
+    def in_new_folder(self, name: str, stores: str) -> list[Copy]:
+        """Return a table for each store in another folder of this lake. None exists yet."""
+        self.lake.folder_create(stores[0], f"/{name}", [*stores])
+        return [Copy(self.lake, store, self.path.with_name(f"{name}_{store}"), f"/{name}") for store in stores]
+
+    def detail(self):
+        return self.spark.sql(f"DESCRIBE DETAIL {self.name}").first()
 
     def sql(self, *statements: str) -> None:
         """Run statements in which `$t` stands for the table."""
@@ -76,6 +91,62 @@ class Copy:
         items = self.lake.items(self.store, self.folder).where("not deleted").select("properties").collect()
         properties = (each if isinstance(each, dict) else {one["name"]: one["value"] for one in each} for (each,) in items)
         return [each for each in properties if ROW_BATCH in each]
+
+
+def at_write(action, *, after=False):
+    """Return a `progress` function that acts once, just before or after a pass first sends or writes rows."""
+    actions = [action]
+    return lambda done, total: bool(done) == after and actions and actions.pop()()
+
+
+def kill():
+    raise Killed
+
+
+@contextmanager
+def session_setting(spark, name: str, value: str) -> Iterator[None]:
+    previous = spark.conf.get(name)
+    spark.conf.set(name, value)
+    try:
+        yield
+    finally:
+        spark.conf.set(name, previous)
+
+
+@contextmanager
+def appending_during_each_merge(copy: Copy, row: str) -> Iterator[list[int]]:
+    """Append a row with a new `key` after each MERGE of the sync has begun and before it commits. Yield the keys.
+
+    The MERGE's source waits on an executor for a file, which appears once the append is done.
+    """
+    keys, run_merge = [], table_writes._run_merge
+
+    def merge_and_append(spark, statement):
+        keys.append(100 + len(keys))
+        started, appended = (copy.path.with_name(f"{name} {keys[-1]}") for name in ("started", "appended"))
+
+        def wait(batches):
+            started.touch()
+            for _ in range(1200):
+                if appended.exists():
+                    break
+                time.sleep(0.1)
+            yield from batches
+
+        view = statement.partition("USING ")[2].split()[0]
+        rows = spark.table(view)
+        rows.coalesce(1).mapInArrow(wait, rows.schema).createOrReplaceTempView("waiting_writes")
+        with ThreadPoolExecutor(1) as pool:
+            merge = pool.submit(run_merge, spark, statement.replace(view, "waiting_writes"))
+            while not (started.exists() or merge.done()):
+                time.sleep(0.1)
+            copy.sql(f"INSERT INTO $t VALUES {row.format(key=keys[-1])}")
+            appended.touch()
+            merge.result()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(table_writes, "_run_merge", merge_and_append)
+        yield keys
 
 
 def commits(*directories: Path) -> set[Path]:

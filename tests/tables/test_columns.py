@@ -7,10 +7,9 @@ from pyspark.sql.types import StructType
 
 from pfspark.errors import RefusedError
 from pfspark.sync.table import columns
-from tests.support.table_sync import Copy, commits
+from tests.support.table_sync import MAPPING, Copy, commits
 
 pytestmark = pytest.mark.data_loss
-MAPPING = "ALTER TABLE $t SET TBLPROPERTIES (delta.columnMapping.mode = 'name')"
 
 
 def refusal(copy, root, **options):

@@ -16,20 +16,9 @@ from pfspark.sync.table.user_table import TableName, read_table
 from tests.support.hosts import TWO, Sites, declaration
 from tests.support.selection import only
 from tests.support.syncs import Killed, killing
-from tests.support.table_sync import FOLDER, Copy, commits
+from tests.support.table_sync import FOLDER, OLD, Copy, at_write, commits, kill
 
 pytestmark = [pytest.mark.integration, pytest.mark.data_loss]
-OLD = dict.fromkeys(range(10), "old")
-
-
-def at_write(action, *, after=False):
-    """Return a `progress` function that acts once, just before or after a pass without edits of its own writes the table."""
-    actions = [action]
-    return lambda done, total: bool(done) == after and actions and actions.pop()()
-
-
-def kill():
-    raise Killed
 
 
 def test_commit_during_a_pass_or_after_its_kill_is_not_overwritten(pair):
@@ -55,10 +44,11 @@ def test_write_checks_only_matching_rows_with_all_optimizer_rules(spark, tmp_pat
     identity = RowIdentity(table.schema, ("id",))
     [expected] = table.rows().where("c0 = 1").selectExpr(identity.hash).first()
     rows = f"VALUES ('1', {expected}L, false, 1, 'new'), ('5', NULL, false, 5, 'new') AS w(key, expected, is_removal, c0, c1)"
-    table_writes.merge(table, session.sql(rows), table.schema, ("id",), "marker")
+    writes = table_writes.Writes(session.sql(rows), table.schema, ("id",), "marker")
+    table_writes.merge(table, writes)
     assert dict(session.table(name).collect()) == {0: "old", 1: "new", 2: "old", 5: "new"}
     with pytest.raises(table_writes.TableChangedError):
-        table_writes.merge(table, session.sql(rows).where("c0 = 1"), table.schema, ("id",), "marker")
+        table_writes.merge(table, replace(writes, rows=writes.rows.where("c0 = 1")))
 
 
 @pytest.mark.exhaustive
@@ -135,6 +125,18 @@ def test_resending_pass_repeats_lost_deletions_and_keeps_a_return_to_an_old_valu
 
 
 @pytest.mark.exhaustive
+def test_rows_whose_values_were_missing_are_written_once_their_change_set_is_complete(copies):
+    """B's first pass only records the winners. Their change set then becomes complete under a number that B has applied."""
+    a, b, _ = copies
+    a.send(key="id"), b.create("SELECT 0 AS id, 'old' AS v").sync(direction="pull")
+    [item] = a.lake.items("A", FOLDER).select("item").first()
+    a.lake.delete("A", FOLDER, item), a.lake.run(flush=True)
+    assert b.sync()["unkept"] == 9 and "9 rows not written" in b.notices[0]
+    a.lake.undelete("A", FOLDER, item), a.lake.run(flush=True)
+    assert (b.sync(), b.values()) == ({"pushed": 9, "known": 1}, OLD)
+
+
+@pytest.mark.exhaustive
 def test_value_in_a_column_that_is_added_during_a_pass_is_not_deleted(pair):
     a, b = pair
     a.sql("DELETE FROM $t WHERE id = 1")
@@ -151,6 +153,25 @@ def test_damaged_batch_is_never_applied(copies):
     with pytest.raises(LakeError, match=r"does not match its hash.*audit"):
         b.sync()
     assert not b.path.exists()
+
+
+@pytest.mark.exhaustive
+def test_rebuilt_lake_reports_rows_that_return_to_a_table_which_was_only_paired(spark, tmp_path):
+    declared = declaration(tmp_path, TWO, {FOLDER: ["PFS1", "PFS2"]}, backfill_timeouts_remote=["1s", "1h", "1h"])
+    del declared["start"]
+    with Sites(spark, declared, datetime.now(UTC)) as sites:
+        a, b = (Copy(sites.init(host), store, tmp_path / store) for host, [store] in TWO.items())
+        for each in a, b:
+            each.lake.run(flush=True)
+            each.create("SELECT int(id), 'old' AS v FROM range(0, 10, 1, 1)").send(key="id")
+        b.sql("DELETE FROM $t WHERE id = 4")
+        a.lake.run(flush=True), sites.destroy("paris")
+        b.lake = sites.init("paris", rejoin=True)
+        for _ in range(12):
+            b.lake.run(flush=True), a.lake.run(flush=True)
+            if b.lake.folders().where(f"path = '{FOLDER}'").count() and b.batches():
+                break
+        assert b.sync() == {"pushed": 1, "known": 9, "unkept": 1} and "users may have deleted some here: id '4'" in b.notices[0]
 
 
 @pytest.mark.parametrize("loss", only("restore", among=["restore", "rejoin", "restore with the table"]))

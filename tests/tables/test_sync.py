@@ -13,10 +13,9 @@ from pfspark.model.constants import ROW_BATCH
 from pfspark.sync.table import compaction, encoding, records, sizing
 from tests.support.lakes import failed_checks
 from tests.support.syncs import Killed, held, problems, watching
-from tests.support.table_sync import FOLDER, Copy, commits
+from tests.support.table_sync import FOLDER, OLD, Copy, commits
 
 pytestmark = pytest.mark.data_loss
-OLD = dict.fromkeys(range(10), "old")
 
 
 @pytest.mark.integration
@@ -72,7 +71,7 @@ def test_verdict_covers_the_listed_rows_at_all_sites(pair):
     assert names == [f"id={key}" for key in range(4, 10)] and syncs.approve(listed) == 6
     a.sql("DELETE FROM $t WHERE id = 3")
     assert a.send(max_delete=1) == {"known": 3, "deleted": 6, "unkept": 1}
-    assert b.sync(max_delete=1) == {"known": 4, "expunged": 6}
+    assert b.sync(max_delete=1) == {"known": 4, "expunged": 6, "unkept": 1} and "A holds 1 deletion back" in b.notices[0]
     assert syncs.reject(held(a.lake)[0]) == 1 and a.sync(max_delete=1) == {"known": 3, "pushed": 1}
 
     a.sql("DELETE FROM $t WHERE id > 0")

@@ -43,20 +43,23 @@ def sync(
     watch: Annotated[bool, typer.Option("--watch", help="Keep synchronizing, and run rounds, until interrupted.")] = False,
     no_rounds: Annotated[bool, typer.Option("--no-rounds", help="With --watch, leave rounds to a scheduler.")] = False,
     reset: Annotated[bool, typer.Option("--reset", help="Pair both sides by content again. Deletes nothing.")] = False,
+    reseed: Annotated[bool, typer.Option("--reseed", help="Replace the table of every other site with this one.")] = False,
+    policy_exempt: Annotated[bool, typer.Option("--policy-exempt", help="No row filter or mask applies to this user.")] = False,
     no_wait: Annotated[bool, typer.Option("--no-wait", help="Make a first pass before the store has caught up.")] = False,
     lake: options.LakeName = None, org: options.Org = None, json: options.Json = False,
 ) -> None:  # fmt: skip
     """Synchronize a folder tree with a directory or the mailboxes of an IMAP server, or a folder with a Delta table.
 
     For IMAP, set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds without --watch. Exits with code 1 if
-    anything is left out. If the same sync is running with --watch, --reset asks it for the reset.
+    anything is left out. If the same sync is running with --watch, --reset and --reseed ask it for that pass.
     """
     from pfspark.storage import backlog, locations
     from pfspark.sync import activity
     from pfspark.sync.imap.endpoint import Endpoint
 
     is_logged = watch and not json and not sys.stdout.isatty()
-    is_table = _is_table(kind, has_table_options=bool(key or full), has_other_options=bool(exclude or ca_file or delete_folders))
+    has_table_options = bool(key or full or reseed or policy_exempt)
+    is_table = _is_table(kind, has_table_options=has_table_options, has_other_options=bool(exclude or ca_file or delete_folders))
     is_directory = target.startswith(("/", "./", "../")) or os.path.isdir(target)
     is_url = not (is_table or is_directory) and ("://" in target or "@" in target)  # which no message may repeat
     if is_url:
@@ -79,7 +82,7 @@ def sync(
             method: Callable[..., dict[str, dict[str, int]]]
             if is_table:
                 locations.require_persistent_table(opened._context.tables.spark, target)
-                method = partial(opened.sync_table, key=key, full=full)
+                method = partial(opened.sync_table, key=key, full=full, reseed=reseed, policy_exempt=policy_exempt)
             elif is_url:
                 method = partial(opened.sync_imap, exclude=exclude or (), ca_file=ca_file, delete_folders=delete_folders)
             else:
@@ -105,7 +108,7 @@ def _is_table(kind: str | None, *, has_table_options: bool, has_other_options: b
     if kind not in (None, "table"):
         raise UsageError(f"Invalid value {kind!r} for --as. Use `table`, or omit it for a directory or a mailbox.")
     if kind is None and has_table_options:
-        raise UsageError("--key and --full are for a Delta table. Add --as table.")
+        raise UsageError("--key, --full, --reseed and --policy-exempt are for a Delta table. Add --as table.")
     if kind and has_other_options:
         raise UsageError("--exclude, --ca-file and --delete-folders do not apply to a table, which is replicated whole.")
     return kind is not None

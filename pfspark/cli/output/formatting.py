@@ -106,7 +106,7 @@ def _host(record: JsonRecord) -> Sequence[Part]:
 
 
 def _sync_status(record: JsonRecord) -> Sequence[Part]:
-    problems = " ".join(each["says"] for each in record["problems"])
+    problems = " ".join([*(each["says"] for each in record["problems"]), *filter(None, [record.get("warning")])])
     state = (problems, "yellow") if problems else ("watching" if record["watching"] else "last pass complete", "green")
     return record["sync"], record["store"], record["folder"], record["target"], state
 

@@ -86,6 +86,8 @@ class Health(BaseModel, frozen=True):
         process: The `HOST:PROCESS` of that run.
         passes: The passes with a problem, by their `direction` option. Separate jobs may pull and push one target.
         holds: The held deletions by direction.
+        warning: A risk of the target's storage.
+        can_reseed: Whether its last run understands a request for a reseed. Otherwise it would take that for a reset.
         row_at: The `at` of its row, which increases even if the system clock is set back.
     """
 
@@ -100,6 +102,8 @@ class Health(BaseModel, frozen=True):
     passes: dict[str, LastPass] = {}
     holds: dict[str, Hold] = {}
     reset: Reset | None = None
+    warning: str | None = None
+    can_reseed: bool = False
     row_at: datetime | None = None
 
     @property
@@ -159,6 +163,7 @@ def records(snapshot: Snapshot, org: str) -> list[JsonRecord]:
         {
             "kind": "sync_status", "org": org, "sync": each.id, "store": each.store, "folder": each.folder, "target": each.target,
             "watching": each.run is not None, "problems": [*_problems(snapshot, each)],
+            **({"warning": each.warning} if each.warning else {}),
         }
         for each in read(snapshot, org=org)
     ]  # fmt: skip

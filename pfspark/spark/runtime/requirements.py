@@ -42,8 +42,9 @@ WRITE_SETTINGS = READ_SETTINGS | dict.fromkeys(
     Requirement(None, "Delta would skip every write to a table after the first"),
 )
 """Write options could override the transaction, but only with a new ID for each concurrent writer, which stays in the log."""
+_TIME_ZONE = "spark.sql.session.timeZone"
 REQUIRED_SETTINGS = {
-    "spark.sql.session.timeZone": Requirement("UTC", "day boundaries are computed in UTC", r"Etc/UTC|GMT|Z|\+00:00"),
+    _TIME_ZONE: Requirement("UTC", "day boundaries are computed in UTC", r"Etc/UTC|GMT|Z|\+00:00"),
     "spark.sql.timestampType": Requirement("TIMESTAMP_LTZ", "timestamps represent absolute instants"),
     "spark.sql.execution.arrow.useLargeVarTypes": Requirement("false", "Arrow data is exchanged with 32-bit offsets"),
     **READ_SETTINGS,
@@ -60,6 +61,16 @@ TIME_TRAVEL_SETTINGS = {"spark.databricks.delta.vacuum.enforceTimeTravelWithinDe
 
 _UNAVAILABLE: WeakKeyDictionary[SparkSession, set[str]] = WeakKeyDictionary()
 """The settings that each session has refused to show, so that they cost no further requests."""
+
+
+def settings_for_table(*, is_partitioned_by_time: bool) -> dict[str, Requirement]:
+    """Return the settings under which a user's table has the same values in every session."""
+    required = {
+        **REQUIRED_SETTINGS,
+        "spark.sql.legacy.charVarcharAsString": Requirement("false", "CHAR values would be read without their padding"),
+        _TIME_ZONE: REQUIRED_SETTINGS[_TIME_ZONE]._replace(reason="Delta reads the table's partition values in that zone"),
+    }
+    return {name: each for name, each in required.items() if is_partitioned_by_time or name != _TIME_ZONE}
 
 
 def require_arrow() -> None:

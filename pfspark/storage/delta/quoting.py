@@ -1,16 +1,49 @@
-"""Quoting of SQL identifiers and string literals."""
+"""Quoting of SQL identifiers and string literals.
+
+Spark replaces variables such as `${env:HOME}` in all SQL text before it parses it, even inside quotes.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
+
+from pfspark.errors import UsageError
+
+_VARIABLE = re.compile(r"\$\{\S*?[:.]\S*?\}")
+"""Matches a reference to the environment, a system property or a setting. Spark leaves an unknown name as it is."""
 
 
 def identifier(*parts: str) -> str:
-    """Return a quoted multi-part identifier.
+    """Return the quoted name of a table or a schema.
 
     >>> identifier("main", "my.lake")
     '`main`.`my.lake`'
+
+    Raises:
+        UsageError: If it contains a variable. Delta's own statements have no way to escape one.
     """
+    if variable := _VARIABLE.search(name := _in_backticks(parts)):
+        raise UsageError(f"Spark would replace {variable[0]} in the name {'.'.join(parts)}. Choose a name without it.")
+    return name
+
+
+def column(*parts: str) -> str:
+    r"""Return the quoted name of a column or a nested field, with any qualifiers.
+
+    >>> column("target", "${env:HOME}")
+    "IDENTIFIER('`target`.`$\\{env:HOME}`')"
+    """
+    name = _in_backticks(parts)
+    return f"IDENTIFIER({literal(name)})" if "${" in name else name
+
+
+def field_of(value: str, name: str) -> str:
+    """Return SQL for a field of the struct that another SQL expression computes."""
+    return f"{value}[{literal(name)}]"
+
+
+def _in_backticks(parts: Iterable[str]) -> str:
     return ".".join("`" + part.replace("`", "``") + "`" for part in parts)
 
 
@@ -20,7 +53,7 @@ def literal(text: str) -> str:
     >>> literal("O'Neill")
     "'O\\'Neill'"
     """
-    return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"
+    return "'" + text.replace("\\", "\\\\").replace("'", "\\'").replace("${", "$\\{") + "'"
 
 
 def in_list(column: str, values: Iterable[str]) -> str:

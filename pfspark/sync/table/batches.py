@@ -132,7 +132,9 @@ def posts(versions: DataFrame, manifest: Manifest) -> DataFrame:
         gathered = versions.repartition(1) if manifest.versions < ROWS_PER_TASK else versions
         batches = encoding.encode(gathered, manifest.table_schema)
     count = F.col("versions").cast("string")
-    properties = F.create_map(F.lit(ROW_BATCH), F.lit(manifest.model_dump_json()), F.lit(change_sets.VERSION_COUNT), count)
+    properties = F.create_map(
+        F.lit(ROW_BATCH), F.lit(manifest.model_dump_json(exclude_none=True)), F.lit(change_sets.VERSION_COUNT), count
+    )
     return batches.select(
         "body",
         F.lit(f"rows {manifest.id}").alias("name"),

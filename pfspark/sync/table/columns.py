@@ -12,12 +12,15 @@ from pyspark.errors import PySparkException
 from pyspark.sql import types as T
 
 from pfspark.errors import RefusedError
-from pfspark.storage.delta.quoting import identifier, literal
+from pfspark.storage.delta.quoting import column, field_of, literal
 
 INTEGERS = (T.ByteType, T.ShortType, T.IntegerType, T.LongType)
 FLOATS = (T.FloatType, T.DoubleType)
 TEXTS = (T.StringType, T.CharType, T.VarcharType)
 MAX_PRECISION = 38
+_LENGTH_METADATA = "__CHAR_VARCHAR_TYPE_STRING"
+_GEOSPATIAL_TYPES = ("geometry", "geography")
+"""Spark can neither hash nor compare their values. PySpark 4.0 has no classes for them."""
 
 Path = tuple[str, ...]
 """A column or a nested field, as `ALTER TABLE` names it."""
@@ -37,7 +40,7 @@ class Difference(NamedTuple):
     def statement(self, table: str) -> str:
         """Return the statement that makes the change."""
         change = "ADD COLUMN {} {}" if self.is_added else "ALTER COLUMN {} TYPE {}"
-        return f"ALTER TABLE {table} {change.format(identifier(*self.path), sql_type(self.data_type))}"
+        return f"ALTER TABLE {table} {change.format(column(*self.path), sql_type(self.data_type))}"
 
 
 def field_named(schema: T.StructType, name: str) -> T.StructField | None:
@@ -49,7 +52,7 @@ def portable(schema: T.StructType, path: Path = ()) -> T.StructType:
     """Return a schema without its local constraints, and without columns of the type `void`, which Delta does not store.
 
     Raises:
-        RefusedError: If it has a user-defined type.
+        RefusedError: If it has a user-defined or a geospatial type.
     """
     stored = (each for each in schema if not isinstance(each.dataType, T.NullType))
     return T.StructType([T.StructField(each.name, _portable(each.dataType, (*path, each.name))) for each in stored])
@@ -67,7 +70,40 @@ def _portable(kind: T.DataType, path: Path) -> T.DataType:
             f"Column {'.'.join(path)} has a user-defined type, which cannot be replicated. Store its values in a built-in type, "
             "such as an array."
         )
+    if kind.simpleString().startswith(_GEOSPATIAL_TYPES):
+        raise RefusedError(
+            f"Column {'.'.join(path)} has the type {kind.simpleString().upper()}, which cannot be replicated. Store its values "
+            "as BINARY, with `st_asbinary`."
+        )
     return T.StringType() if isinstance(kind, TEXTS) else kind
+
+
+def declared_type(field: T.StructField) -> str:
+    """Return the type of a table's column in lower case, with the lengths of CHAR and VARCHAR, which a DataFrame hides."""
+    return str(field.metadata.get(_LENGTH_METADATA) or field.dataType.simpleString())
+
+
+def is_compared_exactly(field: T.StructField) -> bool:
+    """Return whether SQL's `=` tells all values of a table's column apart. It does not for floats and collated strings."""
+    return not (isinstance(field.dataType, FLOATS) or "collate" in field.dataType.simpleString())
+
+
+def nested_fields(kind: T.DataType, name: str = "") -> Iterator[tuple[str, T.DataType]]:
+    """Yield the name and type of everything in a type, at any depth. Elements, keys and values have their container's name."""
+    yield name, kind
+    if isinstance(kind, T.StructType):
+        for each in kind:
+            yield from nested_fields(each.dataType, each.name)
+    elif isinstance(kind, T.ArrayType):
+        yield from nested_fields(kind.elementType, name)
+    elif isinstance(kind, T.MapType):
+        yield from (*nested_fields(kind.keyType, name), *nested_fields(kind.valueType, name))
+
+
+def as_literal(value: str, kind: T.DataType) -> str:
+    """Return SQL that computes the text of an SQL literal for a scalar value. That text contains none of the user's."""
+    as_hex = f"hex(CAST(CAST({value} AS STRING) AS BINARY))"
+    return f"""coalesce(concat('CAST(CAST(X\\'', {as_hex}, '\\' AS STRING) AS {sql_type(kind)})'), 'NULL')"""
 
 
 def parsed(schema: Mapping[str, Any]) -> T.StructType:
@@ -89,7 +125,7 @@ def parsed(schema: Mapping[str, Any]) -> T.StructType:
 def sql_type(kind: T.DataType) -> str:
     """Return a portable type in SQL. Unlike `simpleString`, this quotes the names of fields."""
     if isinstance(kind, T.StructType):
-        return f"STRUCT<{', '.join(f'{identifier(each.name)}: {sql_type(each.dataType)}' for each in kind)}>"
+        return f"STRUCT<{', '.join(f'{column(each.name)}: {sql_type(each.dataType)}' for each in kind)}>"
     if isinstance(kind, T.ArrayType):
         return f"ARRAY<{sql_type(kind.elementType)}>"
     if isinstance(kind, T.MapType):
@@ -160,7 +196,7 @@ def converted(value: str, source: T.DataType, target: T.DataType, depth: int = 0
     if source == target:
         return value
     if isinstance(source, T.StructType) and isinstance(target, T.StructType):
-        fields = (f"{literal(field.name)}, {converted_field(f'{value}.', source, field, depth)}" for field in target)
+        fields = (f"{literal(field.name)}, {_converted_field(value, source, field, depth)}" for field in target)
         return f"IF({value} IS NULL, NULL, named_struct({', '.join(fields)}))"
     if isinstance(source, T.ArrayType) and isinstance(target, T.ArrayType):
         return f"transform({value}, {each} -> {converted(each, source.elementType, target.elementType, depth + 1)})"
@@ -171,11 +207,11 @@ def converted(value: str, source: T.DataType, target: T.DataType, depth: int = 0
     return f"rpad({value}, {source.length})" if isinstance(source, T.CharType) else f"CAST({value} AS {sql_type(target)})"
 
 
-def converted_field(prefix: str, source: T.StructType, field: T.StructField, depth: int = 0) -> str:
+def _converted_field(value: str, source: T.StructType, field: T.StructField, depth: int) -> str:
     """Return SQL for a field of the target, which is null if the source lacks it."""
     if (own := field_named(source, field.name)) is None:
         return f"CAST(NULL AS {sql_type(field.dataType)})"
-    return converted(prefix + identifier(own.name), own.dataType, field.dataType, depth)
+    return converted(field_of(value, own.name), own.dataType, field.dataType, depth)
 
 
 def value_names(schema: T.StructType) -> list[str]:

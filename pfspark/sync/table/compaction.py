@@ -23,7 +23,7 @@ from pfspark.sync.store import Store
 from pfspark.sync.table import batches
 from pfspark.sync.table.batches import open_batches
 from pfspark.sync.table.manifests import Listing, Manifest, list_change_sets
-from pfspark.sync.table.records import State, read_records
+from pfspark.sync.table.records import Records, State
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.sizing import for_join
 
@@ -61,18 +61,21 @@ def _may_be_mostly_superseded(listing: Listing, state: State, sent: int) -> bool
     return 0 < own < 2 * superseded and state.tally.unchecked * CHECKS_PER_TURNOVER >= own
 
 
-def compact(request: Request, state: State, due: Due) -> bool:
+def compact(request: Request, records: Records, state: State, due: Due) -> bool:
     """Replace the change sets that are due, given the state that a pass has just committed. Return whether any were."""
     if due is Due.NOTHING:
         return False
     store, lookup = request.store, request.store.current()
     listing = list_change_sets(lookup, store.org, store.name, store.root, store.root_path, state.cursors)
-    records, has_edits = read_records(store.tables, lookup.evaluator, request.pair).of_state(state), False
+    current = records.read_again(state)
+    if current is None or listing.generation != state.generation:  # another process or a reseed has come between
+        return False
+    stored, has_edits = current.of_state(state), False
     for manifests in _by_writer(listing, state, store.name):
-        if due is Due.SUPERSEDED and _replace(store, listing, manifests, records, if_mostly_superseded=True):
+        if due is Due.SUPERSEDED and _replace(store, listing, manifests, stored, if_mostly_superseded=True):
             has_edits = True
         elif len(manifests) > MAX_CHANGE_SETS:
-            has_edits = _replace(store, listing, _small_ones(manifests), records, if_mostly_superseded=False)
+            has_edits = _replace(store, listing, _small_ones(manifests), stored, if_mostly_superseded=False)
     return has_edits
 
 
@@ -118,10 +121,29 @@ def _replace(
     }
     manifest = Manifest.model_validate(manifests[-1].model_dump() | update)
     kept = reader.with_values().join(for_join(evaluator.spark, survivors), [*row_versions.IDENTITY], "left_semi")
-    replaced = listing.lookup.where(listing.batches, "item", id=[each.id for each in manifests]).frame(evaluator.spark)
-    deletions = replaced.withColumn("action", F.lit(str(Action.DELETE)))
-    store.submit_rows(batches.posts(kept, manifest).unionByName(deletions, allowMissingColumns=True))
+    store.submit_rows(batches.posts(kept, manifest).unionByName(_deletions(listing, manifests), allowMissingColumns=True))
     return True
+
+
+def obsolete_sets(listing: Listing, writer: str) -> list[Manifest]:
+    """Return the change sets of earlier generations that a writer of the present one deletes.
+
+    These are its store's own. The founder also deletes those that its table had applied, because their store may be gone.
+    """
+    generation = listing.generation
+    seen = generation.seen if generation and generation.founder == writer else {}
+    earlier = (each.manifest for each in listing.all_sets if each.manifest.generation != generation)
+    return [each for each in earlier if each.store == listing.store or not each.follows(seen)]
+
+
+def delete_sets(store: Store, listing: Listing, manifests: Sequence[Manifest]) -> None:
+    """Delete the batches of some change sets, so that maintenance frees their bodies."""
+    store.submit_rows(_deletions(listing, manifests))
+
+
+def _deletions(listing: Listing, manifests: Sequence[Manifest]) -> DataFrame:
+    items = listing.lookup.where(listing.batches, "item", id=[each.id for each in manifests])
+    return items.frame(listing.lookup.evaluator.spark).withColumn("action", F.lit(str(Action.DELETE)))
 
 
 @rule(like="records", inline=True)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
@@ -16,9 +18,11 @@ from pfspark.sync.table.manifests import list_change_sets
 from pfspark.sync.table.sizing import for_join, reusable
 from pfspark.sync.table.table_sync import reporting_failures
 
+ADDED_COLUMNS = ("_store", "_at", "_deleted")
+
 
 def row_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str) -> DataFrame:
-    """Return the losing versions in the table's columns, followed by `_store`, `_at` and `_deleted`."""
+    """Return the losing versions in the table's columns, followed by the `ADDED_COLUMNS`."""
     listing, evaluator = list_change_sets(lookup, org, store, folder, path, {}), lookup.evaluator
     if not listing.sets:
         raise UsageError(f"Folder {path} has no table at {store}. Synchronize one with it, or run rounds until its rows arrive.")
@@ -35,4 +39,12 @@ def row_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str) 
         )
         plan = Relation(lambda _spark: described, schema=described.schema, estimated_rows=reader.count)
         result = described if losers.is_empty else evaluator.dataframe(evaluator.spilled(Relation.lazy(evaluator.frame(plan))))
-    return result.toDF(*schema.names, "_store", "_at", "_deleted")
+    return result.toDF(*(_unreserved(name, schema.names) for name in schema.names), *ADDED_COLUMNS)
+
+
+def _unreserved(name: str, names: Collection[str]) -> str:
+    """Return the name of a table's column, with underscores appended if it is that of one of the `ADDED_COLUMNS`."""
+    taken = {*ADDED_COLUMNS, *(each.lower() for each in names if each != name)}
+    while name.lower() in taken:
+        name += "_"
+    return name

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import NamedTuple
 
 from pydantic import BaseModel
@@ -15,14 +16,17 @@ from pfspark.spark.data.conversion import to_records
 from pfspark.storage.delta.history import MAINTENANCE_OPERATIONS
 
 MARKER_PREFIX = "pfspark-sync-"
-_MARKER = rf"({MARKER_PREFIX}[0-9a-f]+-\d+)"
+_MARKER = rf"({MARKER_PREFIX}[0-9a-f]+-\d+(?:-g[0-9a-f]+)?)"
 _KEEP_ROWS = {*MAINTENANCE_OPERATIONS, "ADD COLUMNS"}
 _BYPASS_FEED = ("REPLACE", "RENAME", "DROP COLUMNS", "CLONE")
 """Parts of the names of operations that can change values which the change feed does not list."""
+_PARAMETERS = ("mode", "outputMode", "columns", "oldColumnPath", "version")
 _RECENT_COMMITS = 8
 """How much of the history is read at first. Most passes need no more."""
-_ADJUSTED_MICROS = 1_000_000
-"""Delta makes the times of a history increase, so a commit's time can vary a little with the part that is read."""
+_ADJUSTMENT_MICROS = 1_000
+"""Delta makes the times of a history increase: a commit that is no later than its predecessor gets that one's time, plus this."""
+_IMPRECISE_MICROS = 1_000_000
+"""How far the time of a commit can move if its file is copied to storage that has whole seconds."""
 
 
 class Commit(BaseModel, frozen=True):
@@ -33,12 +37,12 @@ class Commit(BaseModel, frozen=True):
 
 
 class LoggedCommit(NamedTuple):
-    """An entry of a table's history. `marker` is set if a sync made the commit. A renamed column counts as dropped."""
+    """An entry of a table's history. `marker` is set if a sync made the commit. `parameters` has only a few of Delta's."""
 
     commit: Commit
     operation: str
     marker: str | None
-    dropped_columns: Sequence[str]
+    parameters: Mapping[str, str]
 
     @property
     def changes_rows(self) -> bool:
@@ -46,9 +50,34 @@ class LoggedCommit(NamedTuple):
         return self.operation not in _KEEP_ROWS
 
     @property
+    def only_adds_rows(self) -> bool:
+        """Whether it has left all earlier rows as they were."""
+        is_append = "Append" in (self.parameters.get("mode"), self.parameters.get("outputMode"))
+        return (
+            not self.changes_rows or self.commit.version == 0 or (self.operation in ("WRITE", "STREAMING UPDATE") and is_append)
+        )
+
+    @property
     def bypasses_feed(self) -> bool:
         """Whether the change feed may lack some of its changes."""
         return any(each in self.operation for each in _BYPASS_FEED)
+
+    @property
+    def dropped_columns(self) -> list[str]:
+        """The columns that it has dropped or renamed."""
+        if self.operation == "DROP COLUMNS":
+            return [*json.loads(self.parameters.get("columns", "[]"))]
+        return [self.parameters["oldColumnPath"]] if "oldColumnPath" in self.parameters else []
+
+
+class Match(Enum):
+    """Whether a history has a commit that an earlier pass has seen."""
+
+    SAME = auto()
+    OTHER = auto()
+    """It has another commit of that version, or ends before it. The table's files were replaced."""
+    UNKNOWN = auto()
+    """The log no longer reaches back to that version, or its time has moved a little."""
 
 
 @dataclass(frozen=True)
@@ -71,20 +100,28 @@ class History:
         """Return the commits that follow a version, newest first."""
         return [each for each in self.commits if each.commit.version > version]
 
-    def has_commit(self, commit: Commit) -> bool:
-        """Return whether it has a commit with this version and time."""
-        return any(each.commit == commit for each in self.commits)
+    def at(self, version: int) -> Commit | None:
+        """Return the commit of a version, or None if the history does not have it."""
+        return next((each.commit for each in self.commits if each.commit.version == version), None)
 
-    def has_other_commit(self, commit: Commit) -> bool:
-        """Return whether it has that version with another time."""
-        return any(
-            each.commit.version == commit.version and abs(each.commit.micros - commit.micros) > _ADJUSTED_MICROS
-            for each in self.commits
-        )
+    def marked(self, marker: str | None) -> LoggedCommit | None:
+        """Return the sync's commit that has a marker, or None if there is none."""
+        return next((each for each in self.commits if marker and each.marker == marker), None)
 
-    def may_have_had(self, commit: Commit) -> bool:
-        """Return whether it has a commit, or the log no longer reaches back to it."""
-        return self.has_commit(commit) or self.commits[-1].commit.version > commit.version
+    def match(self, commit: Commit) -> Match:
+        """Compare a commit with that of the same version. The history must reach back to the version before it.
+
+        The time that Delta shows for a commit depends on the earlier commits that are read with it. So a later time means nothing
+        if it is adjusted, and an earlier one means nothing if the log has lost the commit to which it was adjusted.
+        """
+        found, previous = self.at(commit.version), self.at(commit.version - 1)
+        if found is None:
+            return Match.OTHER if self.latest.version < commit.version else Match.UNKNOWN
+        is_adjusted = previous is not None and found.micros - previous.micros <= _ADJUSTMENT_MICROS
+        if found == commit or (found.micros > commit.micros and is_adjusted):
+            return Match.SAME
+        was_adjusted = found.micros < commit.micros and (is_adjusted or (previous is None and commit.version > 0))
+        return Match.UNKNOWN if was_adjusted or abs(found.micros - commit.micros) <= _IMPRECISE_MICROS else Match.OTHER
 
 
 def read_history(spark: SparkSession, table: str, count: int = _RECENT_COMMITS) -> History:
@@ -93,28 +130,27 @@ def read_history(spark: SparkSession, table: str, count: int = _RECENT_COMMITS) 
     # A user who replaces the table may repeat its properties, and with them the marker of its creation.
     may_mark = (F.col("version") == 0) | (F.col("operation") == "MERGE")
     marked = F.concat_ws(" ", "userMetadata", F.when(may_mark, F.map_values(parameters)))
-    former_name = F.try_element_at(parameters, F.lit("oldColumnPath"))
     rows = spark.sql(f"DESCRIBE HISTORY {table} LIMIT {count}").select(
         "version",
         F.unix_micros("timestamp").alias("micros"),
         "operation",
         F.regexp_extract(marked, _MARKER, 1).alias("marker"),
-        F.when(F.col("operation") == "DROP COLUMNS", F.try_element_at(parameters, F.lit("columns")))
-        .when(F.col("operation") == "RENAME COLUMN", F.to_json(F.array_compact(F.array(former_name))))
-        .alias("dropped"),
+        *(F.try_element_at(parameters, F.lit(name)).alias(f"{name}_parameter") for name in _PARAMETERS),
     )
     commits = [
         LoggedCommit(
-            Commit(version=row["version"], micros=row["micros"]), row["operation"] or "", row["marker"] or None,
-            json.loads(row["dropped"] or "[]"),
+            commit=Commit(version=row["version"], micros=row["micros"]),
+            operation=row["operation"] or "",
+            marker=row["marker"] or None,
+            parameters={name: value for name in _PARAMETERS if (value := row[f"{name}_parameter"])},
         )
         for row in sorted(to_records(rows), key=lambda row: -row["version"])
-    ]  # fmt: skip
+    ]
     return History(commits, is_whole=len(commits) < count)
 
 
 def extended(spark: SparkSession, table: str, history: History, version: int) -> History:
-    """Return a history with the same latest commit that `reaches` a version."""
+    """Return a history with the same latest version that `reaches` an earlier one."""
     latest = history.latest.version
     count = max(latest - max(version, 0) + 1, 2 * len(history.commits))
     while not history.reaches(version):

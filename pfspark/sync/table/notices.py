@@ -18,11 +18,13 @@ class PassLog:
     Attributes:
         counts: The `COUNTS`, in rows.
         has_edits: Whether the pass has submitted any edit.
+        warning: A risk of the table's storage, for `pfspark syncs list`.
     """
 
     def __init__(self, path: str, reports: Reports) -> None:
         self._path, self.reports = path, reports
         self.counts, self.has_edits = Counter[str](), False
+        self.warning: str | None = None
 
     def report(self, notices: Iterable[Notice]) -> None:
         """Pass notices to the caller, and count their rows as left out."""

@@ -28,6 +28,8 @@ from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.quoting import literal
 from pfspark.storage.tables import Tables
 from pfspark.sync.table import columns
+from pfspark.sync.table.checksums import Checksum
+from pfspark.sync.table.generations import Generation
 from pfspark.sync.table.history import Commit
 from pfspark.sync.table.notices import Notice
 
@@ -87,12 +89,14 @@ class FolderPosition(BaseModel, frozen=True):
         writer: The label of the table's own change sets.
         incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
         cursors: For each writer, the number up to which the records have all its versions.
+        generation: The reseed to which these change sets belong.
         past_gaps: The IDs of the change sets that were applied although earlier ones are lost.
     """
 
     writer: str
     incarnation: int
     cursors: dict[str, int] = {}
+    generation: Generation | None = None
     past_gaps: list[str] = []
 
 
@@ -100,7 +104,8 @@ class PassSummary(BaseModel, frozen=True):
     """What a pass without work needs to know about the last one, to repeat its result.
 
     Attributes:
-        options: A digest of the options that can release a waiting key.
+        options: A digest of everything other than rows that can release a waiting key.
+        searched_sets: The `Listing.digest` of the change sets that lacked the values of a winner, or nothing if none did.
         held: The directions in which the limit holds deletions back.
         is_feed_advised: Whether the user was told that a change feed would be faster.
         known: The number of rows that both sides have.
@@ -108,10 +113,27 @@ class PassSummary(BaseModel, frozen=True):
     """
 
     options: str = ""
+    searched_sets: str = ""
     held: list[Wait] = []
     is_feed_advised: bool = False
     known: int = 0
     notices: list[Notice] = []
+
+
+class Intention(BaseModel, frozen=True):
+    """A write that a pass is about to make.
+
+    Attributes:
+        after: The version of the table that it follows, or -1 if it creates the table.
+        added: The checksum of the rows that it inserts, and of the new values of those that it updates.
+        removed: The checksum of the rows that it updates or deletes, or None if it replaces all.
+        is_made: Whether the write has succeeded, although the table's history does not show its marker.
+    """
+
+    after: int
+    added: Checksum
+    removed: Checksum | None
+    is_made: bool = False
 
 
 class State(TablePosition, FolderPosition, PassSummary, frozen=True):
@@ -121,11 +143,15 @@ class State(TablePosition, FolderPosition, PassSummary, frozen=True):
         step: The number under which the pass has appended its records.
         first_step: The step from which records count.
         is_intended: Whether the pass was about to write the table.
+        intention: That write, unless a release that did not check its writes has left the state.
+        confirms: The step of the intended state that this one confirms. It counts only while that step's rows exist.
     """
 
     step: int = 0
     first_step: int = 0
     is_intended: bool = False
+    intention: Intention | None = None
+    confirms: int | None = None
     tally: Tally = Tally()
 
 
@@ -179,23 +205,28 @@ class Records:
         """Delete the rows of a pass that did not write the table."""
         self._delete(f"step = {intended.step}")
 
-    def discard_before(self, state: State) -> None:
-        """Delete the rows that a rewrite or a reset has replaced."""
-        self._delete(f"step < {state.first_step}")
-
     def _delete(self, condition: str) -> None:
         self.tables.delete(TABLE_RECORDS, f"pair = {literal(self.pair)} AND {condition}")
 
-    def rewrite_if_due(self, state: State) -> None:
-        """Replace the records with a copy of the current ones, if that removes enough. `state` is the one just written."""
+    def remove_obsolete(self, state: State) -> None:
+        """Delete the rows that no longer count after the `state` that was just written, or rewrite all if that removes enough."""
         tally = state.tally
         are_mostly_superseded = tally.stored - tally.keys > max(tally.keys, MIN_SUPERSEDED)
-        if are_mostly_superseded or tally.writes > max(MIN_WRITES, tally.keys // KEYS_PER_WRITE):
-            step, tally = next_step(state.step), tally.model_copy(update={"stored": tally.keys, "writes": 1})
-            rewritten = state.model_copy(update={"step": step, "first_step": step, "tally": tally})
-            stored = read_records(self.tables, self.evaluator, self.pair).of_state(state)
-            self.append(rewritten, self.evaluator.view(row_decisions.current_records(stored.node)))
-            self.discard_before(rewritten)
+        is_rewrite_due = are_mostly_superseded or tally.writes > max(MIN_WRITES, tally.keys // KEYS_PER_WRITE)
+        is_new_start = any(each.first_step < state.first_step for each in self.states)
+        if not (is_rewrite_due or is_new_start) or (current := self.read_again(state)) is None:
+            return
+        if is_rewrite_due:
+            stored, step = current.of_state(state), next_step(state.step)
+            tally = tally.model_copy(update={"stored": tally.keys, "writes": 1})
+            state = state.model_copy(update={"step": step, "first_step": step, "confirms": None, "tally": tally})
+            self.append(state, self.evaluator.view(row_decisions.current_records(stored.node)))
+        self._delete(f"step < {state.first_step}")
+
+    def read_again(self, state: State) -> Records | None:
+        """Return the records with what was appended since they were read, or None unless this state is the last that counts."""
+        current = read_records(self.tables, self.evaluator, self.pair)
+        return current if current.states and current.states[0].step == state.step else None
 
 
 def read_records(tables: Tables, evaluator: Evaluator, pair: str) -> Records:
@@ -203,14 +234,18 @@ def read_records(tables: Tables, evaluator: Evaluator, pair: str) -> Records:
     stored = tables.recent_snapshot().relation(TABLE_RECORDS, cache=True).where(lambda column: column("pair") == pair)
     states = stored.where(lambda column: column("state") != "").select(struct("step bigint, state string, at timestamp"))
     rows = evaluator.collect(_last_states(states.node)).sort_by([("step", "descending")])
-    return Records(tables, evaluator, pair, stored, [*map(State.model_validate_json, rows["state"].to_pylist())])
+    found = [*map(State.model_validate_json, rows["state"].to_pylist())]
+    # A second process takes over if a lease ends during a write, and discards the records that the first then confirms.
+    steps = {each.step for each in found}
+    return Records(tables, evaluator, pair, stored, [each for each in found if each.confirms in (None, *steps)][:2])
 
 
 @rule("step bigint, state string")
 def _last_states(states: DataFrame) -> DataFrame:
+    """Return the state of each of the last few steps. That is enough for two that count, and the steps that they confirm."""
     is_confirmed = F.get_json_object("state", "$.is_intended") == "false"
     by_step = states.groupBy("step").agg(F.max_by("state", F.struct(is_confirmed, "at")).alias("state"))
-    return by_step.orderBy(F.desc("step")).limit(2)
+    return by_step.orderBy(F.desc("step")).limit(6)
 
 
 @rule(OPTIONAL_TABLES[TABLE_RECORDS].ddl, inline=True)

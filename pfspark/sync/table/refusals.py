@@ -2,59 +2,89 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from pyspark.sql.types import StructType
 
 from pfspark.errors import RefusedError, UsageError
 from pfspark.sync.table import columns
-from pfspark.sync.table.history import LoggedCommit
-from pfspark.sync.table.manifests import NEW_FOLDER
+from pfspark.sync.table.history import LoggedCommit, Match
+from pfspark.sync.table.manifests import RESEED
 from pfspark.sync.table.records import State
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.row_identity import RowIdentity
+from pfspark.sync.table.undo import restore_statements
 from pfspark.sync.table.user_table import UserTable
 
-_RESET = "Run the sync once with --reset, which deletes nothing and lists differing rows as conflicts."
 
-
-def require_same_table(request: Request, table: UserTable | None, state: State) -> UserTable:
-    """Return the table if it is the one that the records describe. The rows of any other would look like edits and deletions."""
-    assert state.commit is not None
+def require_table(request: Request, table: UserTable | None) -> UserTable:
+    """Return the table of a sync that has run before, or raise RefusedError if it was dropped."""
     if table is None:
-        problem = "was dropped"
-    elif table.id != state.table_id and not table.history.has_commit(
-        state.commit
-    ):  # CREATE OR REPLACE keeps the history, but not the ID
-        problem = "was dropped and created again"
-    elif table.commit.version < state.commit.version:
-        problem = f"is at version {table.commit.version}, but was at version {state.commit.version}, so its files were replaced"
-    elif table.history.has_other_commit(state.commit):
-        problem = f"has another commit of version {state.commit.version} than the last pass found, so its files were replaced"
-    else:
-        return table
-    raise RefusedError(f"Table {request.name.shown} {problem}. Nothing was changed. {_RESET}")
+        raise RefusedError(
+            f"Table {request.name.shown} was dropped. Nothing was changed. To create it again with the folder's rows, run the "
+            "sync once with --reset. If you create it with other rows, --reseed replaces those of the other sites with them."
+        )
+    return table
 
 
-def require_all_columns(table: UserTable, state: State, commits: Iterable[LoggedCommit]) -> None:
+def require_same_table(request: Request, table: UserTable, state: State) -> None:
+    """Refuse a table other than the one that the records describe. Its rows would look like edits and deletions."""
+    if problem := replacement_of(table, state):
+        raise RefusedError(
+            f"Table {request.name.shown} {problem}. Nothing was changed. Run the sync once with one of two options. --reseed "
+            "keeps this table's rows, and discards those of the other sites. --reset takes the folder's rows: it overwrites each "
+            "differing row here and lists it as a conflict, and sends the rows that only this table has."
+        )
+
+
+def replacement_of(table: UserTable, state: State) -> str | None:
+    """Return a predicate that says how a table differs from the one that the records describe, or None if it is that table."""
+    assert state.commit is not None
+    match = table.history.match(state.commit)
+    if table.detail.id != state.table_id and match is not Match.SAME:  # CREATE OR REPLACE keeps the history, but not the ID
+        return "was dropped and created again"
+    if table.commit.version < state.commit.version:
+        return f"is at version {table.commit.version}, but was at version {state.commit.version}, so its files were replaced"
+    if match is Match.OTHER:
+        return f"has another commit of version {state.commit.version} than the last pass found, so its files were replaced"
+    return None
+
+
+def require_all_columns(table: UserTable, state: State, commits: Sequence[LoggedCommit]) -> None:
     """Refuse a table that can no longer hold the values that it had. `commits` are the new ones, newest first."""
     assert state.commit is not None
-    try:
-        lost = columns.lacking(table.schema, state.table_schema)
-        problem = next(
-            (f"column {'.'.join(each.path)} was {'dropped or renamed' if each.is_added else 'narrowed'}" for each in lost), None
-        )
-    except columns.IncompatibleError as error:
-        problem = f"{error}, now and before"
-    if problem := problem or _dropped_and_added(state.table_schema, commits):
+    if problem := lost_column(table, state, commits):
         raise RefusedError(
             f"The columns of table {table.name.shown} have changed in a way that cannot be replicated: {problem}. Nothing was "
-            f"changed. To undo that and all later changes, run `RESTORE TABLE {table.name.sql} TO VERSION AS OF "
-            f"{state.commit.version}`. To keep it, make the same change at all sites, and {NEW_FOLDER}."
+            f"changed. To undo that and all later changes, run `{restore_statements(table, state.commit)}`. To keep it, {RESEED}."
         )
+
+
+def lost_column(table: UserTable, state: State, commits: Sequence[LoggedCommit]) -> str | None:
+    """Return a clause about a column that the table has lost since the state, or None if it has lost none."""
+    try:
+        lost = columns.lacking(table.schema, state.table_schema)
+    except columns.IncompatibleError as error:
+        return f"{error}, now and before"
+    if lost and not _is_rolled_back(table, state, commits):
+        return f"column {'.'.join(lost[0].path)} was {'dropped or renamed' if lost[0].is_added else 'narrowed'}"
+    return _dropped_and_added(state.table_schema, commits)
+
+
+def _is_rolled_back(table: UserTable, state: State, commits: Iterable[LoggedCommit]) -> bool:
+    """Return whether the table lacks columns only because of a RESTORE to a version before they were added or widened.
+
+    That undoes their values like those of any other edit, and the next push brings the columns back.
+    """
+    assert state.commit is not None
+    last = next((each for each in commits if each.operation == "RESTORE" or each.bypasses_feed), None)
+    if last is None or last.operation != "RESTORE" or columns.lacking(state.table_schema, table.schema):
+        return False
+    return int(last.parameters.get("version", 0)) < state.commit.version
 
 
 def _dropped_and_added(schema: StructType, commits: Iterable[LoggedCommit]) -> str | None:
+    """Return a clause about a column that was dropped or renamed, although one of its name exists again."""
     for commit in commits:
         if commit.operation == "RESTORE":
             return None
@@ -69,7 +99,7 @@ def agreed_key(request: Request, recorded: tuple[str, ...]) -> tuple[str, ...]:
     if recorded and request.key and recorded != request.key:
         raise RefusedError(
             f"Folder {request.store.root_path} has the key ({', '.join(recorded)}), not ({', '.join(request.key)}). Nothing was "
-            f"changed. Omit the key. To change it, {NEW_FOLDER}."
+            f"changed. Omit the key. To change it, {RESEED}."
         )
     if not (recorded or request.key):
         raise UsageError(
@@ -82,7 +112,7 @@ def agreed_key(request: Request, recorded: tuple[str, ...]) -> tuple[str, ...]:
 def combined_schema(request: Request, folder: StructType, table: UserTable, key: tuple[str, ...], *, is_new: bool) -> StructType:
     """Return the columns of both sides. A table that `is_new` to the folder must have all its columns, or only some of them."""
     subject = f"Table {request.name.shown} does not match folder {request.store.root_path}"
-    remedy = "Nothing was changed. One folder holds one table, so correct the table's columns or choose another folder."
+    remedy = f"Nothing was changed. Correct the table's columns, or choose another folder. To keep them as they are, {RESEED}."
     if folder and (absent := [each for each in key if not columns.field_named(table.schema, each)]):
         raise RefusedError(f"{subject}: it lacks the key column {absent[0]}. {remedy}")
     RowIdentity(table.schema, key)  # checks the key's columns

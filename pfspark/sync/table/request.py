@@ -7,19 +7,29 @@ from dataclasses import dataclass
 from pfspark.sync.options import Options
 from pfspark.sync.records import digest
 from pfspark.sync.store import Store
+from pfspark.sync.table.generations import Generation
 from pfspark.sync.table.history import MARKER_PREFIX
 from pfspark.sync.table.user_table import TableName
 
 
 @dataclass(frozen=True)
 class Request:
-    """The arguments of `Lake.sync_table`. `key` is in lower case and sorted, and empty if the user has omitted it."""
+    """The arguments of `Lake.sync_table`.
+
+    Attributes:
+        key: The key columns in lower case and sorted, or none if the user has omitted them.
+        is_full: Whether all rows are compared.
+        is_policy_exempt: Whether the user has declared that no row filter or column mask applies to this session.
+        only_appends: Whether an earlier attempt of the pass has found that Delta aborts every MERGE.
+    """
 
     store: Store
     name: TableName
     key: tuple[str, ...]
     options: Options
-    is_full: bool
+    is_full: bool = False
+    is_policy_exempt: bool = False
+    only_appends: bool = False
 
     @property
     def pair(self) -> str:
@@ -30,3 +40,13 @@ class Request:
     def marker_prefix(self) -> str:
         """The start of the markers by which this sync recognizes its own commits in the table's history."""
         return f"{MARKER_PREFIX}{self.pair[:12]}-"
+
+    def marker(self, step: int, generation: Generation | None) -> str:
+        """Return the marker of a write. It shows the table's generation even after the records are lost."""
+        return f"{self.marker_prefix}{step}{f'-g{generation.id}' if generation else ''}"
+
+    def is_own_marker(self, marker: str | None, generation: Generation | None) -> bool:
+        """Return whether a commit with this marker is a write of this sync in a generation."""
+        if not (marker and marker.startswith(self.marker_prefix)):
+            return False
+        return marker.partition("-g")[2] == (generation.id if generation else "")

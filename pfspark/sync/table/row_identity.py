@@ -2,6 +2,7 @@
 
 Both are stored, so they must never change. They are also the same before and after a type is widened, and the hash depends
 neither on the order or the case of columns nor on columns that are null. A change of the schema therefore changes no row.
+Neither does the session's time zone or its policy for formatting dates.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from pyspark.sql import types as T
 from pfspark.errors import UsageError
 from pfspark.model.units import did_you_mean
 from pfspark.rules.row_decisions import NULL_KEY
-from pfspark.storage.delta.quoting import identifier, literal
+from pfspark.storage.delta.quoting import field_of, literal
 from pfspark.sync.table.columns import FLOATS, INTEGERS, field_named, sql_type, value_names
 
 _KEY_TYPES = (
@@ -55,14 +56,27 @@ class RowIdentity:
         """A 64-bit hash of all values."""
         return _hash_of_fields(zip(self._values, self._schema, strict=True), 0)
 
+    @property
+    def name(self) -> str:
+        """The key as text for people, such as `region=EU, id=7`, computed from the column `key`."""
+        named = zip(self.key_fields.values(), self.decoded_key().values(), strict=True)
+        parts = (f"concat({literal(each.name + '=')}, make_valid_utf8(CAST({value} AS STRING)))" for each, value in named)
+        return f"concat_ws(', ', {', '.join(parts)})"
+
     def decoded_key(self) -> dict[int, str]:
         """Return the value of each key column, computed from the column `key`. All are null for `NULL_KEY`."""
         decoded = {}
         for position, (index, field) in enumerate(self.key_fields.items(), 1):
             text, kind = f"get(split(key, '{_SEPARATOR}'), {position})", field.dataType
             value = f"unhex({text})" if isinstance(kind, T.StringType | T.BinaryType) else text
+            value = f"concat({value}, 'Z')" if isinstance(kind, T.TimestampType) else value
             decoded[index] = f"CAST({f'CAST({value} AS DOUBLE)' if isinstance(kind, FLOATS) else value} AS {sql_type(kind)})"
         return decoded
+
+
+def is_usable_key(schema: T.StructType, key: Iterable[str]) -> bool:
+    """Return whether a portable schema has all these columns, in types that can be a key."""
+    return all((field := field_named(schema, name)) and isinstance(field.dataType, _KEY_TYPES) for name in key)
 
 
 def _is_whole(value: str, kind: T.DataType) -> str:
@@ -84,6 +98,10 @@ def _is_midnight(value: str) -> str:
     return f"CAST(CAST({value} AS DATE) AS TIMESTAMP_NTZ) = {value}"
 
 
+def _date_as_text(value: str) -> str:
+    return f"substring_index(CAST(CAST({value} AS TIMESTAMP_NTZ) AS STRING), ' ', 1)"
+
+
 def _as_text(value: str, kind: T.DataType) -> str:
     if isinstance(kind, T.StringType | T.BinaryType):
         return f"hex(CAST({value} AS BINARY))"
@@ -91,7 +109,11 @@ def _as_text(value: str, kind: T.DataType) -> str:
         number = f"CAST({value} AS DOUBLE)" if isinstance(kind, FLOATS) else value
         return f"IF({_is_whole(number, kind)}, CAST(try_cast({number} AS BIGINT) AS STRING), {_fraction_as_text(value, kind)})"
     if isinstance(kind, T.TimestampNTZType):
-        return f"IF({_is_midnight(value)}, CAST(CAST({value} AS DATE) AS STRING), CAST({value} AS STRING))"
+        return f"IF({_is_midnight(value)}, {_date_as_text(value)}, CAST({value} AS STRING))"
+    if isinstance(kind, T.TimestampType):
+        return f"CAST(timestampadd(MICROSECOND, unix_micros({value}), TIMESTAMP_NTZ'1970-01-01') AS STRING)"
+    if isinstance(kind, T.DateType):
+        return _date_as_text(value)
     return f"CAST({value} AS STRING)"
 
 
@@ -112,7 +134,7 @@ def _hash_arguments(value: str, kind: T.DataType, depth: int) -> str:
 
     each = f"element_{depth}"
     if isinstance(kind, T.StructType):
-        fields = ((f"{value}.{identifier(field.name)}", field) for field in kind)
+        fields = ((field_of(value, field.name), field) for field in kind)
         return f"IF({value} IS NULL, NULL, {_hash_of_fields(fields, depth)})"
     if isinstance(kind, T.ArrayType):
         return f"transform({value}, {each} -> xxhash64({of_element(each, kind.elementType)}))"
@@ -134,5 +156,5 @@ def _hash_arguments(value: str, kind: T.DataType, depth: int) -> str:
     if isinstance(kind, T.TimestampNTZType):
         return f"CAST({value} AS DATE), IF({_is_midnight(value)}, NULL, {value})"
     if isinstance(kind, T.VariantType):  # Delta may store the same value as other bytes
-        return f"to_json({value}), IF({value} IS NULL, NULL, schema_of_variant({value}))"
+        return f"to_json({value}, map('timeZone', 'UTC')), IF({value} IS NULL, NULL, schema_of_variant({value}))"
     return f"CAST({value} AS BINARY)" if isinstance(kind, T.StringType) else value

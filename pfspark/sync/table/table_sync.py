@@ -16,15 +16,13 @@ from pfspark.sync.clock import ClockWarnings
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.holds import Holds
 from pfspark.sync.options import Counts, Options, Reports
-from pfspark.sync.store import Store
 from pfspark.sync.summaries import Deferred
 from pfspark.sync.supervision import supervise
-from pfspark.sync.table import batches, encoding
+from pfspark.sync.table import batches, encoding, policies
 from pfspark.sync.table.history import Commit, read_history
 from pfspark.sync.table.notices import PassLog
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.table_pass import Supervisor, run_pass
-from pfspark.sync.table.user_table import TableName
 
 logger = logging.getLogger(__name__)
 
@@ -37,11 +35,9 @@ def key_names(key: str | Iterable[str] | None) -> tuple[str, ...]:
     return tuple(names)
 
 
-def synchronize(
-    store: Store, name: TableName, key: tuple[str, ...], options: Options, reports: Reports, *, is_full: bool
-) -> Counts:
+def synchronize(request: Request, reports: Reports) -> Counts:
     """Make one pass over a table, or watch it, under the lock of its sync. Return the counts of `Lake.sync_table`."""
-    request, clock_warnings = Request(store, name, key, options, is_full), ClockWarnings()
+    store, name, clock_warnings = request.store, request.name, ClockWarnings()
 
     def make_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> PassLog:
         log = PassLog(store.root_path, reports)
@@ -53,7 +49,7 @@ def synchronize(
                 Activity().log({store.root_path: log.counts}, "row")
         return log
 
-    return supervise(store, name.sql, _WatchedTable(request), make_pass, options, reports, defers_lease=True)
+    return supervise(store, name.sql, _WatchedTable(request), make_pass, request.options, reports, defers_lease=True)
 
 
 @contextmanager
@@ -62,6 +58,8 @@ def reporting_failures(subject: str) -> Iterator[None]:
     try:
         yield
     except SPARK_ERRORS as error:
+        if refusal := policies.policy_refusal(subject, error_text(error)):
+            raise refusal from error
         if encoding.DAMAGED in error_text(error):
             raise LakeError(f"{subject}. {encoding.DAMAGED}. {batches.AUDIT}") from error
         raise LakeError(f"{subject}: {read_cause(error)}. Fix the cause and try again.") from error

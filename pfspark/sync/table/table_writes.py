@@ -1,15 +1,16 @@
-"""Write a user's Delta table: create it, add and widen columns, and apply the rows of a pass in one commit.
+"""Write the rows of a pass to a user's Delta table in one commit: create it, merge into it, append to it or replace it.
 
 A DataFrame of *writes* has a `key`, the hash of the row that the table is `expected` to have, `is_removal`, and the `value_names`
-of the folder's schema.
+of the folder's schema. Each commit carries a *marker*, by which the sync finds it in the table's history.
 """
 
 from __future__ import annotations
 
 import logging
-import re
 import uuid
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
 
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as F
@@ -18,172 +19,210 @@ from pyspark.sql import types as T
 from pfspark.errors import RefusedError
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.tuning import without_char_padding
-from pfspark.storage.delta.quoting import identifier, literal
+from pfspark.storage.delta.quoting import column, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
-from pfspark.sync.table import columns
-from pfspark.sync.table.columns import Difference
+from pfspark.sync.table import checksums, columns, constraints, schema_changes
+from pfspark.sync.table.checksums import Checksum
 from pfspark.sync.table.row_identity import RowIdentity
-from pfspark.sync.table.user_table import CHANGE_FEED, TableName, UserTable
+from pfspark.sync.table.user_table import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, TableName, UserTable, as_read, as_values
+from pfspark.sync.table.write_errors import TableBusyError, TableChangedError, is_race, is_refusal, refused_row
 
 logger = logging.getLogger(__name__)
 
-TYPE_WIDENING = "delta.enableTypeWidening"
-_CONSTRAINT_PREFIX = "delta.constraints."
-_LENGTH_METADATA = "__CHAR_VARCHAR_TYPE_STRING"
-_FEED_COLUMNS = {"_change_type", "_commit_version", "_commit_timestamp"}
-_NEEDS_COLUMN_MAPPING = re.compile(r"[ ,;{}()\n\t=]")
-_RACE = re.compile(
-    r"USER_RAISED_EXCEPTION|ALREADY_EXISTS|DELTA_PATH_EXISTS|DELTA_(?:METADATA|PROTOCOL)_CHANGED|SCHEMA_CHANGE_SINCE"
-)
-_CREATED_BY = "pfspark.createdBy"
+MERGE_ATTEMPTS = 3
+MAX_PARTITIONS = 1_000
+"""The most partitions that a MERGE names in its condition."""
 _UNRESOLVED_CHAR = "DELTA_MERGE_RESOLVED_ATTRIBUTE_MISSING_FROM_INPUT"
-_REFUSAL = re.compile(r"DELTA_\w*(?:CONSTRAINT|INVARIANT|EXCEED_CHAR_VARCHAR|APPEND_ONLY|IDENTITY_COLUMNS)|EXCEED_LIMIT_LENGTH")
+_ALWAYS_GENERATED = "DELTA_IDENTITY_COLUMNS_EXPLICIT_INSERT_NOT_SUPPORTED"
 
 
-class TableChangedError(Exception):
-    """Somebody has changed what the pass read. Nothing was written."""
+@dataclass(frozen=True)
+class Writes:
+    """The `rows` to write in the `value_names` of the portable `schema`, and the `marker` of their commit."""
+
+    rows: DataFrame
+    schema: T.StructType
+    key: Sequence[str]
+    marker: str
+
+    def named(self, schema: T.StructType) -> DataFrame:
+        """Return only the values, under the names and in the types of a portable schema that holds them."""
+        return self.rows.selectExpr(*columns.converted_values(self.schema, schema)).toDF(*schema.names)
 
 
-def _refusal(name: TableName, cause: str) -> RefusedError:
-    return RefusedError(
-        f"Table {name.shown} refuses a row of another site: {cause}. The table is unchanged. Correct the row where it was "
-        "written and synchronize that site first, or drop the constraint here."
-    )
-
-
-def widening_statements(table: UserTable, changes: Iterable[Difference]) -> list[str]:
-    """Return the statements that a user must run before the table can hold the folder's types."""
-    widenings = [each.statement(table.name.sql) for each in changes if not each.is_added]
-    if not widenings or table.is_enabled(TYPE_WIDENING):
-        return []
-    return [f"ALTER TABLE {table.name.sql} SET TBLPROPERTIES ('{TYPE_WIDENING}' = 'true')", *widenings]
-
-
-def alter(table: UserTable, changes: Iterable[Difference]) -> None:
-    """Add and widen columns. Raise RefusedError if Delta does not allow one of the changes."""
-    for statement in (each.statement(table.name.sql) for each in sorted(changes, key=lambda each: each.is_added)):
-        try:
-            with suppress_error_logs():
-                table.spark.sql(statement)
-        except SPARK_ERRORS as error:
-            if is_write_conflict(error) or _RACE.search(error_text(error)):
-                raise TableChangedError from error
-            raise RefusedError(
-                f"Table {table.name.shown} cannot get the columns of the other sites: {short_cause(error)}. Fix that, and run "
-                f"`{statement}`."
-            ) from error
-
-
-def check_constraints(table: UserTable, writes: DataFrame, schema: T.StructType, key: Sequence[str]) -> None:
-    """Raise RefusedError if a row violates a constraint, before the pass has changed anything."""
-    if not (conditions := dict(_constraints(table))):
-        return
-    values = (F.col(name).alias(each.name) for name, each in zip(columns.value_names(schema), schema, strict=True))
-    violated = F.coalesce(*(F.when(~F.expr(each).eqNullSafe(True), F.lit(name)) for name, each in conditions.items()))
-    example = F.to_json(F.struct(*map(identifier, key)))
-    rows = writes.where("not is_removal").select(*values).select(violated.alias("violated"), example.alias("example"))
-    for row in rows.where("violated is not null").limit(1).collect():
-        raise _refusal(table.name, f"the row with the key {row['example']} violates {row['violated']}")
-
-
-def _constraints(table: UserTable) -> Iterator[tuple[str, str]]:
-    """Yield the description and the condition of each. A CHAR column would pad a shorter value, and so change it."""
-    for name, condition in table.properties.items():
-        if name.startswith(_CONSTRAINT_PREFIX):
-            yield f"the constraint {name.removeprefix(_CONSTRAINT_PREFIX)} ({condition})", condition
-    for field in table.declared_schema:
-        column, declared = identifier(field.name), field.metadata.get(_LENGTH_METADATA) or field.dataType.simpleString()
-        if not field.nullable:
-            yield f"the constraint {field.name} NOT NULL", f"{column} IS NOT NULL"
-        if length := re.fullmatch(r"(var)?char\((\d+)\)", declared):
-            comparison = "<=" if length[1] else "="
-            yield f"the type {declared} of {field.name}", f"{column} IS NULL OR length({column}) {comparison} {length[2]}"
-
-
-def create(name: TableName, writes: DataFrame, schema: T.StructType, marker: str) -> None:
-    """Create a table with its rows in one commit. It gets a change feed, unless the name of a column prevents that."""
-    properties = {}
-    if any(_NEEDS_COLUMN_MAPPING.search(each) for each in _field_names(schema)):
-        properties["delta.columnMapping.mode"] = "name"  # Delta 4.0 refuses rows, a mapping and a feed in one commit
-    elif _FEED_COLUMNS.isdisjoint(each.lower() for each in schema.names):
-        properties[CHANGE_FEED] = "true"
-    rows = writes.select(*columns.value_names(schema)).toDF(*schema.names)
+def create(name: TableName, writes: Writes) -> None:
+    """Create a table with its rows. It gets a change feed, unless the name of a column prevents that."""
+    # Delta logs the properties of a new table, but not its `userMetadata`.
+    writer = writes.named(writes.schema).writeTo(name.sql).using("delta").tableProperty(CREATED_BY, writes.marker)
+    if schema_changes.needs_column_mapping(writes.schema):
+        writer = writer.tableProperty(COLUMN_MAPPING, "name")  # Delta 4.0 refuses rows, a mapping and a feed in one commit
+    elif schema_changes.allows_feed(writes.schema):
+        writer = writer.tableProperty(CHANGE_FEED, "true")
     try:
         with suppress_error_logs():
-            if name.path is None:
-                # In a catalog, Delta logs the properties of a new table, but not its `userMetadata`.
-                writer = rows.writeTo(name.sql).using("delta").tableProperty(_CREATED_BY, marker)
-                for key, value in properties.items():
-                    writer = writer.tableProperty(key, value)
-                writer.create()
-            else:
-                rows.write.format("delta").options(userMetadata=marker, **properties).save(name.path)
+            writer.create()
     except SPARK_ERRORS as error:
-        if is_write_conflict(error) or _RACE.search(error_text(error)):
+        if is_race(error):
             raise TableChangedError from error
         raise
 
 
-def _field_names(kind: T.DataType) -> Iterator[str]:
-    if isinstance(kind, T.StructType):
-        for each in kind:
-            yield from (each.name, *_field_names(each.dataType))
-    elif isinstance(kind, T.ArrayType):
-        yield from _field_names(kind.elementType)
-    elif isinstance(kind, T.MapType):
-        yield from (*_field_names(kind.keyType), *_field_names(kind.valueType))
+def append(table: UserTable, writes: Writes) -> None:
+    """Insert rows with a commit that reads nothing, and so conflicts with no other writer.
+
+    The check that their keys are new precedes the commit. A key that a user inserts in between then occurs twice, and is
+    reported.
+
+    Raises:
+        TableChangedError: If the table has got one of the keys.
+        RefusedError: If it refuses a row.
+    """
+    if not _present_rows(table, writes).isEmpty():
+        raise TableChangedError
+    with _explaining_failures(table, writes):
+        writes.named(table.schema).writeTo(table.name.sql).option("userMetadata", writes.marker).append()
 
 
-def merge(table: UserTable, writes: DataFrame, schema: T.StructType, key: Sequence[str], marker: str) -> None:
-    """Apply writes in one commit, unless one of their rows is no longer as expected.
+def replace(table: UserTable, writes: Writes, expected: Checksum) -> None:
+    """Replace all rows and columns, unless the rows no longer have the `expected` checksum.
 
-    The check is part of the statement, and Delta detects the commits that follow its start. Its error message is the `marker`,
-    which thereby enters the table's history. A MERGE takes no `userMetadata` other than through a session setting.
+    The check is part of the statement, and Delta detects the commits that follow its start. The table keeps its properties, and
+    the partitioning, clustering and comments of the columns that stay.
 
     Raises:
         TableChangedError: If a row or the columns have changed.
         RefusedError: If the table refuses a row.
     """
-    if columns.portable(table.spark.sql(f"SELECT * FROM {table.name.sql}").schema) != table.schema:
-        raise TableChangedError  # the check would not cover a new column
-    targets = [f"target.{identifier(each.name)}" for each in table.schema]
-    values = [
-        _as_read(target, table.declared_schema[each.name], each) for target, each in zip(targets, table.schema, strict=True)
-    ]
+    hashed = _latest_rows(table).selectExpr(f"{RowIdentity(table.schema, ()).hash} AS hash")
+    has_changed = f"rows != {expected.rows} OR hashes != {expected.hashes}BD"
+    check = checksums.aggregated(hashed).where(f"IF({has_changed}, raise_error({literal(writes.marker)}), false)").select()
+    has_same_columns = table.schema == writes.schema
+    rows = writes.rows.select(*columns.value_names(writes.schema)).unionByName(check, allowMissingColumns=True)
+    with _explaining_failures(table, writes):
+        if has_same_columns:
+            rows.toDF(*table.schema.names).writeTo(table.name.sql).option("userMetadata", writes.marker).overwrite(F.lit(True))
+        else:
+            _overwrite_schema(table, rows, writes)
+    if clustering := _remaining(table.detail.clustering_columns, writes.schema):  # an overwrite can remove it
+        table.spark.sql(f"ALTER TABLE {table.name.sql} CLUSTER BY ({', '.join(map(column, clustering))})")
+
+
+def _remaining(names: Sequence[str], schema: T.StructType) -> list[str]:
+    return [field.name for name in names if (field := columns.field_named(schema, name))]
+
+
+def _overwrite_schema(table: UserTable, rows: DataFrame, writes: Writes) -> None:
+    comments = {each.name.lower(): {"comment": text} for each in table.declared_schema if (text := each.metadata.get("comment"))}
+    names = zip(columns.value_names(writes.schema), writes.schema.names, strict=True)
+    named = rows.select(*(F.col(value).alias(name, metadata=comments.get(name.lower(), {})) for value, name in names))
+    writer = named.write.format("delta").mode("overwrite").partitionBy(*_remaining(table.detail.partition_columns, writes.schema))
+    writer = writer.options(userMetadata=writes.marker, overwriteSchema="true", partitionOverwriteMode="static")
+    # Delta refuses to drop a mapped column and to write rows in one commit while the table has a change feed.
+    pauses_feed = table.has_column_mapping and table.is_enabled(CHANGE_FEED)
+    if pauses_feed:
+        table.spark.sql(schema_changes.set_statement(table, CHANGE_FEED, "false"))
+    try:
+        if table.name.path is None:
+            writer.saveAsTable(table.name.sql)
+        else:
+            writer.save(table.name.path)
+    finally:
+        if pauses_feed:
+            table.spark.sql(schema_changes.set_statement(table, CHANGE_FEED, "true"))
+
+
+def merge(table: UserTable, writes: Writes) -> None:
+    """Apply writes, unless one of their rows is no longer as expected.
+
+    The check is part of the statement, and Delta detects the commits that follow its start. Open-source Delta also aborts it if
+    anybody appends to a partition that it has read. It is then repeated, for only the partitions of its rows.
+
+    Raises:
+        TableChangedError: If a row or the columns have changed.
+        TableBusyError: If Delta aborts every attempt.
+        RefusedError: If the table refuses a row.
+    """
+    _latest_rows(table)  # the check would not cover a new column
+    source, view = _merge_source(table, writes), f"pfspark_writes_{uuid.uuid4().hex}"
+    source.createOrReplaceTempView(view)
+    try:
+        with _explaining_failures(table, writes):
+            for attempt in range(1, MERGE_ATTEMPTS + 1):
+                narrowing = _partition_conditions(table, writes) if attempt > 1 else []
+                try:
+                    return _run_merge(source.sparkSession, _merge_statement(table, writes, view, narrowing))
+                except SPARK_ERRORS as error:
+                    if not is_write_conflict(error):
+                        raise
+                    if attempt == MERGE_ATTEMPTS:
+                        raise TableBusyError from error
+                    logger.info("Repeating the MERGE into %s: %s", table.name.shown, short_cause(error))
+    finally:
+        source.sparkSession.catalog.dropTempView(view)
+
+
+def _merge_source(table: UserTable, writes: Writes) -> DataFrame:
+    """Return the writes in the table's columns. A row that `may_match` is false for is always inserted.
+
+    Delta lets no statement update an identity column. In a table that has one, an update is a removal and an insertion.
+    """
+    values = columns.converted_values(writes.schema, table.schema)
+    rows = writes.rows.selectExpr("key", "expected", "is_removal", "true AS may_match", *values)
+    if not table.has_identity_column:
+        return rows
+    removals = rows.where("expected IS NOT NULL").withColumn("is_removal", F.lit(True))
+    inserted = {"may_match": F.col("expected").isNull(), "expected": F.lit(None).cast("bigint")}
+    return removals.unionByName(rows.where("NOT is_removal").withColumns(inserted))
+
+
+def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Sequence[str]) -> str:
+    """Return a MERGE whose error message is the marker, which thereby enters the table's history.
+
+    A MERGE takes no `userMetadata` other than through a session setting.
+    """
+    targets = [column("target", each.name) for each in table.schema]
+    values = [as_read(target, table.declared_schema[each.name]) for target, each in zip(targets, table.schema, strict=True)]
     sources = [f"source.{name}" for name in columns.value_names(table.schema)]
-    identity, source_view = RowIdentity(table.schema, key, values), f"pfspark_writes_{uuid.uuid4().hex}"
-    failure, same_key = f"raise_error({literal(marker)})", _same_key(table, identity, values, sources)
+    identity, failure = RowIdentity(table.schema, writes.key, values), f"raise_error({literal(writes.marker)})"
+    same_key = f"source.may_match AND {_same_key(table, identity, values, sources)}"
     # Delta evaluates the conditions of all clauses for every joined row, whether it has matched or not. A test for null cannot
     # tell these apart, because Spark removes it if the column is never null before the join.
     has_changed = f"{same_key} AND NOT (source.expected <=> {identity.hash})"
-    assignments = [f"{targets[index]} = {source}" for index, source in enumerate(sources) if index not in identity.key_fields]
+    updated = [] if table.has_identity_column else [index for index in range(len(sources)) if index not in identity.key_fields]
+    assignments = ", ".join(f"{targets[index]} = {sources[index]}" for index in updated)
     inserted = [f"IF(source.expected IS NULL, {sources[0]}, {failure})", *sources[1:]]
-    statement = f"""
-        MERGE INTO {table.name.sql} AS target USING {source_view} AS source ON {same_key}
+    return f"""
+        MERGE INTO {table.name.sql} AS target USING {view} AS source ON {" AND ".join((same_key, *narrowing))}
         WHEN MATCHED AND IF({has_changed}, {failure}, source.is_removal) THEN DELETE
-        {f"WHEN MATCHED THEN UPDATE SET {', '.join(assignments)}" if assignments else ""}
-        WHEN NOT MATCHED AND NOT source.is_removal
-        THEN INSERT ({", ".join(identifier(each.name) for each in table.schema)}) VALUES ({", ".join(inserted)})"""
-    source = writes.selectExpr("key", "expected", "is_removal", *columns.converted_values(schema, table.schema))
-    source.createOrReplaceTempView(source_view)
-    try:
-        with suppress_error_logs():
-            _run_merge(source.sparkSession, statement)
-    except SPARK_ERRORS as error:
-        if is_write_conflict(error) or _RACE.search(error_text(error)):
-            raise TableChangedError from error
-        if _REFUSAL.search(error_text(error)):
-            raise _refusal(table.name, short_cause(error)) from error
-        raise
-    finally:
-        source.sparkSession.catalog.dropTempView(source_view)
+        {f"WHEN MATCHED THEN UPDATE SET {assignments}" if assignments else ""}
+        WHEN NOT MATCHED THEN INSERT ({", ".join(column(each.name) for each in table.schema)}) VALUES ({", ".join(inserted)})"""
 
 
-def _as_read(column: str, declared: T.StructField, portable: T.StructField) -> str:
-    """Return a column as a query reads it, with its CHAR values padded. See `_run_merge`."""
-    if not re.search(r"\bchar\(", with_lengths := declared.metadata.get(_LENGTH_METADATA, "")):
-        return column
-    return columns.converted(column, T.DataType.fromDDL(with_lengths), portable.dataType)
+def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str], sources: Sequence[str]) -> str:
+    """Return the SQL condition under which a row of the table has the key of a source row.
+
+    It compares the key columns themselves, by which Delta can skip files. For floats and collated strings, SQL takes different
+    values for equal, so it compares the encoded keys instead.
+    """
+    if not all(columns.is_compared_exactly(table.declared_schema[each.name]) for each in identity.key_fields.values()):
+        return f"{identity.key} = source.key"
+    return " AND ".join(f"{targets[index]} = {sources[index]}" for index in identity.key_fields)
+
+
+def _partition_conditions(table: UserTable, writes: Writes) -> list[str]:
+    """Return conditions on the target that hold for the partitions in which the written keys are now, or will be."""
+    names = dict(zip(table.schema.names, columns.value_names(table.schema), strict=True))
+    usable = [each for each in table.detail.partition_columns if columns.is_compared_exactly(table.declared_schema[each])]
+    if not usable:
+        return []
+    literals = [f"{columns.as_literal(names[each], table.schema[each].dataType)} AS {names[each]}" for each in usable]
+    new_rows = writes.rows.where("NOT is_removal").selectExpr(*columns.converted_values(writes.schema, table.schema))
+    found = _present_rows(table, writes).selectExpr(*literals).union(new_rows.selectExpr(*literals)).distinct()
+    partitions = found.limit(MAX_PARTITIONS + 1).collect()
+    if not 0 < len(partitions) <= MAX_PARTITIONS:
+        return []
+    values = {each: sorted({row[names[each]] for row in partitions}) for each in usable}
+    return [f"({' OR '.join(f'''{column('target', name)} <=> {each}''' for each in values[name])})" for name in usable]
 
 
 def _run_merge(spark: SparkSession, statement: str) -> None:
@@ -198,9 +237,38 @@ def _run_merge(spark: SparkSession, statement: str) -> None:
             spark.sql(statement).collect()
 
 
-def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str], sources: Sequence[str]) -> str:
-    """Compare the columns themselves, by which Delta can skip files, unless SQL takes different values for equal."""
-    declared = (table.declared_schema[each.name].dataType for each in identity.key_fields.values())
-    if any(isinstance(each, columns.FLOATS) or "collate" in each.simpleString() for each in declared):
-        return f"{identity.key} = source.key"
-    return " AND ".join(f"{targets[index]} = {sources[index]}" for index in identity.key_fields)
+def _latest_rows(table: UserTable) -> DataFrame:
+    """Return the rows that the table has when they are read. Raise TableChangedError if its columns have changed."""
+    rows = table.spark.sql(f"SELECT * FROM {table.name.sql}")
+    if columns.portable(rows.schema) != table.schema:
+        raise TableChangedError
+    return as_values(rows, table.declared_schema)
+
+
+def _present_rows(table: UserTable, writes: Writes) -> DataFrame:
+    """Return the rows that the table now has for the written keys."""
+    keyed = _latest_rows(table).withColumn("key", F.expr(RowIdentity(table.schema, writes.key).key))
+    return keyed.join(writes.rows.select("key"), "key", "left_semi")
+
+
+@contextmanager
+def _explaining_failures(table: UserTable, writes: Writes) -> Iterator[None]:
+    """Convert the errors by which Delta reports a concurrent change or refuses a row."""
+    try:
+        with suppress_error_logs():
+            yield
+    except SPARK_ERRORS as error:
+        if is_race(error):
+            raise TableChangedError from error
+        if _ALWAYS_GENERATED in error_text(error):
+            raise RefusedError(
+                f"Table {table.name.shown} cannot take the rows of other sites, because Delta lets no statement write a column "
+                "that is GENERATED ALWAYS AS IDENTITY. The table is unchanged. Use --direction pull at this site, or replace the "
+                "table with one in which the column is GENERATED BY DEFAULT AS IDENTITY."
+            ) from error
+        if remedy := schema_changes.feature_remedy(table, error):
+            raise RefusedError(f"Table {table.name.shown} lacks a feature that the folder's columns need. {remedy}") from error
+        if is_refusal(error):
+            constraints.check_generated_columns(table, writes.rows, writes.schema, writes.key)
+            raise refused_row(table.name, short_cause(error)) from error
+        raise

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 
 from pyspark.sql import DataFrame
 
+from pfspark.model.units import counted
 from pfspark.rules import row_decisions, row_totals
 from pfspark.rules.row_decisions import Allowed, Mode, Shape
 from pfspark.rules.row_totals import Totals
@@ -52,11 +53,24 @@ def decide(plan: Plan, inputs: Inputs, mode: Mode | None = None) -> Decisions:
     # In a first copy, the decisions are a projection of the one side that has rows. That costs less than storing them.
     rows = evaluator.run(decided) if mode.shape is Shape.GENERAL else evaluator.plan(decided)
     [counts] = evaluator.collect(row_totals.totals(rows.node)).to_pylist() or [{}]
-    totals = Totals(**counts)
+    totals = Totals(**{name: int(count) for name, count in counts.items()})
     if mode.shape is Shape.ONE_SIDED and not totals.invalid_rows:
         mode = replace(mode, shape=Shape.ONE_SIDED_AND_UNIQUE)
         rows = evaluator.plan(_decided(inputs, mode))
     return Decisions(plan, inputs, mode, rows, totals)
+
+
+def doubt_about_feed(decisions: Decisions) -> str | None:
+    """Return why the change feed cannot have listed all changes, as a clause, or None if it passes the checks."""
+    table, totals = decisions.plan.observed.table, decisions.totals
+    if decisions.mode.is_full or table is None or not decisions.plan.observed.user_commits:
+        return None
+    if totals.contradictions:
+        return f"its change feed differs from the table or the records for {counted(totals.contradictions, 'key')}"
+    implied = decisions.untouched_rows + totals.rows_in_table - totals.invalid_keys + totals.invalid_rows
+    if (count := table.count_rows()) != implied:
+        return f"it has {counted(count, 'row')}, but the records and its change feed imply {implied:,}"
+    return None
 
 
 def _initial_mode(plan: Plan, inputs: Inputs) -> Mode:
@@ -82,6 +96,7 @@ def _shape(inputs: Inputs) -> Shape:
     """Return `ONE_SIDED` for a first copy that is too large to have been materialized."""
     has_only_rows = inputs.incoming.is_empty and inputs.scope.changed.is_empty
     is_one_sided = inputs.records.is_empty and (inputs.rows.is_empty or has_only_rows) and inputs.reader.are_keys_unique
+    is_one_sided = is_one_sided and inputs.refused.is_empty
     return Shape.ONE_SIDED if is_one_sided and None in (inputs.rows.count, inputs.incoming.count) else Shape.GENERAL
 
 
@@ -94,5 +109,6 @@ def _decided(inputs: Inputs, mode: Mode) -> DataFrame:
         targets=inputs.targets.node,
         settings=inputs.settings.node,
         mode=mode,
+        refused=None if inputs.refused.is_empty else inputs.refused.node,
         approved=None if inputs.approved.is_empty else inputs.approved.node,
     )

@@ -15,7 +15,6 @@ from pfspark.rules.row_totals import CONDITIONS
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
-from pfspark.storage.delta.quoting import literal
 from pfspark.sync.holds import HELD, STILL_HELD, Holds
 from pfspark.sync.requests import Command
 from pfspark.sync.table.manifests import Manifest
@@ -64,7 +63,7 @@ def _limit_direction(decisions: Decisions, held: Held, direction: Wait, holds: H
         approvals=_approvals(plan.observed.listing.complete).node,
         direction=direction,
         path=plan.observed.request.store.root_path,
-        name=_row_name(RowIdentity(plan.columns.schema, plan.columns.key)),
+        name=RowIdentity(plan.columns.schema, plan.columns.key).name,
     )
     reviewed = evaluator.run(holds.review(deletions))
     [totals] = evaluator.collect(_totals(reviewed.node)).to_pylist()
@@ -104,13 +103,6 @@ def _approvals(manifests: Iterable[Manifest]) -> Relation:
     """Return the ranges of numbers whose deletions were approved at their site."""
     rows = ({"writer": each.writer, "above": above, "last": last} for each in manifests for above, last in each.approved)
     return Relation.of(rows, "writer string, above bigint, last bigint")
-
-
-def _row_name(identity: RowIdentity) -> str:
-    """Return SQL for the key of a row as text, such as `region=EU, id=7`."""
-    named = zip(identity.key_fields.values(), identity.decoded_key().values(), strict=True)
-    parts = (f"concat({literal(each.name + '=')}, make_valid_utf8(CAST({value} AS STRING)))" for each, value in named)
-    return f"concat_ws(', ', {', '.join(parts)})"
 
 
 @rule(f"key string, {HELD}, is_exempt boolean")

@@ -10,7 +10,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.rules import row_decisions, row_versions
-from pfspark.rules.row_decisions import ROWS, SETTINGS, TARGETS, Situation
+from pfspark.rules.row_decisions import REFUSED, ROWS, SETTINGS, TARGETS, Situation
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -32,7 +32,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 class Inputs:
     """The arguments of `row_decisions.decide`, which describes them, and the `reader` of the incoming change sets.
 
-    `targets` and `approved` are empty until later steps fill them in.
+    `targets`, `approved` and `refused` are empty until later steps fill them in.
     """
 
     scope: Scope
@@ -43,6 +43,7 @@ class Inputs:
     records: Relation
     targets: Relation = Relation.empty(struct(TARGETS))
     approved: Relation = Relation.empty(struct("key string"))
+    refused: Relation = Relation.empty(struct(REFUSED))
 
 
 def read_inputs(plan: Plan, scope: Scope) -> Inputs:
@@ -79,7 +80,7 @@ def _settings(plan: Plan) -> Relation:
 def _table_rows(plan: Plan, scope: Scope) -> Relation:
     """Return the key and the hash of each row in scope."""
     table, evaluator = plan.observed.table, plan.observed.lookup.evaluator
-    if table is None or not table.size or (scope.changed.is_empty and not scope.is_full):
+    if table is None or (scope.changed.is_empty and not scope.is_full):
         return Relation.empty(struct(ROWS))
     identity = RowIdentity(table.schema, plan.columns.key)
     keyed = table.rows().withColumn("key", F.expr(identity.key))
@@ -94,9 +95,7 @@ def _proven_versions(plan: Plan, versions: Relation, settings: Relation) -> Data
     if (table := plan.observed.table) and (write := plan.unrecorded_write):
         try:
             with suppress_error_logs():
-                rows, schema = table.rows_at(write.commit.version)
-                identity = RowIdentity(schema, plan.columns.key)
-                hashed = rows.selectExpr(f"{identity.key} AS key", f"{identity.hash} AS hash")
+                hashed = table.hashed_rows(plan.columns.key, write.commit.version)
                 written = plan.observed.lookup.evaluator.run(lazy(hashed, ROWS, table.estimated_rows).node)
             numbers = [{"written_cn": write.commit.version * NUMBERS_PER_COMMIT}]
         except SPARK_ERRORS as error:

@@ -9,6 +9,7 @@ from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.records import State, Tally, next_step
 from pfspark.sync.table.steps.decisions import Decisions
 from pfspark.sync.table.steps.deletion_limit import Held
+from pfspark.sync.table.steps.sending import has_change_set
 from pfspark.sync.table.user_table import CHANGE_FEED
 
 
@@ -16,36 +17,39 @@ def next_state(decisions: Decisions, held: Held, notices: Sequence[Notice]) -> S
     """Return the state after the pass, with the `notices` that passes without work are to repeat."""
     plan, totals, observed = decisions.plan, decisions.totals, decisions.plan.observed
     last, table = observed.state, observed.table
+    was_feed_advised = any(each and each.is_feed_advised for each in (last, observed.former_state))
     step = next_step(max((each.step for each in observed.records.states), default=0))
     return State(
         step=step,
         first_step=last.first_step if last else step,
         tally=_tally(decisions),
-        table_id=table.id if table else None,
+        table_id=table.detail.id if table else None,
         commit=table.commit if table else None,
         marker=last.marker if last else None,
         columns=(table.schema if table else plan.columns.schema).jsonValue(),
         key=plan.columns.key,
         writer=plan.writer.label,
         incarnation=observed.incarnation,
-        cursors=_cursors(decisions),
+        cursors=_cursors(decisions, held),
+        generation=observed.listing.generation,
         past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others else [],
         options=plan.options_digest,
+        searched_sets=observed.listing.digest if totals.unavailable else "",
         held=[*held.by_direction],
-        is_feed_advised=bool((last and last.is_feed_advised) or (table and not table.is_enabled(CHANGE_FEED))),
+        is_feed_advised=was_feed_advised or bool(table and not table.is_enabled(CHANGE_FEED)),
         known=decisions.untouched_rows + totals.known + totals.shown_edits + totals.written,
         notices=[*notices],
     )
 
 
-def _cursors(decisions: Decisions) -> dict[str, int]:
+def _cursors(decisions: Decisions, held: Held) -> dict[str, int]:
     """Return the cursors after the pass. They stay before a gap, so that a change set which fills it is still applied."""
     plan = decisions.plan
     cursors = dict(plan.observed.cursors)
     for each in plan.incoming:
         if each not in plan.arrivals.past_gaps:
             cursors[each.writer] = max(each.number, cursors.get(each.writer, each.number))
-    if decisions.totals.sent or plan.must_announce:
+    if has_change_set(decisions, held):
         cursors[plan.writer.label] = plan.writer.number
     return cursors
 

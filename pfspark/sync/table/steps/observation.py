@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pfspark.query.lookup import Lookup
-from pfspark.sync.table.history import LoggedCommit
+from pfspark.spark.runtime.requirements import settings_for_table, validate_session
+from pfspark.sync.records import digest
+from pfspark.sync.table.history import LoggedCommit, Match
 from pfspark.sync.table.manifests import Listing, list_change_sets
 from pfspark.sync.table.records import Records, State, Tally, read_records
 from pfspark.sync.table.request import Request
@@ -22,12 +24,13 @@ class Progress:
 
     Attributes:
         state: The last state that counts, or None in a first pass and in a reset.
-        confirmed: The state of an interrupted pass whose write is in the table's history.
+        unconfirmed: The intended state of an interrupted pass whose write is in the table's history. Only a dry run goes on
+            without confirming it, and takes it for the `state`.
         abandoned: The state of an interrupted pass whose write is not.
     """
 
     state: State | None
-    confirmed: State | None = None
+    unconfirmed: State | None = None
     abandoned: State | None = None
 
 
@@ -38,6 +41,8 @@ class Observation:
     Attributes:
         incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
         table: The user's table, or None if it does not exist. Its history reaches back to the commit of the state.
+        former_state: The last state, if it is of an earlier generation and therefore no longer counts.
+        outdated_table: The user's table, if it is of an earlier generation. `table` is then None, because no row of it counts.
     """
 
     request: Request
@@ -47,6 +52,18 @@ class Observation:
     records: Records
     progress: Progress
     listing: Listing
+    former_state: State | None = None
+    outdated_table: UserTable | None = None
+
+    @property
+    def written_table(self) -> UserTable | None:
+        """The table that a push merges into or replaces, or None if it creates one."""
+        return self.table or self.outdated_table
+
+    @property
+    def source(self) -> str:
+        """The `Manifest.source` of the table's change sets."""
+        return digest(self.request.pair, self.table and self.table.detail.id)
 
     @property
     def state(self) -> State | None:
@@ -79,7 +96,8 @@ class Observation:
     @property
     def has_all_commits(self) -> bool:
         """Whether the table's log still reaches back to the commit that the records describe."""
-        return bool(self.table and self.state and self.state.commit and self.table.history.has_commit(self.state.commit))
+        commit = self.state and self.state.commit
+        return bool(self.table and commit and self.table.history.match(commit) is Match.SAME)
 
 
 def observe(request: Request) -> Observation:
@@ -87,18 +105,29 @@ def observe(request: Request) -> Observation:
     store, lookup = request.store, request.store.current()
     records = read_records(store.tables, lookup.evaluator, request.pair)
     table = open_table(store.tables.spark, request.name)
-    if table and records.states:
-        table = table.with_history_from(min(each.commit.version if each.commit else 0 for each in records.unsettled_states))
+    validate_session(
+        store.tables.spark, settings_for_table(is_partitioned_by_time=table is not None and table.has_time_partitions)
+    )
+    for state in records.unsettled_states:
+        table = table and _with_history_since(table, state)
     progress = _find_progress(records, table)
     if request.options.reset:
-        progress = Progress(None, progress.confirmed, progress.abandoned)
+        progress = replace(progress, state=None)
     if table and progress.state is None:
         table = table.with_history_from(table.commit.version - SEARCHED_COMMITS)
     cursors = progress.state.cursors if progress.state else {}
     listing = list_change_sets(lookup, store.org, store.name, store.root, store.root_path, cursors)
+    listing = listing.at_least(progress.state.generation if progress.state else None)
     lives = lookup.table("replicas", "life", org=store.org, store=store.name, folder=listing.folder)["life"].to_pylist()
     incarnation = max(lives, default=1)  # a folder whose creation is pending will have the first
     return Observation(request, lookup, incarnation, table, records, progress, listing)
+
+
+def _with_history_since(table: UserTable, state: State) -> UserTable:
+    """Return the table with the history that shows its commits since a state, including any intended write."""
+    if state.commit:
+        return table.with_history_of(state.commit)
+    return table.with_history_from(state.intention.after if state.intention else 0)
 
 
 def _find_progress(records: Records, table: UserTable | None) -> Progress:
@@ -106,7 +135,7 @@ def _find_progress(records: Records, table: UserTable | None) -> Progress:
     [last, earlier, *_] = *records.states, None, None
     if last is None or not last.is_intended:
         return Progress(last)
-    if table and (write := next((each for each in table.history.commits if each.marker == last.marker), None)):
-        confirmed = last.model_copy(update={"is_intended": False, "table_id": table.id, "commit": last.commit or write.commit})
-        return Progress(confirmed, confirmed=confirmed)
+    if table and (write := table.history.marked(last.marker)):
+        position = {"table_id": table.detail.id, "commit": last.commit or write.commit}
+        return Progress(last.model_copy(update=position), unconfirmed=last)
     return Progress(earlier, abandoned=last)

@@ -6,6 +6,7 @@ from pfspark.errors import RefusedError, UsageError
 from pfspark.query.state.readiness import lags
 from pfspark.rules.row_decisions import Situation
 from pfspark.sync.first_pass import waiting_notice
+from pfspark.sync.table import generations
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.steps.observation import Observation
 
@@ -17,6 +18,14 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
         UsageError: If the table does not exist and the pass cannot create it. A watching sync gets a RefusedError, and waits.
     """
     request, options = observed.request, observed.request.options
+    if (generation := observed.listing.generation) and observed.state is None and situation is not Situation.RESEED:
+        subject = f"{generations.store_of(generation.founder)} has reseeded the folder"
+        if not observed.listing.is_seeded:
+            return f"{subject}, and its rows have not all arrived. Keep the rounds running; `pfspark why` explains the delay", 1
+        if situation is Situation.REPLACEMENT and not (options.pushes and options.delete):
+            return f"{subject}. To replace the rows and columns of this table with the folder's, push with --delete", 1
+    if situation in (Situation.RESEED, Situation.REPLACEMENT):
+        return None
     if observed.table is None:
         if observed.progress.abandoned is None:  # otherwise the files are those of an interrupted creation
             request.name.require_no_files(request.store.tables.spark)
@@ -25,7 +34,7 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
             raise error(f"Table {request.name.shown} does not exist. Check its name, or use --direction push to create it.")
         if not observed.listing.sets:
             return f"table {request.name.shown} does not exist, and no rows have arrived in the folder to create it from", 1
-    elif options.wait and situation is not Situation.ROUTINE and (observed.table.size or observed.tally.keys):
+    elif options.wait and situation is not Situation.ROUTINE and (observed.tally.keys or observed.table.count_rows()):
         return _lag(observed)
     return None
 

@@ -10,12 +10,14 @@ from pyspark.sql.types import StructType
 from pfspark.rules.row_decisions import Situation
 from pfspark.sync.holds import Holds
 from pfspark.sync.records import digest
-from pfspark.sync.table import columns, refusals, table_writes
+from pfspark.sync.table import columns, compaction, refusals, schema_changes
 from pfspark.sync.table.columns import Difference
 from pfspark.sync.table.history import LoggedCommit
 from pfspark.sync.table.manifests import Manifest
+from pfspark.sync.table.schema_changes import Prerequisite
 from pfspark.sync.table.steps.observation import Observation
 from pfspark.sync.table.steps.situation import Classification, Writer
+from pfspark.sync.table.user_table import CREATED_BY, UserTable
 
 
 @dataclass(frozen=True)
@@ -27,14 +29,16 @@ class Columns:
         schema: The portable schema that holds the values of both.
         are_new_to_folder: Whether the table has columns or types that the folder lacks.
         missing: The changes that a push makes to the table's schema.
-        required_statements: What a user must run before Delta allows these changes.
+        preparations: The statements that a push runs before these changes, because the sync has created the table.
+        prerequisites: What a user must run before the push can go on.
     """
 
     key: tuple[str, ...]
     schema: StructType
-    are_new_to_folder: bool
-    missing: Sequence[Difference]
-    required_statements: Sequence[str]
+    are_new_to_folder: bool = False
+    missing: Sequence[Difference] = ()
+    preparations: Sequence[str] = ()
+    prerequisites: Sequence[Prerequisite] = ()
 
 
 @dataclass(frozen=True)
@@ -66,7 +70,12 @@ class Plan:
     @property
     def pushes(self) -> bool:
         """Whether the pass may write the table."""
-        return self.observed.request.options.pushes and not self.columns.required_statements
+        return self.observed.request.options.pushes and not self.columns.prerequisites
+
+    @property
+    def only_appends(self) -> bool:
+        """Whether the pass inserts its rows with an append, and leaves out all other writes."""
+        return self.observed.request.only_appends
 
     @property
     def reads_others(self) -> bool:
@@ -87,10 +96,16 @@ class Plan:
         return self.observed.request.options.pulls and (self.columns.are_new_to_folder or self.situation is Situation.RESEND)
 
     @property
+    def obsolete_sets(self) -> list[Manifest]:
+        """The change sets of earlier generations that the pass deletes."""
+        return compaction.obsolete_sets(self.observed.listing, self.writer.label) if self.observed.request.options.pulls else []
+
+    @property
     def options_digest(self) -> str:
         """A digest of everything other than rows that decides whether a key must wait."""
-        options = self.observed.request.options
-        return digest(options.pulls, self.pushes, options.delete, options.max_delete, options.reset)
+        options, table = self.observed.request.options, self.observed.table
+        only_inserts = self.only_appends or bool(table and table.is_append_only)
+        return digest(options.pulls, self.pushes, options.delete, options.max_delete, options.reset, only_inserts)
 
 
 def make_plan(observed: Observation, classified: Classification) -> Plan:
@@ -103,25 +118,47 @@ def make_plan(observed: Observation, classified: Classification) -> Plan:
 def has_work(plan: Plan, holds: Holds) -> bool:
     """Return whether the pass must compare rows or write anything. Otherwise the results of the last pass still hold."""
     observed, state = plan.observed, plan.observed.state
-    if state is None or plan.situation is not Situation.ROUTINE or observed.request.is_full:
+    if not (observed.listing.complete or (observed.request.options.pulls and observed.table)):
+        return False
+    if plan.situation is Situation.REPLACEMENT:
+        return plan.pushes
+    if state is None or plan.situation is not Situation.ROUTINE or observed.request.is_full or observed.progress.abandoned:
         return True
-    was_interrupted = observed.progress.confirmed or observed.progress.abandoned
     has_table_changed = observed.user_commits or not observed.has_all_commits
+    has_folder_changed = plan.incoming or plan.obsolete_sets or state.searched_sets not in ("", observed.listing.digest)
     have_columns_changed = plan.must_announce or (plan.pushes and plan.columns.missing)
     may_release_keys = any(state.tally.waiting.values()) and state.options != plan.options_digest
     have_holds_changed = holds.request or {*state.held} != {*holds.current}
-    return any((was_interrupted, has_table_changed, plan.incoming, have_columns_changed, may_release_keys, have_holds_changed))
+    return any((has_table_changed, has_folder_changed, have_columns_changed, may_release_keys, have_holds_changed))
 
 
 def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     request, table, listing = observed.request, observed.table, observed.listing
     key = refusals.agreed_key(request, listing.key or (observed.state.key if observed.state else ()))
-    of_folder = listing.schema(listing.complete)
-    if table is None:
-        return Columns(key, of_folder, are_new_to_folder=False, missing=[], required_statements=[])
-    schema = refusals.combined_schema(request, of_folder, table, key, is_new=situation is Situation.FIRST)
-    missing = [*columns.differences(table.schema, schema)] if request.options.pushes else []
-    return Columns(key, schema, schema != of_folder, missing, table_writes.widening_statements(table, missing))
+    schema = of_folder = listing.schema(listing.complete)
+    if table:
+        schema = refusals.combined_schema(request, of_folder, table, key, is_new=situation is Situation.FIRST)
+    if not (observed.written_table and request.options.pushes):
+        return Columns(key, schema, are_new_to_folder=schema != of_folder)
+    missing = [*columns.differences(table.schema, schema)] if table else []
+    features = [*schema_changes.feature_prerequisites(observed.written_table, schema)]
+    is_own = bool(features) and _is_created_by_sync(observed.written_table)
+    return Columns(
+        key,
+        schema,
+        are_new_to_folder=schema != of_folder,
+        missing=missing,
+        preparations=[statement for each in features for statement in each.statements] if is_own else [],
+        prerequisites=[*([] if is_own else features), *schema_changes.widening_prerequisites(observed.written_table, missing)],
+    )
+
+
+def _is_created_by_sync(table: UserTable) -> bool:
+    """Return whether a sync has chosen the table's properties. A table at a path may show that only in its first commit."""
+    if CREATED_BY in table.detail.properties:
+        return True
+    first = table.with_history_from(0).history.commits[-1]
+    return first.commit.version == 0 and first.marker is not None
 
 
 def _find_arrivals(observed: Observation, writer: Writer) -> Arrivals:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Iterator
 
 from pyspark.sql import functions as F
 
 from pfspark.model.units import counted, short_repr
-from pfspark.rules.row_decisions import NULL_KEY, Edit, RowAction
+from pfspark.rules.row_decisions import NULL_KEY, Edit, RowAction, Situation
 from pfspark.sync.holds import REMEDY
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.row_identity import RowIdentity
@@ -16,17 +17,52 @@ from pfspark.sync.table.steps.decisions import Decisions
 from pfspark.sync.table.steps.deletion_limit import Held
 from pfspark.sync.table.steps.plan import Plan
 
+logger = logging.getLogger(__name__)
+
 EXAMPLES = 3
 EXAMPLE_CHARS = 60
+_LEFT_OUT = {
+    RowAction.BLOCKED: (
+        "not overwritten, because both the table and the folder have a version: {examples}. Use --direction both to resolve that"
+    ),
+    RowAction.UNFIT: (
+        "not written, because Delta cannot store a partition value of the new or the present row, such as an empty string: "
+        "{examples}. Change that value, or partition the table by other columns"
+    ),
+    RowAction.APPEND_ONLY: (
+        "not updated or removed, because the table is append-only: {examples}. Set its property delta.appendOnly to false for "
+        "one pass"
+    ),
+    RowAction.CONTENDED: (
+        "not updated or removed, because other writers keep committing to the table, and Delta then aborts every MERGE: "
+        "{examples}. Pause them for one pass, or partition the table so that they write to other partitions"
+    ),
+    RowAction.ALTERED: (
+        "stored with other values than the sync has written: {examples}. These values are not sent. Correct the rows here, or "
+        "change them at another site"
+    ),
+}
+"""What follows the number of rows in the notice about each action. `Totals` has a count under the same name."""
 
 
 def folder_notices(plan: Plan) -> Iterator[Notice]:
     """Yield the notices that follow from the change sets alone."""
     if not plan.observed.request.options.pushes:
         return
-    if statements := plan.columns.required_statements:
-        reason = f"the push is stopped, because another site has widened a type. Run {'; '.join(statements)}"
-        yield reason, max(1, sum(each.versions for each in plan.arrivals.ready))
+    if prerequisites := plan.columns.prerequisites:
+        causes = " and ".join(each.cause for each in prerequisites)
+        statements = "; ".join(statement for each in prerequisites for statement in each.statements)
+        yield (
+            f"the push is stopped, because {causes}. Run {statements}",
+            max(1, sum(each.versions for each in plan.arrivals.ready)),
+        )
+    for sync, (store, held) in plan.observed.listing.held_deletions.items():
+        if held.count and sync != plan.observed.request.pair:
+            remedy = f"Approve or reject them with `pfspark syncs held` at {store}"
+            yield (
+                f"{store} holds {counted(held.count, 'deletion')} back, so this table still has those rows. {remedy}",
+                held.count,
+            )
     by_store = Counter[str]()
     for each in plan.arrivals.waiting:
         by_store[each.store] += max(1, each.versions)
@@ -41,9 +77,10 @@ def row_notices(decisions: Decisions, held: Held) -> Iterator[Notice]:
     if rows := totals.invalid_rows:
         examples = _examples(decisions, f"edit = '{Edit.INVALID}'")
         yield f"{counted(rows, 'row')} with a key that is null or not unique: {examples}. Correct or delete them", rows
-    if rows := totals.blocked:
-        cause = f"both the table and the folder have a version: {_examples(decisions, f'''action = '{RowAction.BLOCKED}' ''')}"
-        yield f"{counted(rows, 'row')} not overwritten, because {cause}. Use --direction both to resolve that", rows
+    for action, text in _LEFT_OUT.items():
+        if rows := getattr(totals, action):
+            examples = _examples(decisions, f"action = '{action}'")
+            yield f"{counted(rows, 'row')} {text.format(examples=examples)}", rows
     if rows := totals.unavailable:
         cause = "a site has discarded their values for a newer version, which has not arrived. Keep the rounds running"
         yield f"{counted(rows, 'row')} not written, because {cause}", rows
@@ -52,6 +89,27 @@ def row_notices(decisions: Decisions, held: Held) -> Iterator[Notice]:
     if options.reset and options.delete and (rows := totals.spared):
         cause = "a reset deletes nothing. The next pass does"
         yield f"{counted(rows, 'row')} that the folder has deleted stayed, because {cause}", rows
+
+
+def returned_rows(decisions: Decisions) -> Iterator[Notice]:
+    """Yield a notice if the pass inserts rows that a user may have deleted here, which only the lost records could have shown.
+
+    A store that has never lost anything is most likely new to the folder, so it only logs that.
+    """
+    plan, observed = decisions.plan, decisions.plan.observed
+    inserted = decisions.totals.written - decisions.totals.overwritten
+    has_no_evidence = observed.state is None and plan.unrecorded_write is None and plan.situation is not Situation.RESET
+    if not (inserted and has_no_evidence) or all(each.only_adds_rows for each in observed.new_commits):
+        return
+    examples = _examples(decisions.materialized(), f"action = '{RowAction.WRITE}' and current is null")
+    reason = (
+        f"{counted(inserted, 'row')} of the folder inserted, although users may have deleted some here: {examples}. The lake has "
+        "no records of this table that could tell. Delete again any that should stay deleted"
+    )
+    if observed.incarnation > 1 or plan.situation.is_recovery:
+        yield reason, inserted
+    else:
+        logger.warning("Table %s: %s.", observed.request.name.shown, reason)
 
 
 def _examples(decisions: Decisions, condition: str) -> str:
@@ -67,5 +125,5 @@ def _examples(decisions: Decisions, condition: str) -> str:
             if key == NULL_KEY
             else ", ".join(f"{each.name} {short_repr(text, EXAMPLE_CHARS)}" for each, text in named)
         )
-        examples.append(f"{shown} ({counted(copies, 'row')})" if copies > 1 else shown)
+        examples.append(f"{shown} ({counted(copies, 'row')})" if (copies or 0) > 1 else shown)
     return "; ".join(examples)

@@ -6,9 +6,9 @@ import logging
 from dataclasses import dataclass
 
 from pyspark.sql import DataFrame
-from pyspark.sql import functions as F
 
-from pfspark.rules.row_decisions import CHANGED, YIELDING, Wait
+from pfspark.rules import row_checks
+from pfspark.rules.row_decisions import ALTERED, CHANGED, YIELDING, Wait
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -18,7 +18,6 @@ from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.sizing import lazy
 from pfspark.sync.table.steps.plan import Plan
 from pfspark.sync.table.steps.situation import NUMBERS_PER_COMMIT
-from pfspark.sync.table.user_table import CHANGE_FEED
 
 logger = logging.getLogger(__name__)
 
@@ -36,10 +35,10 @@ class Scope:
     is_full: bool
 
 
-def choose_keys(plan: Plan, *, compares_all: bool) -> Scope:
-    """Return the scope of a pass. With `compares_all`, the change feed does not narrow it."""
+def choose_keys(plan: Plan) -> Scope:
+    """Return the scope of a pass."""
     fed = _keys_in_feed(plan)
-    if fed is None or compares_all or plan.situation.is_recovery:
+    if fed is None or plan.observed.request.is_full or plan.situation.is_recovery:
         return Scope(fed or Relation.empty(struct(CHANGED)), is_full=True)
     return Scope(_with_waiting_keys(plan, fed), is_full=False)
 
@@ -51,18 +50,24 @@ def _keys_in_feed(plan: Plan) -> Relation | None:
         return None
     if not commits:
         return Relation.empty(struct(CHANGED))
-    if not table.is_enabled(CHANGE_FEED) or any(each.bypasses_feed for each in commits):
+    if not table.may_have_feed or any(each.bypasses_feed for each in commits):
         return None
+    identity, own_write = (
+        RowIdentity(table.schema, plan.columns.key),
+        table.history.marked(observed.state.marker if observed.state else None),
+    )
     try:
         with suppress_error_logs():
-            feed = table.change_feed(commits[-1].commit.version - 1).selectExpr(
-                f"{RowIdentity(table.schema, plan.columns.key).key} AS key",
+            feed = table.change_feed(commits[-1].commit.version - 1)
+            events = feed.where(f"_commit_version != {own_write.commit.version if own_write else -1}").selectExpr(
+                f"{identity.key} AS key",
+                f"{identity.hash} AS hash",
+                "_change_type IN ('insert', 'update_postimage') AS is_insertion",
                 f"_commit_version * {NUMBERS_PER_COMMIT} AS commit_cn",
                 "_commit_timestamp AS commit_at",
             )
-            return observed.lookup.evaluator.run(
-                _last_commits(lazy(feed, CHANGED, table.estimated_rows + observed.tally.rows).node)
-            )
+            size = table.estimated_rows + observed.tally.rows
+            return observed.lookup.evaluator.run(row_checks.net_changes(lazy(events, row_checks.FEED, size).node))
     except SPARK_ERRORS as error:
         if is_process_failure(error):
             raise
@@ -76,15 +81,12 @@ def _with_waiting_keys(plan: Plan, changed: Relation) -> Relation:
     directions = [str(each) for each in Wait if observed.tally.waiting.get(each) and (each is Wait.PULL or plan.pushes)]
     if not directions:
         return changed
-    waiting = observed.records.of_state(observed.state).where(lambda column: column("waits_for").isin([*directions, YIELDING]))
-    return observed.lookup.evaluator.run(_with_keys(changed.node, waiting.node))
+    waiting = observed.records.of_state(observed.state).where(
+        lambda column: column("waits_for").isin([*directions, YIELDING, ALTERED])
+    )
+    return observed.lookup.evaluator.run(_with_keys(changed.node, records=waiting.node))
 
 
-@rule(CHANGED)
-def _last_commits(feed: DataFrame) -> DataFrame:
-    return feed.groupBy("key").agg(F.max("commit_cn").alias("commit_cn"), F.max("commit_at").alias("commit_at"))
-
-
-@rule(CHANGED)
-def _with_keys(changed: DataFrame, records: DataFrame) -> DataFrame:
-    return _last_commits(changed.unionByName(records.select("key"), allowMissingColumns=True))
+@rule(CHANGED, drives=("changed", "records"))
+def _with_keys(changed: DataFrame, *, records: DataFrame) -> DataFrame:
+    return changed.join(records.select("key").distinct(), "key", "full")

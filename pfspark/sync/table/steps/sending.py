@@ -9,22 +9,32 @@ from pfspark.model.units import counted
 from pfspark.rules.row_decisions import Wait
 from pfspark.sync.options import Reports
 from pfspark.sync.table import batches
-from pfspark.sync.table.manifests import Manifest
+from pfspark.sync.table.manifests import HeldDeletions, Manifest
 from pfspark.sync.table.steps.decisions import Decisions
 from pfspark.sync.table.steps.deletion_limit import Held
 from pfspark.sync.table.steps.observation import Observation
 from pfspark.sync.table.steps.values import outgoing_versions
-from pfspark.sync.table.user_table import CHANGE_FEED
+from pfspark.sync.table.undo import restore_statements
 
 logger = logging.getLogger(__name__)
 
 
+def has_change_set(decisions: Decisions, held: Held) -> bool:
+    """Return whether the folder is to get new versions, new columns or a new number of held deletions."""
+    plan = decisions.plan
+    has_news = decisions.totals.sent or plan.must_announce or _held_deletions(plan.observed, held) != _announced(plan.observed)
+    return plan.observed.table is not None and bool(has_news)
+
+
 def send(decisions: Decisions, held: Held, reports: Reports) -> bool:
-    """Submit a change set if rows or columns are new to the folder, and return whether there was one."""
-    plan, writer, table = decisions.plan, decisions.plan.writer, decisions.plan.observed.table
-    if table is None or not (decisions.totals.sent or plan.must_announce):
+    """Submit a change set if one is due, and return whether it was."""
+    if not has_change_set(decisions, held):
         return False
+    plan, writer, table = decisions.plan, decisions.plan.writer, decisions.plan.observed.table
+    assert table is not None
+    generation = plan.observed.listing.generation
     manifest = Manifest(
+        format=2 if generation else 1,
         id=uuid.uuid4().hex,
         writer=writer.label,
         previous=writer.previous,
@@ -32,9 +42,11 @@ def send(decisions: Decisions, held: Held, reports: Reports) -> bool:
         versions=decisions.totals.sent,
         key=plan.columns.key,
         columns=table.schema.jsonValue(),
-        source=writer.source,
+        source=plan.observed.source,
         commit=table.commit,
         approved=((writer.floor, writer.number),) if held.sends_approved else (),
+        generation=generation,
+        held=_held_deletions(plan.observed, held),
     )
     reports.progress(0, manifest.versions)
     plan.observed.request.store.submit_rows(batches.posts(outgoing_versions(decisions), manifest))
@@ -43,21 +55,25 @@ def send(decisions: Decisions, held: Held, reports: Reports) -> bool:
     return True
 
 
+def _announced(observed: Observation) -> HeldDeletions | None:
+    _, announced = observed.listing.held_deletions.get(observed.request.pair, (None, None))
+    return announced
+
+
+def _held_deletions(observed: Observation, held: Held) -> HeldDeletions | None:
+    """Return what the other sites are to know about the deletions that this sync does not send."""
+    options, last = observed.request.options, _announced(observed)
+    count = hold.deletions if (hold := held.by_direction.get(Wait.PULL)) else 0
+    if not (options.pulls and (options.delete or options.reset)) or count == (last.count if last else 0):
+        return last
+    return HeldDeletions(sync=observed.request.pair, sequence=last.sequence + 1 if last else 1, count=count)
+
+
 def _explain_undo(observed: Observation, deletions: int) -> None:
     """Log the statement that brings back the rows which a user has deleted since the last pass."""
-    state = observed.state
-    if deletions and state and state.commit and Wait.PULL not in state.held and observed.user_commits:
+    state, table = observed.state, observed.table
+    if deletions and table and state and state.commit and Wait.PULL not in state.held and observed.user_commits:
         logger.warning(
             "Deleted %s. To undo all changes since the last pass, including those that arrive from other sites, run `%s`.",
-            counted(deletions, "row"), f"RESTORE TABLE {observed.request.name.sql} TO VERSION AS OF {state.commit.version}",
-        )  # fmt: skip
-
-
-def advise_feed(observed: Observation) -> None:
-    """Log that a change feed would be faster, unless the table has one or an earlier pass has said so."""
-    table, state = observed.table, observed.state
-    if table and not (table.is_enabled(CHANGE_FEED) or (state and state.is_feed_advised)):
-        logger.warning(
-            "Table %s has no change feed, so each pass after a change compares all its rows. For faster passes, run "
-            "`ALTER TABLE %s SET TBLPROPERTIES (%s = true)`.", table.name.shown, table.name.sql, CHANGE_FEED,
+            counted(deletions, "row"), restore_statements(table, state.commit),
         )  # fmt: skip

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from pfspark.rules.change_sets import START
 from pfspark.rules.row_decisions import Situation
-from pfspark.sync.records import digest
-from pfspark.sync.table import refusals
-from pfspark.sync.table.history import LoggedCommit
+from pfspark.sync.table import generations, refusals
+from pfspark.sync.table.history import LoggedCommit, Match
 from pfspark.sync.table.manifests import Manifest
 from pfspark.sync.table.steps.observation import Observation
 
@@ -25,7 +23,6 @@ class Writer:
 
     Attributes:
         label: The `Manifest.writer` of its change sets.
-        source: Their `Manifest.source`.
         change_sets: Its complete change sets in the folder.
         previous: The number up to which the folder has all its versions.
         floor: The highest number that it is known to have used.
@@ -33,7 +30,6 @@ class Writer:
     """
 
     label: str
-    source: str
     change_sets: Sequence[Manifest]
     previous: int
     floor: int
@@ -52,10 +48,15 @@ class Classification:
 def classify(observed: Observation) -> Classification:
     """Return the situation. Raise RefusedError if the table is not the one that the records describe."""
     if state := observed.state:
-        table = refusals.require_same_table(observed.request, observed.table, state)
+        table = refusals.require_table(observed.request, observed.table)
+        refusals.require_same_table(observed.request, table, state)
         refusals.require_all_columns(table, state, observed.new_commits)
     writer, unrecorded_write = _writer(observed), _unrecorded_write(observed)
-    if observed.request.options.reset:
+    if observed.request.options.reseed:
+        situation = Situation.RESEED
+    elif observed.outdated_table:
+        situation = Situation.REPLACEMENT
+    elif observed.request.options.reset:
         situation = Situation.RESET
     elif observed.request.options.pulls and writer.previous < writer.floor:
         situation = Situation.RESEND
@@ -68,26 +69,31 @@ def classify(observed: Observation) -> Classification:
 
 def _are_records_outdated(observed: Observation, writer: Writer) -> bool:
     """Return whether the records may lack something that the table has sent or received."""
-    if (state := observed.state) is None:
+    state, abandoned = observed.state, observed.progress.abandoned
+    if abandoned and abandoned.intention and abandoned.intention.is_made:
+        return True
+    if state is None:
         return bool(writer.change_sets)
-    is_write_in_doubt = observed.progress.abandoned is not None and not observed.has_all_commits
+    is_write_in_doubt = abandoned is not None and not observed.has_all_commits
     return is_write_in_doubt or state.incarnation != observed.incarnation or state.writer != writer.label
 
 
 def _unrecorded_write(observed: Observation) -> LoggedCommit | None:
-    commits = () if observed.request.options.reset else observed.user_commits
-    return next((each for each in commits if (each.marker or "").startswith(observed.request.marker_prefix)), None)
+    request = observed.request
+    commits = () if request.options.reset else observed.user_commits
+    return next((each for each in commits if request.is_own_marker(each.marker, observed.listing.generation)), None)
 
 
 def _writer(observed: Observation) -> Writer:
-    request, table = observed.request, observed.table
-    source = digest(request.pair, table and table.id)
-    label = _earlier_label(observed, source) or f"{request.store.name}~{secrets.randbits(48)}"
+    request, table, generation = observed.request, observed.table, observed.listing.generation
+    if generation and request.options.reseed:
+        label = generation.founder
+    else:
+        label = _earlier_label(observed) or generations.new_writer(request.store.name)
     own = [each for each in observed.listing.sets if each.manifest.writer == label]
     floor = max((observed.cursors.get(label, START), *(each.manifest.number for each in own)))
     return Writer(
         label=label,
-        source=source,
         change_sets=[each.manifest for each in own if each.is_complete],
         previous=max((each.manifest.number for each in own if each.is_linked), default=START),
         floor=floor,
@@ -95,7 +101,7 @@ def _writer(observed: Observation) -> Writer:
     )
 
 
-def _earlier_label(observed: Observation, source: str) -> str | None:
+def _earlier_label(observed: Observation) -> str | None:
     """Return the label under which the table has sent versions, unless the folder has some that its history lacks."""
     if observed.table is None or observed.request.options.reset:
         return None
@@ -103,9 +109,11 @@ def _earlier_label(observed: Observation, source: str) -> str | None:
     if observed.state:
         label: str | None = observed.state.writer
     else:
-        label = next((each.writer for each in reversed(listed) if each.source == source), None)
+        label = next((each.writer for each in reversed(listed) if each.source == observed.source), None)
     unrecorded = [each for each in listed if each.writer == label and each.follows(observed.cursors)]
     if not unrecorded:
         return label
     last = unrecorded[-1].commit
-    return label if observed.table.with_history_from(last.version).history.may_have_had(last) else None
+    history = observed.table.with_history_of(last).history
+    is_cleaned_up = history.at(last.version) is None and history.latest.version > last.version
+    return label if is_cleaned_up or history.match(last) is Match.SAME else None

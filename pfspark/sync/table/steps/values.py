@@ -98,7 +98,7 @@ def rows_to_write(decisions: Decisions, composed: Composed | None) -> DataFrame:
     """Return the changes to the table as `table_writes` takes them, in the session that suits a statement which reads it all."""
     observed, reader, totals = decisions.plan.observed, decisions.inputs.reader, decisions.totals
     names: list[Column | str] = ["key", "expected", *columns.value_names(reader.schema), F.lit(False).alias("is_removal")]
-    if fills_empty_table(decisions):  # this saves a shuffle of the whole table
+    if _fills_empty_table(decisions):  # this saves a shuffle of the whole table
         writes = reader.with_values().withColumn("expected", F.lit(None).cast("bigint")).select(*names)
     else:
         parts = [each.select(*names) for each in _written_rows(decisions, composed)]
@@ -107,7 +107,14 @@ def rows_to_write(decisions: Decisions, composed: Composed | None) -> DataFrame:
     return decisions.evaluator.frame(Relation(lambda _spark: writes, estimated_rows=size))
 
 
-def fills_empty_table(decisions: Decisions) -> bool:
+def readable_decisions(decisions: Decisions) -> Decisions:
+    """Return the decisions in the form that `rows_to_write` needs."""
+    totals = decisions.totals
+    has_writes = totals.written or totals.removed or decisions.plan.observed.table is None
+    return decisions.materialized() if has_writes and not _fills_empty_table(decisions) else decisions
+
+
+def _fills_empty_table(decisions: Decisions) -> bool:
     """Return whether every incoming version is written, into a table that has no rows. The decisions then need not be read."""
     totals = decisions.totals
     return totals.written == decisions.inputs.reader.count and not (totals.rows_in_table or totals.need_values)

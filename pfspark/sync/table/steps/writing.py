@@ -2,70 +2,120 @@
 
 from __future__ import annotations
 
+import logging
+
 from pyspark.sql import DataFrame
 
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.options import Reports
-from pfspark.sync.table import columns, table_writes
-from pfspark.sync.table.records import State
-from pfspark.sync.table.request import Request
+from pfspark.sync.table import columns, schema_changes, table_writes
+from pfspark.sync.table.checksums import Checksum, checksums
+from pfspark.sync.table.records import Intention, State
+from pfspark.sync.table.steps.confirmation import confirm
 from pfspark.sync.table.steps.decisions import Decisions
 from pfspark.sync.table.steps.observation import Observation
 from pfspark.sync.table.steps.plan import Plan
 from pfspark.sync.table.steps.values import Composed, rows_to_write
-from pfspark.sync.table.table_writes import TableChangedError
+from pfspark.sync.table.table_writes import Writes
 from pfspark.sync.table.user_table import UserTable, read_table
+from pfspark.sync.table.write_errors import TableChangedError
+
+logger = logging.getLogger(__name__)
 
 
-def settle_interrupted_pass(observed: Observation) -> None:
-    """Confirm the records of an interrupted pass that has written the table, or discard those of one that has not.
-
-    Raises:
-        TableChangedError: If another process has written records meanwhile. A lease can end during a long comparison.
-    """
-    if observed.records.is_outdated():
+def require_current(observed: Observation) -> None:
+    """Raise TableChangedError if the table was replaced, or another process has written records, since they were observed."""
+    if observed.records.is_outdated() or (observed.written_table and not observed.written_table.is_unreplaced()):
         raise TableChangedError
-    if abandoned := observed.progress.abandoned:
-        observed.records.discard(abandoned)
-    if confirmed := observed.progress.confirmed:
-        observed.records.append(confirmed)
 
 
-def write(decisions: Decisions, composed: Composed | None, state: State, reports: Reports) -> State:
-    """Append the records, write the table, and confirm the records. Return the state that then counts.
+def confirm_interrupted_write(observed: Observation) -> None:
+    """Confirm the records of a pass that was interrupted after it had written the table."""
+    intended, table = observed.progress.unconfirmed, observed.table
+    assert intended is not None and table is not None
+    require_current(observed)
+    if state := _append_confirmation(observed, table, intended):
+        observed.records.remove_obsolete(state)
+
+
+def write(decisions: Decisions, composed: Composed | None, state: State, reports: Reports) -> State | None:
+    """Append the records, write the table, check the write and confirm the records.
+
+    Returns:
+        The state that then counts, or None if the write was not as intended, so that another pass must follow.
 
     Raises:
         TableChangedError: If a user has changed one of the rows, or the columns. The table and the last state are unchanged.
+        TableBusyError: Likewise, if other writers keep Delta from committing.
     """
-    plan, request, records = decisions.plan, decisions.plan.observed.request, decisions.plan.observed.records
-    table, amount = plan.observed.table, decisions.totals.written + decisions.totals.removed
-    if table and plan.pushes and plan.columns.missing:
-        table = _add_columns(plan, table)
+    plan, observed, totals = decisions.plan, decisions.plan.observed, decisions.totals
+    amount, request = totals.written + totals.removed, observed.request
+    table = _prepare_table(plan, has_writes=amount > 0)
+    if table and observed.table:
         state = state.model_copy(update={"columns": table.schema.jsonValue()})
-    if table and not amount:
-        records.append(state, _updated_records(decisions))
+    if observed.table and not amount:
+        observed.records.append(state, _updated_records(decisions))
         return state
-    marker = f"{request.marker_prefix}{state.step}"
-    records.append(state.model_copy(update={"is_intended": True, "marker": marker}), _updated_records(decisions))
+    marker, intention = request.marker(state.step, state.generation), _intention(decisions, table)
+    intended = state.model_copy(update={"is_intended": True, "marker": marker, "intention": intention})
+    observed.records.append(intended, _updated_records(decisions))
     reports.progress(0, amount)
-    if table:
-        table_writes.merge(table, rows_to_write(decisions, composed), plan.columns.schema, plan.columns.key, marker)
-    else:
-        table_writes.create(request.name, rows_to_write(decisions, composed), plan.columns.schema, marker)
+    _write_rows(plan, table, Writes(rows_to_write(decisions, composed), plan.columns.schema, plan.columns.key, marker))
     reports.progress(amount, amount)
-    confirmed = _after_write(request, state.model_copy(update={"marker": marker}))
-    records.append(confirmed)
-    return confirmed
+    written = read_table(request.store.tables.spark, request.name)
+    return _append_confirmation(
+        observed, written.with_history_from(state.commit.version if state.commit else intention.after), intended
+    )
 
 
-def _add_columns(plan: Plan, table: UserTable) -> UserTable:
-    """Give the table the columns and types of the folder, and return it as it is then."""
-    table_writes.alter(table, plan.columns.missing)
+def _prepare_table(plan: Plan, *, has_writes: bool) -> UserTable | None:
+    """Give the table the properties, columns and types that the folder's rows need, and return it as it is then."""
+    table, needs = plan.observed.written_table, plan.columns
+    if table is None or not (
+        plan.pushes and (needs.missing or (needs.preparations and (has_writes or plan.observed.outdated_table)))
+    ):
+        return table
+    schema_changes.alter(table, [*needs.preparations, *schema_changes.statements_for(table, needs.missing)])
     altered = read_table(table.spark, table.name)
-    if altered.id != table.id or columns.lacking(altered.schema, plan.columns.schema):
+    if altered.detail.id != table.detail.id or (needs.missing and columns.lacking(altered.schema, needs.schema)):
         raise TableChangedError
     return altered
+
+
+def _intention(decisions: Decisions, table: UserTable | None) -> Intention:
+    totals = decisions.totals
+    removed = Checksum(rows=totals.overwritten + totals.removed, hashes=totals.removed_hashes)
+    return Intention(
+        after=table.commit.version if table else -1,
+        added=Checksum(rows=totals.written, hashes=totals.added_hashes),
+        removed=removed if decisions.plan.observed.table else None,
+    )
+
+
+def _write_rows(plan: Plan, table: UserTable | None, writes: Writes) -> None:
+    if table is None:
+        table_writes.create(plan.observed.request.name, writes)
+    elif outdated := plan.observed.outdated_table:
+        [reviewed] = checksums(outdated.hashed_rows(()))
+        table_writes.replace(table, writes, expected=reviewed)
+    elif plan.only_appends:
+        table_writes.append(table, writes)
+    else:
+        table_writes.merge(table, writes)
+
+
+def _append_confirmation(observed: Observation, table: UserTable, intended: State) -> State | None:
+    """Confirm the records of a write if the table's history shows it. Return the new state if the write is as intended."""
+    records = observed.records
+    if (commit := table.history.marked(intended.marker)) is None:
+        logger.warning("The history of %s does not show the write of the sync, so all rows are compared.", table.name.shown)
+        assert intended.intention is not None
+        records.append(intended.model_copy(update={"intention": intended.intention.model_copy(update={"is_made": True})}))
+        return None
+    confirmation = confirm(table, records, intended, commit)
+    records.append(confirmation.state, confirmation.altered)
+    return None if confirmation.altered else confirmation.state
 
 
 def _updated_records(decisions: Decisions) -> Relation:
@@ -77,17 +127,3 @@ def _updated_records(decisions: Decisions) -> Relation:
 @rule(like="decisions", inline=True)
 def _updated(decisions: DataFrame) -> DataFrame:
     return decisions.where("is_updated")
-
-
-def _after_write(request: Request, state: State) -> State:
-    """Move the state past the sync's own commit unless a user's precedes it, so that the next pass need not read its changes."""
-    table, commit = read_table(request.store.tables.spark, request.name), state.commit
-    if state.table_id in (None, table.id):
-        version = commit.version if commit else -1
-        for each in reversed(table.with_history_from(version + 1).history.after(version)):
-            if each.changes_rows and each.marker != state.marker:
-                break
-            commit = each.commit
-    if commit is None:  # the new table was replaced at once
-        raise TableChangedError
-    return state.model_copy(update={"table_id": state.table_id or table.id, "commit": commit})

@@ -1,0 +1,38 @@
+"""The checksum of a set of rows, by which a pass checks what it has written."""
+
+from __future__ import annotations
+
+from pydantic import BaseModel
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.rules.row_totals import sum_of_hashes
+from pfspark.spark.data.conversion import to_records
+
+
+class Checksum(BaseModel, frozen=True):
+    """The number of some rows, and the sum of their hashes. It depends on neither their order nor the files that hold them."""
+
+    rows: int = 0
+    hashes: int = 0
+
+    def __add__(self, other: Checksum) -> Checksum:
+        return Checksum(rows=self.rows + other.rows, hashes=self.hashes + other.hashes)
+
+    def __sub__(self, other: Checksum) -> Checksum:
+        return Checksum(rows=self.rows - other.rows, hashes=self.hashes - other.hashes)
+
+
+def aggregated(hashed: DataFrame) -> DataFrame:
+    """Return one row with the fields of the `Checksum` of rows that have a `hash`."""
+    return hashed.agg(F.count("*").alias("rows"), sum_of_hashes(F.col("hash")).alias("hashes"))
+
+
+def checksums(*hashed: DataFrame) -> list[Checksum]:
+    """Return the checksum of each of some DataFrames that have a `hash`, with one query."""
+    [first, *others] = (aggregated(each).withColumn("position", F.lit(position)) for position, each in enumerate(hashed))
+    for each in others:
+        first = first.union(each)
+    return [
+        Checksum(rows=row["rows"], hashes=row["hashes"]) for row in sorted(to_records(first), key=lambda row: row["position"])
+    ]

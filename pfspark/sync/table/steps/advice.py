@@ -1,0 +1,88 @@
+"""Warn about properties of a table that do not stop a pass, but make later ones slow or unsafe."""
+
+from __future__ import annotations
+
+import logging
+from urllib.parse import urlsplit
+
+from pyspark.sql import functions as F
+
+from pfspark.rules.row_decisions import Situation
+from pfspark.storage import locations
+from pfspark.storage.delta.quoting import identifier
+from pfspark.storage.session_checks import single_driver_remedy
+from pfspark.sync.table import columns, log_files, schema_changes
+from pfspark.sync.table.steps.observation import Observation
+from pfspark.sync.table.steps.plan import Plan
+from pfspark.sync.table.user_table import CHANGE_FEED, UserTable
+
+logger = logging.getLogger(__name__)
+
+MIN_IDENTITY_STEP = 10
+"""The suggested step of an identity column, which leaves room for more sites."""
+_WARNED_BUCKETS: set[str] = set()
+
+
+def advise_feed(observed: Observation) -> None:
+    """Log that a change feed would be faster, unless the table has one, cannot have one, or an earlier pass has said so."""
+    table, state = observed.table, observed.state or observed.former_state
+    if (
+        table
+        and schema_changes.allows_feed(table.schema)
+        and not (table.is_enabled(CHANGE_FEED) or (state and state.is_feed_advised))
+    ):
+        logger.warning(
+            "Table %s has no change feed, so each pass after a change compares all its rows. For faster passes, run "
+            "`ALTER TABLE %s SET TBLPROPERTIES (%s = true)`.", table.name.shown, table.name.sql, CHANGE_FEED,
+        )  # fmt: skip
+
+
+def storage_warning(observed: Observation) -> str | None:
+    """Return a warning if the sync's writes can overwrite the commit of another process, as on S3 by default."""
+    request, table, spark = observed.request, observed.written_table, observed.request.store.tables.spark
+    if not request.options.pushes:
+        return None
+    location = table.detail.location if table else request.name.path
+    if location is None:
+        location = locations.schema_location(spark, identifier(*locations.split_schema(request.name.sql)[:-1])) or ""
+    if not (remedy := single_driver_remedy(location, lambda: spark)):
+        return None
+    warning = (
+        f"Delta can lose a commit if another process writes to table {request.name.shown} while the sync does. Write to it only "
+        f"from the Spark driver that runs the sync, or {remedy}."
+    )
+    if (bucket := urlsplit(location).netloc) not in _WARNED_BUCKETS:
+        _WARNED_BUCKETS.add(bucket)
+        logger.warning("%s", warning)
+    return warning
+
+
+def advise_identity(plan: Plan) -> None:
+    """In a first pass, warn if the key is an identity column whose values another site may generate too."""
+    table = plan.observed.table
+    is_first = plan.situation.is_first or plan.situation is Situation.RESEED
+    if not (table and is_first and table.has_identity_column and len(plan.columns.key) == 1):
+        return
+    field = columns.field_named(table.schema, plan.columns.key[0])
+    assert field is not None
+    metadata, stores = log_files.column_metadata(table).get(field.name, {}), sorted(plan.observed.listing.replicas)
+    if log_files.IDENTITY_STEP not in metadata or len(stores) < 2 or plan.observed.listing.store not in stores:
+        return
+    start, step = metadata[log_files.IDENTITY_START], metadata[log_files.IDENTITY_STEP]
+    position = stores.index(plan.observed.listing.store) + 1
+    if abs(step) >= len(stores) and (start - position) % step == 0:
+        return
+    new_step = max(MIN_IDENTITY_STEP, len(stores))
+    first = (_highest(table, field.name) // new_step + 1) * new_step
+    logger.warning(
+        "The key %s of table %s is an identity column with START WITH %d INCREMENT BY %d. If another site generates the same "
+        "values, unrelated rows replace each other. To keep the sites apart, create the tables with %s.",
+        field.name, table.name.shown, start, step,
+        ", ".join(f"START WITH {first + number} INCREMENT BY {new_step} at {store}" for number, store in enumerate(stores, 1)),
+    )  # fmt: skip
+
+
+def _highest(table: UserTable, name: str) -> int:
+    value = columns.value_names(table.schema)[table.schema.names.index(name)]
+    [(highest,)] = table.rows().agg(F.max(value)).collect()
+    return max(highest or 0, 0)

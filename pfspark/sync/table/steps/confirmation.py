@@ -1,0 +1,125 @@
+"""Check the sync's own write against what it intended, and confirm its records."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from pfspark.rules import row_checks, row_decisions
+from pfspark.rules.row_decisions import ROWS, Wait
+from pfspark.spark.data.conversion import struct
+from pfspark.spark.data.relation import Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
+from pfspark.sync.table.checksums import checksums
+from pfspark.sync.table.history import Commit, LoggedCommit
+from pfspark.sync.table.records import Records, State, Tally, next_step, read_records
+from pfspark.sync.table.sizing import lazy
+from pfspark.sync.table.user_table import UserTable
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Confirmation:
+    """The `state` that counts after a write, and the new records of the rows that the write has `altered`, if any."""
+
+    state: State
+    altered: Relation | None
+
+
+def confirm(table: UserTable, records: Records, intended: State, write: LoggedCommit) -> Confirmation:
+    """Return the confirmation of an intended state, given its commit in the table's history. Nothing is written."""
+    changes = {
+        "step": next_step(intended.step),
+        "confirms": intended.step,
+        "is_intended": False,
+        "intention": None,
+        "table_id": intended.table_id or table.detail.id,
+        "commit": _described_commit(table, intended, write),
+    }
+    if (altered := _altered_records(table, records, intended, write)) is None:
+        return Confirmation(intended.model_copy(update=changes), None)
+    # Without its digest of the options, the next pass looks at the waiting keys, and so reports these.
+    return Confirmation(
+        intended.model_copy(update=changes | {"tally": _tally(records, intended, altered), "options": ""}), altered
+    )
+
+
+def _described_commit(table: UserTable, intended: State, write: LoggedCommit) -> Commit:
+    """Return the last commit before any of a user that the records lack, so that the next pass need not read the sync's own."""
+    commit = intended.commit or write.commit
+    for each in reversed(table.history.after(commit.version)):
+        if each.changes_rows and each.marker != intended.marker:
+            break
+        commit = each.commit
+    return commit
+
+
+def _altered_records(table: UserTable, records: Records, intended: State, write: LoggedCommit) -> Relation | None:
+    """Return the `row_checks.altered_records`, or None if there are none or the table no longer has these versions."""
+    try:
+        with suppress_error_logs():
+            if _is_as_intended(table, intended, write):
+                return None
+            logger.info("Comparing all rows of %s, because version %d is not as intended", table.name.shown, write.commit.version)
+            altered = _compare_versions(table, records, intended, write)
+    except SPARK_ERRORS as error:
+        if is_process_failure(error) or write.commit.version == table.commit.version:
+            raise
+        logger.warning("Cannot check the last write of the sync to %s: %s", table.name.shown, short_cause(error))
+        return None
+    return None if altered.is_empty else altered
+
+
+def _is_as_intended(table: UserTable, intended: State, write: LoggedCommit) -> bool:
+    """Return whether the write has changed the checksum of the table by that of its own rows."""
+    if (intention := intended.intention) is None:
+        return False
+    after = table.hashed_rows((), write.commit.version)
+    if intention.removed is None:
+        return checksums(after) == [intention.added]
+    found_after, found_before = checksums(after, table.hashed_rows((), write.commit.version - 1))
+    return found_after - found_before == intention.added - intention.removed
+
+
+def _compare_versions(table: UserTable, records: Records, intended: State, write: LoggedCommit) -> Relation:
+    def rows_at(version: int | None) -> DataFrame:
+        if version is None:
+            return Relation.empty(struct(ROWS)).node
+        return lazy(table.hashed_rows(intended.key, version), ROWS, max(table.estimated_rows, intended.tally.rows)).node
+
+    stored = read_records(records.tables, records.evaluator, records.pair).of_state(intended)
+    altered = row_checks.altered_records(
+        row_decisions.current_records(stored.node),
+        updated=stored.where(lambda column: column("step") == intended.step).node,
+        base=rows_at(intended.commit.version if intended.commit else None),
+        before=rows_at(write.commit.version - 1 if intended.commit else None),
+        after=rows_at(write.commit.version),
+    )
+    return records.evaluator.run(altered)
+
+
+def _tally(records: Records, intended: State, altered: Relation) -> Tally:
+    """Return the counts of the records once the `altered` ones are added."""
+    [counts], tally = records.evaluator.collect(_count_differences(altered.node)).to_pylist(), intended.tally
+    changes = {
+        "keys": tally.keys + counts["keys"],
+        "rows": tally.rows + counts["rows"],
+        "stored": tally.stored + altered.estimated_rows,
+        "waiting": tally.waiting | {Wait.PUSH: tally.waiting.get(Wait.PUSH, 0) + counts["waiting"]},
+    }
+    return tally.model_copy(update=changes)
+
+
+@rule("keys bigint, rows bigint, waiting bigint")
+def _count_differences(altered: DataFrame) -> DataFrame:
+    return altered.agg(
+        F.count_if(F.isnull("recorded_row")).alias("keys"),
+        (F.count("hash") - F.count_if("recorded_row")).alias("rows"),
+        F.count_if(F.isnull("waited_for")).alias("waiting"),
+    )
