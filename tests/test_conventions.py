@@ -83,7 +83,7 @@ LOCALITY = {
 READERS = {"arrow", "read_deferred", "read_if_small", "read_ledger", "read_raw"}
 """The methods of `Snapshot` and `Tables`, besides `read`, that choose how a table is read."""
 READER_MODULES = {"delta_log", "delta_rs", "delta_rs_cache", "deltalake", "fetching"}
-READ_WITHOUT_THE_LEDGER = ("pfspark.maintenance", "pfspark.sync.exclusion")
+READ_WITHOUT_THE_LEDGER = "pfspark.maintenance"
 EDIT_WRITERS = {
     "pfspark.lake.editing.edit_writer",
     # These are in layers below `lake`, and append no new edit of a user.

@@ -8,10 +8,12 @@ takes private API of the client, so callers use the public API, with the same re
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, cast
-from weakref import WeakKeyDictionary
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+from weakref import WeakKeyDictionary, WeakSet
 
 import pyarrow as pa
+from pyspark.errors import PySparkException
 from pyspark.sql.types import LongType, StructField, StructType
 
 from pfspark.spark.runtime import private_api
@@ -24,6 +26,9 @@ INLINE_BYTES = 512 << 10
 """Largest local relation that is sent inside a plan. `createDataFrame` uploads a larger one once, however often it is read."""
 
 _SELF_CHECKS: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()
+_REFUSE_SUBPLANS: WeakSet[SparkSession] = WeakSet()
+
+T = TypeVar("T")
 
 
 def saves_requests(spark: SparkSession) -> bool:
@@ -36,6 +41,19 @@ def saves_requests(spark: SparkSession) -> bool:
 def statement(spark: SparkSession, sql: str) -> DataFrame:
     """Return the result of a read-only SQL statement in any session. It may run, and fail, now or when it is collected."""
     return _deferred(spark, sql) if saves_requests(spark) else spark.sql(sql)
+
+
+def describe(spark: SparkSession, sql: str, read: Callable[[DataFrame], T]) -> T:
+    """Return what `read` makes of the result of a `DESCRIBE` statement. That takes one request if the server allows it."""
+    if saves_requests(spark) and spark not in _REFUSE_SUBPLANS:
+        try:
+            return read(_deferred(spark, sql))
+        except PySparkException as error:
+            result = read(spark.sql(sql))  # raises if the table is the cause
+            logging.getLogger(__name__).info("Running each DESCRIBE on its own, because the server refuses a subplan: %r", error)
+            _REFUSE_SUBPLANS.add(spark)
+            return result
+    return read(spark.sql(sql))
 
 
 def declared(frame: DataFrame, schema: StructType) -> DataFrame:

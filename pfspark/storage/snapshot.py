@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 import operator
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial, reduce
+from typing import TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -34,6 +35,7 @@ from pfspark.storage.rounds.ledger_summary import LedgerSummary
 
 logger = logging.getLogger(__name__)
 
+T = TypeVar("T")
 COMPRESSION = 4
 """Assumed ratio of a table's size in memory to the size of its files."""
 LEDGER_PAGE = 5_000
@@ -141,13 +143,20 @@ class Snapshot(WithAliases):
             results = to_arrow_together([*map(snapshot.read, names)])
             return [conformed(rows, schema_of(name)) for name, rows in zip(names, results, strict=True)]
 
-        if connect.saves_requests(self.tables.spark):
+        return self.optimistically(query)
+
+    def optimistically(self, query: Callable[[Snapshot], T]) -> T:
+        """Run a function that reads tables, without first asking a Spark Connect server whether they exist and can be read.
+
+        If it fails, it runs again on this snapshot, which treats an absent optional table as empty and explains any other cause.
+        """
+        if not self.tables.is_read_on_driver and connect.saves_requests(self.tables.spark):
             self.tables.check_read_settings()
             try:
                 with suppress_error_logs():
                     return query(replace(self, defers_reads=True))
-            except PySparkException as error:
-                logger.info("Opening %s one by one, because their query has failed: %r", ", ".join(names), error)
+            except (LakeError, PySparkException) as error:
+                logger.info("Opening the tables of %s one by one, because their query has failed: %r", self.tables.where, error)
         return query(self)
 
     def _commit_filters(self, name: str) -> Iterator[pc.Expression]:
@@ -265,7 +274,9 @@ class Snapshot(WithAliases):
     def is_unwritten(self, name: str) -> bool:
         """Return whether this is a round table that no round has written to, or an optional table that does not exist."""
         if name in OPTIONAL_TABLES:
-            return name not in self.user_table_versions and not table_creation.has_optional(self.tables, name)
+            return not (self.defers_reads or name in self.user_table_versions) and not table_creation.has_optional(
+                self.tables, name
+            )
         pinned = self.row.versions.get(name)  # None if the table was added after this round
         return name in ROUND_TABLES and (pinned is None or (pinned == INITIAL_VERSION and not self.reads_latest))
 

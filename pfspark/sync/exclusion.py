@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime
+from typing import Any
 
 from pyspark.sql import functions as F
 
@@ -23,6 +24,7 @@ from pfspark.spark.data.conversion import rows_of, to_arrow
 from pfspark.spark.jobs.threads import inheriting_thread_pool
 from pfspark.storage.delta import table_creation
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
+from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync.records import LeaseRecord
 
@@ -76,13 +78,11 @@ class _Lease:
 
     @contextmanager
     def held(self, is_deferred: bool) -> Iterator[Renew]:
-        if not table_creation.has_optional(self._tables, IMAP_MAPPING):
-            table_creation.add_tables(self._tables, [IMAP_MAPPING])
         pool = inheriting_thread_pool(self._tables.spark, 1)
         try:
-            if is_deferred:
-                self._require_no_other(datetime.now(UTC))
-            else:
+            if not self._require_no_other(datetime.now(UTC)):
+                table_creation.add_tables(self._tables, [IMAP_MAPPING])
+            if not is_deferred:
                 self._give_sign(pool)
             yield lambda: self._give_sign(pool)
         finally:
@@ -132,11 +132,21 @@ class _Lease:
         self._require_no_other(self._written)
         self._renewed, self._reported_sign = self._written, self._last_sign
 
-    def _require_no_other(self, now: datetime) -> None:
-        is_lease = (F.col("kind") == MappingKind.LEASE) & (F.col("endpoint") == self._account)
-        mapping = self._tables.raw_relation(IMAP_MAPPING).frame(self._tables.spark)  # a snapshot would cost a query
-        recent = mapping.where(is_lease & (F.col("at") > F.lit(now - LEASE)))
-        for other in to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist():
+    def _require_no_other(self, now: datetime) -> bool:
+        """Raise OtherWriterError if another sync has a lease. Return whether the table of the leases exists."""
+
+        def query(snapshot: Snapshot) -> list[dict[str, Any]] | None:
+            if snapshot.is_unwritten(IMAP_MAPPING):
+                return None
+            is_lease = (F.col("kind") == MappingKind.LEASE) & (F.col("endpoint") == self._account)
+            recent = (
+                snapshot.relation(IMAP_MAPPING).frame(self._tables.spark).where(is_lease & (F.col("at") > F.lit(now - LEASE)))
+            )
+            return [*to_arrow(current_rows(recent).select("id", "stamp", "at")).to_pylist()]
+
+        leases = self._tables.recent_snapshot().optimistically(query)
+        for other in leases or ():
             is_misdated = other["at"] > now + MAX_AHEAD  # it would keep others out for as long as its clock was ahead
             if other["id"] != self._id and not (is_misdated or has_exited(other["stamp"])):
                 raise _running(self._account, f" (process {other['stamp']}, whose lease ends at {other['at'] + LEASE:%H:%M} UTC)")
+        return leases is not None

@@ -57,8 +57,8 @@ class Store(Protocol):
     def submit(self, edits: pa.Table, bodies: Bodies | None) -> None:
         """Append item edits and their bodies."""
 
-    def submit_rows(self, rows: DataFrame) -> None:
-        """Submit edits to the root folder as `Lake.submit` does."""
+    def submit_rows(self, rows: DataFrame, *, expect_few: bool = False) -> None:
+        """Submit edits to the root folder as `Lake.submit` does. Set `expect_few` if a few rows come from a small input."""
 
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
         """Store a large file for an edit that follows. Raise OSError with the cause if that is impossible for this file."""

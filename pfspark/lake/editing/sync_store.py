@@ -121,9 +121,9 @@ class _LakeStore:
         self.tables.compact_before_append("edits")
         append_edits(self._context, edits, bodies=bodies)
 
-    def submit_rows(self, rows: DataFrame) -> None:
+    def submit_rows(self, rows: DataFrame, *, expect_few: bool = False) -> None:
         self.tables.compact_before_append("edits")
-        submit(self._context, rows, self.name, self.root, org=self.org)
+        submit(self._context, rows, self.name, self.root, org=self.org, expect_few=expect_few)
 
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
         store_blocks(self._context, body, load, commit_bytes=COMMIT_BYTES)

@@ -25,8 +25,10 @@ def stable_names(context: LakeContext, org: str, folders: Collection[str]) -> di
     folder without such an edit is named by its ID.
     """
     numbered = {folder for folder in folders if not folder.startswith("@")}
-    created = _lookup(
-        context, "changes", {"object": numbered}, ["edit_id"], org=org, folder=HIERARCHY, action=str(Action.CREATE_FOLDER)
+    lookup = context.current()
+    find = lookup.where if lookup.state.table("changes").is_cached else lookup.history
+    created = lookup.records(
+        find("changes", "object", "edit_id", org=org, folder=HIERARCHY, action=Action.CREATE_FOLDER, object=numbered)
     )
     names = {row["object"]: f"@{edit_ids.strip_reingested(row['edit_id'])}" for row in created if row["edit_id"]}
     return {folder: names.get(folder, folder) for folder in folders}

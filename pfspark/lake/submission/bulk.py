@@ -31,6 +31,7 @@ from pfspark.spark.runtime.requirements import validate_session
 
 logger = logging.getLogger(__name__)
 
+FEW_EDITS = 4
 ROW_BITS = 33
 """`monotonically_increasing_id` has the position within a partition in this many bits, and the partition above them."""
 
@@ -83,8 +84,12 @@ class Batch(NamedTuple):
 def submit(
     context: LakeContext, df: DataFrame, store: str, folder: str | None = None, *,
     batch_id: str | None = None, org: str | None = None, at: When = None, names_stored_bodies: bool = False,
+    expect_few: bool = False,
 ) -> SubmitResult:  # fmt: skip
-    """Submit the rows of a DataFrame; see `Lake.submit`, and `columns.staged` for `names_stored_bodies`."""
+    """Submit the rows of a DataFrame, as `Lake.submit` does.
+
+    See `columns.staged` for `names_stored_bodies`, and `stage` for `expect_few`.
+    """
     if batch_id == "":
         raise UsageError("The batch_id is empty. Name the batch, or omit the argument.")
 
@@ -95,7 +100,7 @@ def submit(
                 "submit new data, or to another store or folder, use a new batch_id.", batch_id, counted(different, "row"),
             )  # fmt: skip
 
-    rows = stage(context, df, store, folder, org=org, at=at, names_stored_bodies=names_stored_bodies)
+    rows = stage(context, df, store, folder, org=org, at=at, names_stored_bodies=names_stored_bodies, expect_few=expect_few)
     return submit_rows(context, rows, Batch(batch_id, None, warn))
 
 
@@ -122,16 +127,19 @@ class Staged(NamedTuple):
 
 def stage(
     context: LakeContext, df: DataFrame, store: str, folder: str | None, *,
-    org: str | None, at: When, names_stored_bodies: bool = False,
+    org: str | None, at: When, names_stored_bodies: bool = False, expect_few: bool = False,
 ) -> Staged:  # fmt: skip
-    """Evaluate a DataFrame once."""
+    """Evaluate a DataFrame once. With `expect_few`, that takes one query, but more than `FEW_EDITS` rows are evaluated twice."""
     with context.pinned():
         org, when, lookup = writable_org(context, org, store), context.checked_time(at), context.current()
     evaluator = lookup.evaluator
     _check_frame(context, df)
     latest = MAX_TIME if context.allow_ahead else datetime.now(UTC) + MAX_AHEAD
     staged = columns.staged(df, folder=folder, latest=latest, names_stored_bodies=names_stored_bodies)
-    rows = evaluator.run(Relation.lazy(staged).node)
+    if expect_few:
+        rows = evaluator.run_few(Relation(lambda _spark: staged, schema=staged.schema, estimated_rows=FEW_EDITS).node, FEW_EDITS)
+    else:
+        rows = evaluator.run(Relation.lazy(staged).node)
     partitions = evaluator.collect(_partitions(rows.node)).sort_by("partition").to_pylist()
     names = {each["folder"] for each in partitions} - {None}
     if any(each["has_other_folders"] for each in partitions):
@@ -213,7 +221,8 @@ def commit(context: LakeContext, edits: Relation, bodies: Relation, *, keys: Dat
     `bodies` is materialized, with a unique `row`, `body`, `hash` and `size`. `keys` has the `row` and `hash` of each edit.
     """
     evaluator = context.current().evaluator
-    needed, content = evaluator.run(_first_bodies(keys)), None
+    is_single = bodies.count == edits.count == 1 and largest_body
+    needed, content = bodies if is_single else evaluator.run(_first_bodies(keys)), None
     if not needed.is_empty:
         chosen = bodies.node if needed.count == bodies.count else _chosen(bodies.node, needed=needed.node)
         written = Relation.of([{"written": datetime.now(UTC)}], "written timestamp")

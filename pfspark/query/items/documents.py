@@ -53,11 +53,11 @@ def current_items(lookup: Lookup, org: str, store: str, folders: Collection[str]
     versions = store_state.item_versions(state)
     edits = pending.edits(lookup, org, store=store, action=(Action.POST, *REVISION_ACTIONS))
     waiting = lookup.where(edits, folder=folders)
-    return lookup.evaluator.run(_after_edits(versions, waiting.node, winners=item_rules.winning_versions(versions)))
+    return lookup.evaluator.run(after_edits(versions, waiting.node, winners=item_rules.winning_versions(versions)))
 
 
 @rule(ITEMS)
-def _after_edits(versions: DataFrame, edits: DataFrame, *, winners: DataFrame) -> DataFrame:
+def after_edits(versions: DataFrame, edits: DataFrame, *, winners: DataFrame) -> DataFrame:
     """Return the items that will be live after the pending `edits`, each with its current content and all its `versions`.
 
     `stage` orders an item's history: its ingested versions (0), their winner (1), and its pending edits (2).

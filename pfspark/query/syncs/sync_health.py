@@ -8,6 +8,7 @@ from enum import StrEnum
 from operator import itemgetter
 from typing import Any
 
+import pyarrow as pa
 from pydantic import BaseModel
 from pyspark.sql import functions as F
 
@@ -119,13 +120,18 @@ class Health(BaseModel, frozen=True):
 
 def latest_rows(snapshot: Snapshot, table: str, key: str, **values: str) -> list[JsonRecord]:
     """Return the latest row for each of a few keys, among the rows that have these values. A local lake needs no Spark."""
-    relation = snapshot.relation(table, where=values)
-    if (rows := relation.rows) is None:
-        try:
-            latest = F.max_by(F.struct(*relation.columns.names), "at").alias("latest")
-            rows = to_arrow(relation.frame(snapshot.tables.spark).groupBy(key).agg(latest).select("latest.*"))
-        except SPARK_ERRORS as error:
-            raise read_error(snapshot.tables.where, table, error) from error
+
+    def query(source: Snapshot) -> pa.Table:
+        relation = source.relation(table, where=values)
+        if relation.rows is not None:
+            return relation.rows
+        latest = F.max_by(F.struct(*relation.columns.names), "at").alias("latest")
+        return to_arrow(relation.frame(source.tables.spark).groupBy(key).agg(latest).select("latest.*"))
+
+    try:
+        rows = snapshot.optimistically(query)
+    except SPARK_ERRORS as error:
+        raise read_error(snapshot.tables.where, table, error) from error
     return [*{row[key]: row for row in sorted(rows.to_pylist(), key=itemgetter("at"))}.values()]
 
 

@@ -23,13 +23,16 @@ from pfspark.spark.execution.scheduler import collect, evaluate, result_schema
 from pfspark.spark.graph.dag import Node, node
 from pfspark.spark.graph.traversal import steps
 from pfspark.spark.scratch import leases
-from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer, fetch_all_if_small, rebound
+from pfspark.spark.scratch.checkpoint import CHECKPOINTS, Materializer, fetch_all_if_small, fetch_if_few, rebound
 
 PUSHED_KEYS = 1_000
 """Maximum number of keys that are also pushed down as IN predicates, which let Delta skip files."""
 
 PAGE_ROWS = 20_000
 """Average rows per page of a streamed result."""
+
+FEW_ROWS = 4_000
+"""The rows that `run_few` fetches by default. They may have 8 KiB each."""
 
 EAGER_ROWS = 2_000
 """Maximum rows of each input of a query that is computed at once, rather than returned as a lazy plan."""
@@ -63,6 +66,18 @@ class Evaluator:
     def run(self, output: DataFrame) -> Relation:
         """Materialize a node. The result has a row count."""
         return self.run_all({"output": output})["output"]
+
+    def run_few(self, output: DataFrame, max_rows: int = FEW_ROWS) -> Relation:
+        """Materialize a node whose result is expected to have at most `max_rows` rows.
+
+        Such a result is fetched with one query, even if the inputs are large tables. Any other is computed again, by `run`.
+        """
+        inputs = [*_inputs(output)]
+        if all(each.is_cached for each in inputs):
+            return self.run(output)
+        plan, rows_read = self.plan(output), max(each.estimated_rows for each in inputs)
+        rows = fetch_if_few(self.materializer.in_session(self.spark, plan.frame, rows_read), max_rows)
+        return self.run(output) if rows is None else Relation.of(rows, plan.columns)
 
     def plan(self, output: DataFrame) -> Relation:
         """Return a node as a single lazy query plan. Shared steps are repeated in it, so the graph must be shallow."""

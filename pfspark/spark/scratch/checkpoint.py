@@ -13,7 +13,7 @@ from pyspark import StorageLevel
 from pyspark.sql import functions as F
 
 from pfspark.spark.data import limits
-from pfspark.spark.data.conversion import packed_row, to_arrow_together, unpacked_rows
+from pfspark.spark.data.conversion import packed_row, to_arrow, to_arrow_together, unpacked_rows
 from pfspark.spark.runtime.external_session import is_classic
 
 if TYPE_CHECKING:
@@ -128,6 +128,14 @@ def fetch_all_if_small(
         group[name] = frames[name].limit(size["rows"])
         group_rows, group_bytes = group_rows + size["rows"], group_bytes + size["bytes"]
     return fetched | _collect_all(group)
+
+
+def fetch_if_few(frame: DataFrame, max_rows: int) -> pa.Table | None:
+    """Return the rows with one query, or None if they exceed this number or the bytes of the cache."""
+    max_rows = min(max_rows, limits.cache_rows())
+    fits = F.octet_length(F.to_json(F.struct("*"))) <= limits.MAX_BYTES // max(max_rows, 1)
+    rows = to_arrow(frame.select(F.when(fits, packed_row()).alias("row")).limit(max_rows + 1))["row"]
+    return None if len(rows) > max_rows or rows.null_count else unpacked_rows(rows)
 
 
 def _collect_all(frames: Mapping[str, DataFrame]) -> dict[str, pa.Table]:

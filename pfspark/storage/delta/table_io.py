@@ -89,8 +89,10 @@ THREADS = 4
 LOG_CLEANUP = "delta.enableExpiredLogCleanup"
 """The table property without which Spark and delta-rs delete expired log files after a commit."""
 
-RECORD_STATISTICS = {"delta.dataSkippingStatsColumns": "pair,step"}
-"""Statistics on more columns would slow the writing of `table_records`. Those in Parquet serve its other filters."""
+RECORD_STATISTICS = {"delta.dataSkippingStatsColumns": "pair,step,key,waits_for,state"}
+"""The columns by which a pass selects from `table_records`. Statistics on more would slow its writing."""
+RECORDS_PER_FILE = 250_000
+"""The most rows in a file of `table_records`. A lookup of one key may read that many."""
 
 POLLED_TABLES = {LEDGER, *USER_TABLES} - {"content"}
 """The tables in which a continuous run looks for new work."""
@@ -350,7 +352,11 @@ class TableIO(WithAliases):
         if name in self._updated_tables or not (required := self.required_properties(name)):
             return
         try:
-            if missing := {key: required[key] for key in sorted(required.keys() - self.properties(name).keys())}:
+            present = self.properties(name)
+            outdated = {
+                key for key in required if key not in present or (key in RECORD_STATISTICS and present[key] != required[key])
+            }
+            if missing := {key: required[key] for key in sorted(outdated)}:
                 self.set_properties(name, missing)
         except (LakeError, *SPARK_ERRORS) as error:  # a user may be allowed to write the table, but not to alter it
             logger.warning("Cannot set the properties %s of table `%s`: %s", ", ".join(required), name, short_cause(error))
@@ -567,6 +573,7 @@ class TableIO(WithAliases):
                 except DeltaRsUnsupportedError as error:
                     logger.info("Appending to %s with Spark, because delta-rs cannot write it: %s", name, error)
             options = {} if round is None else {"userMetadata": str(round), "maxRecordsPerFile": str(MAX_ROWS_PER_FILE)}
+            options |= {"maxRecordsPerFile": str(RECORDS_PER_FILE)} if name == TABLE_RECORDS else {}
             is_read_back = name in USER_TABLES and not _has_bodies(name) and not isinstance(rows, DataFrame)
             with self.known_commits.appending(name, self.conform(name, rows, None)) if is_read_back else contextlib.nullcontext():
                 self.save(name, self.to_dataframe(name, rows, round), "append", options, round)
