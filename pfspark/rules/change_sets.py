@@ -11,40 +11,42 @@ from pyspark.sql import functions as F
 
 from pfspark import cnset
 from pfspark.model.constants import ROW_BATCH
+from pfspark.model.keys import ITEM_KEY, REPLICA_ORIGIN_KEY, REPLICA_RANGE_KEY
+from pfspark.rules import items
 from pfspark.spark.graph.dag import rule
 
 START = -1
 """The `previous` number of a writer's first change set."""
 VERSION_COUNT = "pfspark.versions"
 """The item property that has the number of versions in one batch."""
-CURSORS = "writer string, cursor bigint"
-BATCHES = "id string, writer string, item string, hash string, versions bigint, manifest string"
+CURSORS = "folder string, writer string, cursor bigint"
+BATCHES = "folder string, id string, writer string, item string, hash string, versions bigint, manifest string"
 _ORDERING = "previous bigint, number bigint, versions bigint"
 
 
 @rule(BATCHES)
-def batches(items: DataFrame) -> DataFrame:
-    """Return the items that are batches, each with the `id` and the `manifest` of its change set."""
+def batches(current: DataFrame) -> DataFrame:
+    """Return the `current` items that are batches, each with the `id` and the `manifest` of its change set."""
     manifest = F.try_element_at("properties", F.lit(ROW_BATCH))
     versions = F.try_element_at("properties", F.lit(VERSION_COUNT)).try_cast("bigint")
     fields = (F.get_json_object(manifest, f"$.{name}").alias(name) for name in ("id", "writer"))
-    return items.where(manifest.isNotNull()).select(
-        *fields, "item", "hash", versions.alias("versions"), manifest.alias("manifest")
+    return current.where(manifest.isNotNull()).select(
+        "folder", *fields, "item", "hash", versions.alias("versions"), manifest.alias("manifest")
     )
 
 
-@rule("manifest string, is_complete boolean, is_linked boolean, is_ready boolean")
+@rule("folder string, manifest string, is_complete boolean, is_linked boolean, is_ready boolean")
 def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
     """Return each change set of which the store has a batch.
 
     It `is_complete` if the store has all its batches. It `is_ready` if complete change sets also lead to it from the writer's
     cursor, and it `is_linked` if they do from the start. Change sets overlap if one replaces others.
     """
-    distinct = batches.select("manifest", "writer", "hash", "versions").distinct()  # a recovery can post a batch again
-    held = distinct.groupBy("manifest", "writer").agg(F.sum("versions").alias("held"))
-    sets = held.select("*", F.inline(F.array(F.from_json("manifest", _ORDERING)))).join(cursors, "writer", "left")
+    distinct = batches.select("folder", "manifest", "writer", "hash", "versions").distinct()  # a recovery can post a batch again
+    held = distinct.groupBy("folder", "manifest", "writer").agg(F.sum("versions").alias("held"))
+    sets = held.select("*", F.inline(F.array(F.from_json("manifest", _ORDERING)))).join(cursors, ["folder", "writer"], "left")
     is_complete = F.coalesce(F.col("held") == F.col("versions"), F.lit(False))
-    ordered = Window.partitionBy("writer").orderBy("previous", "number", "manifest")
+    ordered = Window.partitionBy("folder", "writer").orderBy("previous", "number", "manifest")
     covered = F.max(F.when(is_complete, F.col("number"))).over(ordered.rowsBetween(Window.unboundedPreceding, -1))
 
     def is_reached(start: Column) -> Column:
@@ -52,11 +54,35 @@ def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
         return is_complete & ~F.max(follows_gap).over(ordered.rowsBetween(Window.unboundedPreceding, 0))
 
     return sets.withColumn("covered", covered).select(
+        "folder",
         "manifest",
         is_complete.alias("is_complete"),
         is_reached(F.lit(START)).alias("is_linked"),
         is_reached(F.col("cursor")).alias("is_ready"),
     )
+
+
+@rule("ranges")
+def settled_ranges(applied: DataFrame, *, changes: DataFrame, content: DataFrame) -> DataFrame:
+    """Return the applied change numbers that no later listing needs: those of deleted batches, and of other items.
+
+    A deletion that has arrived before its post is not settled, because that post would then look like a batch.
+
+    Args:
+        applied: The ranges that the replicas have applied.
+        changes: Their changes. Those that were settled before may be left out.
+        content: The ranges that they hold with content.
+    """
+    versions = items.versions(items.held_versions(changes, applied=content))
+    winners = items.winning_versions(versions)
+    is_batch = F.array_contains("properties.name", ROW_BATCH)
+    post = {"origin": F.substring_index("object", ":", 1), "cn": F.substring_index("object", ":", -1).cast("bigint")}
+    deleted = winners.where("deleted").select(*ITEM_KEY).withColumns(post)
+    needed = winners.where(~F.col("deleted") & is_batch).select(*ITEM_KEY).union(
+        cnset.without(deleted, applied, REPLICA_ORIGIN_KEY).select(*ITEM_KEY)
+    )  # fmt: skip
+    kept = versions.join(needed, list(ITEM_KEY), "left_semi").select(*REPLICA_ORIGIN_KEY, *cnset.alone())
+    return cnset.subtract(applied.select(*REPLICA_RANGE_KEY), kept, REPLICA_ORIGIN_KEY)
 
 
 @rule("store string")

@@ -38,7 +38,8 @@ RECORD_COLUMNS = ("key", "hash", "winner", "losers", "superseded", "seen", "wait
 _SENT = f"struct<cn:bigint,made_at:timestamp,rank:int,predecessors:{predecessors.TYPE}>"
 _DECISIONS = (
     f"{RECORD}, current bigint, copies bigint, edit string, action string, sent {_SENT}, needs_values boolean, "
-    "is_updated boolean, had_row boolean, recorded_row boolean, waited_for string, target bigint, contradicts_feed boolean"
+    "is_updated boolean, had_row boolean, recorded_row boolean, waited_for string, target bigint, contradicts_feed boolean, "
+    "was_present boolean"
 )
 
 
@@ -53,6 +54,8 @@ YIELDING = f"{Wait.PULL}, yielding"
 """The `waits_for` of a row that must lose to the folder's version even if only a later pass sends it. See `Situation`."""
 ALTERED = f"{Wait.PUSH}, altered"
 """The `waits_for` of a row that the sync's own write has changed in a way that it did not intend. See `row_checks`."""
+UNFIT = f"{Wait.PUSH}, unfit"
+"""The `waits_for` of a winner that the table's partitioning cannot hold. Only a full pass looks up its values again."""
 
 
 class Edit(StrEnum):
@@ -337,6 +340,7 @@ def _with_actions(rows: DataFrame, mode: Mode) -> DataFrame:
     is_untouched = F.col("edit").isNull() & F.col("version").isNull() & ~target.eqNullSafe(current)
     action = (
         F.when(F.col("waits_for").eqNullSafe(ALTERED) & is_untouched, RowAction.ALTERED)
+        .when(F.col("waits_for").eqNullSafe(UNFIT) & is_untouched & F.lit(not mode.is_full), RowAction.UNFIT)
         .when(F.lit(mode.writes is Allowed.NOTHING), F.lit(None))
         .when(F.col("winner").isNull() | F.col("is_invalid") | target.eqNullSafe(current), F.lit(None))
         .when(is_withheld & target.eqNullSafe(F.col("hash")), F.lit(None))
@@ -367,7 +371,8 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
     is_unsent = edit.isNotNull() & ~_is_sent()
     own_number = F.array_compact(F.array(F.when(_is_sent(), row_versions.number_of(F.col("own")))))
     pull = F.when(F.col("yields"), YIELDING).otherwise(Wait.PULL)
-    push = F.when(action.eqNullSafe(RowAction.ALTERED), ALTERED).when(F.col("winner").isNotNull(), Wait.PUSH)
+    push = F.when(action == RowAction.ALTERED, ALTERED).when(action == RowAction.UNFIT, UNFIT)
+    push = push.when(F.col("winner").isNotNull(), Wait.PUSH)
     new = {
         "hash": F.when(shows_winner, F.col("target")).when(is_unsent, F.col("hash")).otherwise(current),
         "seen": F.when(~shows_winner, predecessors.merged(F.concat(or_empty(F.col("had_seen")), own_number))),
@@ -382,6 +387,7 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
             "needs_values": F.col("target").isNotNull() & (is_contested | is_rewritten),
             "is_updated": F.col("version").isNotNull() | _is_sent() | ~is_same,
             "had_row": F.col("hash").isNotNull(),
+            "was_present": F.when(F.col("commit_cn").isNull(), current).otherwise(F.col("hash_before")).isNotNull(),
             # Spark infers that `rank` is never null, and Arrow rejects a null struct that has a required field.
             "winner": F.col("winner").cast(ROW_VERSION),
             "sent": F.col("sent").cast(_SENT),

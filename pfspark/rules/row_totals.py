@@ -57,12 +57,15 @@ class Totals:
     # The rows before and after the pass
     recorded_rows: int = _count_if("recorded_row")
     rows_before: int = _count_if("had_row")
+    rows_at_last_pass: int = _count_if("was_present")
     rows_in_table: int = _count_if("current is not null")
     rows_after: int = _count_if("hash is not null")
 
     # The records
     updated_records: int = _count_if("is_updated")
     new_keys: int = _count_if("is_updated and recorded_row is null")
+    waited_rows: int = _count_if("waited_for is not null and recorded_row")
+    waiting_rows: int = _count_if("waits_for is not null and hash is not null")
     waited_for_pull: int = _count_if(f"startswith(waited_for, '{Wait.PULL}')")
     waited_for_push: int = _count_if(f"startswith(waited_for, '{Wait.PUSH}')")
     wait_for_pull: int = _count_if(f"startswith(waits_for, '{Wait.PULL}')")

@@ -119,9 +119,11 @@ def test_change_set_waits_for_its_batches_and_for_earlier_ones(spark):
     }  # fmt: skip
     manifests = {json.dumps({"w": each[0], "previous": each[1], "number": each[2], "versions": 2}): each for each in expected}
     batches = [
-        {"writer": each[0], "hash": hash, "versions": 1, "manifest": text} for text, each in manifests.items() for hash in each[3]
+        {"folder": "f", "writer": each[0], "hash": hash, "versions": 1, "manifest": text}
+        for text, each in manifests.items()
+        for hash in each[3]
     ]
-    cursors = Relation.of([{"writer": "applied", "cursor": 5}], change_sets.CURSORS)
+    cursors = Relation.of([{"folder": "f", "writer": "applied", "cursor": 5}], change_sets.CURSORS)
     rows = Evaluator(spark).collect(change_sets.in_order(Relation.of(batches, change_sets.BATCHES).node, cursors=cursors.node))
     flags = ("complete", "linked", "ready")
     assert {

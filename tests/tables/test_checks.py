@@ -83,29 +83,31 @@ def test_what_the_own_write_has_altered_is_never_sent(copies, key, monkeypatch):
 
 
 @pytest.mark.integration
-def test_table_that_is_filled_between_two_statements_is_not_taken_for_empty(pair, monkeypatch):
+def test_commit_between_two_statements_does_not_make_a_version_look_empty(pair, monkeypatch):
     a, _ = pair
-    a.sql("DELETE FROM $t")
-    statements = ["INSERT INTO $t SELECT id, 'old' FROM range(10)"]
+    a.sql("UPDATE $t SET v = 'new' WHERE id = 1")
+    statements = ["DELETE FROM $t"]
 
     def read_after_a_commit(*arguments):
+        """Commit between `DESCRIBE HISTORY` and `DESCRIBE DETAIL`, whose results then disagree."""
+        found = history.read_history(*arguments)
         statements and a.sql(statements.pop())
-        return history.read_history(*arguments)
+        return found
 
     monkeypatch.setattr(user_table, "read_history", read_after_a_commit)
-    assert a.sync() == {"known": 10} and not statements
+    assert a.sync() == {"pulled": 1, "known": 9} and not statements
 
 
 @pytest.mark.exhaustive
 def test_table_that_is_created_again_during_a_pass_sends_nothing(pair, monkeypatch):
     a, _ = pair
     a.sql("UPDATE $t SET v = 'new' WHERE id = 1")
-    is_outdated, batches = writing.require_current, a.batches()
+    require_current, batches = writing.require_current, a.batches()
 
-    def recreate_first(observed):
+    def recreate_first(observed, **options):
         shutil.rmtree(a.path)
         a.create("SELECT 1 AS id, 'other' AS v").sql("INSERT INTO $t VALUES (2, 'other')")
-        is_outdated(observed)
+        require_current(observed, **options)
 
     monkeypatch.setattr("pfspark.sync.table.table_pass.require_current", recreate_first)
     with pytest.raises(Exception, match="dropped and created again"):

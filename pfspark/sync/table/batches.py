@@ -21,7 +21,8 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.storage.delta.quoting import literal
 from pfspark.sync.table import columns, encoding
-from pfspark.sync.table.manifests import Listing, Manifest
+from pfspark.sync.table.listing import Listing
+from pfspark.sync.table.manifests import Manifest
 from pfspark.sync.table.row_identity import RowIdentity
 
 AUDIT = "Run `pfspark audit --repair-plan`."
@@ -108,11 +109,12 @@ def _locate_bodies(listing: Listing, ids: Collection[str]) -> Relation:
     lookup = listing.lookup
     assert lookup.snapshot is not None
     evaluator, content = lookup.evaluator, content_of(lookup.snapshot)
-    hashes = evaluator.run(_distinct_hashes(lookup.where(listing.batches, id=ids).node))
+    batches = lookup.where(listing.batches, "hash", id=ids)
+    hashes = Relation.of(({"hash": each} for each in lookup.values(batches, "hash")), "hash string")
     stored = evaluator.matching(content.select(LOCATIONS), hashes).fetched()
-    [found] = evaluator.collect(_extent(stored.node)).to_pylist() or [{"bodies": 0}]
+    [found] = evaluator.collect(evaluator.run_few(_extent(stored.node))).to_pylist() or [{"bodies": 0}]
     if found["bodies"] != hashes.count:
-        raise LakeError(f"A batch of rows in folder {listing.path} has no body. {AUDIT}")
+        raise LakeError(f"A batch of rows in folder {listing.folder.path} has no body. {AUDIT}")
     bodies = evaluator.matching(added_between(content, found["first"], found["last"]).select(struct(_BODIES)), hashes)
     return bodies if found["rows"] == found["bodies"] else evaluator.view(_one_intact_copy(bodies.node))
 
@@ -141,11 +143,6 @@ def posts(versions: DataFrame, manifest: Manifest) -> DataFrame:
         properties.alias("properties"),
         F.lit(str(Action.POST)).alias("action"),
     )
-
-
-@rule("hash string")
-def _distinct_hashes(batches: DataFrame) -> DataFrame:
-    return batches.select("hash").distinct()
 
 
 @rule("rows bigint, bodies bigint, first timestamp, last timestamp")

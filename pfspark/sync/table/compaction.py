@@ -15,17 +15,18 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.model.constants import Action
-from pfspark.rules import row_decisions, row_versions
+from pfspark.rules import row_versions
 from pfspark.rules.change_sets import START
-from pfspark.spark.data.relation import Relation
-from pfspark.spark.graph.dag import rule
 from pfspark.sync.store import Store
 from pfspark.sync.table import batches
 from pfspark.sync.table.batches import open_batches
-from pfspark.sync.table.manifests import Listing, Manifest, list_change_sets
+from pfspark.sync.table.key_filter import KeyFilter, key_filter
+from pfspark.sync.table.listing import Listing, list_change_sets, open_folder
+from pfspark.sync.table.manifests import Manifest
 from pfspark.sync.table.records import Records, State
 from pfspark.sync.table.request import Request
-from pfspark.sync.table.sizing import for_join
+from pfspark.sync.table.row_identity import RowIdentity
+from pfspark.sync.table.sizing import for_join, is_bulk, materialized
 
 MAX_CHANGE_SETS = 32
 """The number of one writer's change sets above which the small ones are merged."""
@@ -56,7 +57,7 @@ def schedule(request: Request, listing: Listing, state: State, sent: int) -> tup
 def _may_be_mostly_superseded(listing: Listing, state: State, sent: int) -> bool:
     """Return whether it pays to count the store's superseded versions. Each key has at least one version that is not."""
     applied = [each for each in listing.complete if not each.follows(state.cursors)]
-    own = sent + sum(each.versions for each in applied if each.store == listing.store)
+    own = sent + sum(each.versions for each in applied if each.store == listing.folder.store)
     superseded = sent + sum(each.versions for each in applied) - state.tally.keys
     return 0 < own < 2 * superseded and state.tally.unchecked * CHECKS_PER_TURNOVER >= own
 
@@ -66,16 +67,16 @@ def compact(request: Request, records: Records, state: State, due: Due) -> bool:
     if due is Due.NOTHING:
         return False
     store, lookup = request.store, request.store.current()
-    listing = list_change_sets(lookup, store.org, store.name, store.root, store.root_path, state.cursors)
+    listing = list_change_sets(lookup, state.position_in(open_folder(lookup, store.org, store.name, store.root, store.root_path)))
     current = records.read_again(state)
     if current is None or listing.generation != state.generation:  # another process or a reseed has come between
         return False
-    stored, has_edits = current.of_state(state), False
+    has_edits = False
     for manifests in _by_writer(listing, state, store.name):
-        if due is Due.SUPERSEDED and _replace(store, listing, manifests, stored, if_mostly_superseded=True):
+        if due is Due.SUPERSEDED and _replace(store, listing, manifests, current, state, if_mostly_superseded=True):
             has_edits = True
         elif len(manifests) > MAX_CHANGE_SETS:
-            has_edits = _replace(store, listing, _small_ones(manifests), stored, if_mostly_superseded=False)
+            has_edits = _replace(store, listing, _small_ones(manifests), current, state, if_mostly_superseded=False)
     return has_edits
 
 
@@ -100,15 +101,17 @@ def _small_ones(manifests: Sequence[Manifest]) -> Sequence[Manifest]:
 
 
 def _replace(
-    store: Store, listing: Listing, manifests: Sequence[Manifest], records: Relation, *, if_mostly_superseded: bool
+    store: Store, listing: Listing, manifests: Sequence[Manifest], records: Records, state: State, *, if_mostly_superseded: bool
 ) -> bool:
     """Post one change set and delete the batches of consecutive ones, in one commit. Return whether that was done."""
     evaluator, complete = listing.lookup.evaluator, [each for each in manifests if each in listing.complete]
     schema = listing.schema(complete)
     reader = open_batches(listing, complete, schema)
-    versions = evaluator.run(reader.versions().node)
-    relevant = row_decisions.current_records(_with_keys_of(records.node, versions=versions.node))
-    survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant))
+    versions = materialized(evaluator, reader.versions().node, reader.count)
+    is_filtered = is_bulk(state.tally.keys) and not versions.is_empty
+    keys = key_filter(evaluator, RowIdentity(schema, listing.key), versions) if is_filtered else KeyFilter()
+    relevant = records.current(keys.of_records(records.of_state(state)), versions)
+    survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant.node))
     if if_mostly_superseded and 2 * survivors.estimated_rows >= reader.count:
         return False
     update = {
@@ -133,7 +136,7 @@ def obsolete_sets(listing: Listing, writer: str) -> list[Manifest]:
     generation = listing.generation
     seen = generation.seen if generation and generation.founder == writer else {}
     earlier = (each.manifest for each in listing.all_sets if each.manifest.generation != generation)
-    return [each for each in earlier if each.store == listing.store or not each.follows(seen)]
+    return [each for each in earlier if each.store == listing.folder.store or not each.follows(seen)]
 
 
 def delete_sets(store: Store, listing: Listing, manifests: Sequence[Manifest]) -> None:
@@ -144,8 +147,3 @@ def delete_sets(store: Store, listing: Listing, manifests: Sequence[Manifest]) -
 def _deletions(listing: Listing, manifests: Sequence[Manifest]) -> DataFrame:
     items = listing.lookup.where(listing.batches, "item", id=[each.id for each in manifests])
     return items.frame(listing.lookup.evaluator.spark).withColumn("action", F.lit(str(Action.DELETE)))
-
-
-@rule(like="records", inline=True)
-def _with_keys_of(records: DataFrame, *, versions: DataFrame) -> DataFrame:
-    return records.join(versions.select("key"), "key", "left_semi").select(*records.columns)

@@ -14,7 +14,7 @@ from pfspark.rules import row_versions
 from pfspark.spark.data.relation import Relation
 from pfspark.sync.table import columns
 from pfspark.sync.table.batches import open_batches
-from pfspark.sync.table.manifests import list_change_sets
+from pfspark.sync.table.listing import Position, list_change_sets, open_folder
 from pfspark.sync.table.sizing import for_join, reusable
 from pfspark.sync.table.table_sync import reporting_failures
 
@@ -23,7 +23,7 @@ ADDED_COLUMNS = ("_store", "_at", "_deleted")
 
 def row_conflicts(lookup: Lookup, org: str, store: str, folder: str, path: str) -> DataFrame:
     """Return the losing versions in the table's columns, followed by the `ADDED_COLUMNS`."""
-    listing, evaluator = list_change_sets(lookup, org, store, folder, path, {}), lookup.evaluator
+    listing, evaluator = list_change_sets(lookup, Position(open_folder(lookup, org, store, folder, path))), lookup.evaluator
     if not listing.sets:
         raise UsageError(f"Folder {path} has no table at {store}. Synchronize one with it, or run rounds until its rows arrive.")
     schema = listing.schema(each.manifest for each in listing.sets)

@@ -7,6 +7,7 @@ value, so each arrives exactly. The functions that the executors run are closure
 from __future__ import annotations
 
 import hashlib
+import itertools
 from collections.abc import Iterator
 
 import pyarrow as pa
@@ -24,6 +25,7 @@ VERSION_COLUMNS = f"cn bigint, made_at timestamp, rank int, hash bigint, predece
 """`lacks` has the lower-case names of the batch's columns that the version's table did not have."""
 BATCH_BYTES, DECODED_BYTES = 4 << 20, 64 << 20
 """A batch ends at either size. The second keeps the tasks even if the values compress well."""
+WITH_KEYS = "body binary, keys array<string>, hashes array<bigint>"
 DAMAGED = "A batch of rows does not match its hash"
 
 
@@ -33,9 +35,10 @@ def batch_schema(schema: T.StructType) -> T.StructType:
     return T.StructType([*struct(VERSION_COLUMNS), *values])
 
 
-def encode(versions: DataFrame, schema: T.StructType) -> DataFrame:
-    """Return the `body` of each batch, with the number of its `versions`."""
+def encode(versions: DataFrame, schema: T.StructType, *, with_keys: bool = False) -> DataFrame:
+    """Return the `body` of each batch, with the number of its `versions`, or else with the `keys` and `hashes` of these."""
     limit, decoded_limit, repaired = BATCH_BYTES, DECODED_BYTES, arrow_offsets.repairer()
+    stored = batch_schema(schema).names
 
     def pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         for batch in batches:
@@ -49,17 +52,27 @@ def encode(versions: DataFrame, schema: T.StructType) -> DataFrame:
     def write(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         options, remaining = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False), pieces(batches)
         for first in remaining:
-            sink, count, size = pa.BufferOutputStream(), first.num_rows, first.nbytes
-            with pa.ipc.new_stream(sink, first.schema, options=options) as stream:
-                stream.write_batch(first)
-                while sink.tell() < limit and size < decoded_limit and (piece := next(remaining, None)) is not None:
-                    stream.write_batch(piece)
+            sink, count, size, keyed = pa.BufferOutputStream(), 0, 0, []
+            with pa.ipc.new_stream(sink, first.select(stored).schema, options=options) as stream:
+                for piece in itertools.chain([first], remaining):
+                    stream.write_batch(piece.select(stored))
                     count, size = count + piece.num_rows, size + piece.nbytes
-            yield pa.record_batch({"body": [sink.getvalue().to_pybytes()], "versions": [count]})
+                    keyed += [piece.select(["key", "hash"])] if with_keys else []
+                    if sink.tell() >= limit or size >= decoded_limit:
+                        break
+            body = pa.array([sink.getvalue().to_pybytes()])
+            if with_keys:
+                lists = (
+                    pa.ListArray.from_arrays([0, count], each.combine_chunks()) for each in pa.Table.from_batches(keyed).columns
+                )
+                yield pa.record_batch([body, *lists], names=["body", "keys", "hashes"])
+            else:
+                yield pa.record_batch({"body": body, "versions": [count]})
 
     # Spark measures its Arrow batch after each row, which takes quadratic time in a run of null arrays.
     filled = versions.withColumns({name: or_empty(F.col(name)) for name in ("predecessors", "lacks")})
-    return filled.select(*batch_schema(schema).names).mapInArrow(write, struct("body binary, versions bigint"))
+    result = struct(WITH_KEYS if with_keys else "body binary, versions bigint")
+    return filled.select(*stored, *(["key"] if with_keys else [])).mapInArrow(write, result)
 
 
 def decode(bodies: DataFrame, schema: T.StructType, values: list[int]) -> DataFrame:

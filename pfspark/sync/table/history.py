@@ -9,11 +9,12 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from pydantic import BaseModel
-from pyspark.sql import SparkSession
-from pyspark.sql import functions as F
+from pyspark.sql import DataFrame, SparkSession
 
+from pfspark.spark import connect
 from pfspark.spark.data.conversion import to_records
 from pfspark.storage.delta.history import MAINTENANCE_OPERATIONS
+from pfspark.storage.delta.quoting import literal
 
 MARKER_PREFIX = "pfspark-sync-"
 _MARKER = rf"({MARKER_PREFIX}[0-9a-f]+-\d+(?:-g[0-9a-f]+)?)"
@@ -21,6 +22,12 @@ _KEEP_ROWS = {*MAINTENANCE_OPERATIONS, "ADD COLUMNS"}
 _BYPASS_FEED = ("REPLACE", "RENAME", "DROP COLUMNS", "CLONE")
 """Parts of the names of operations that can change values which the change feed does not list."""
 _PARAMETERS = ("mode", "outputMode", "columns", "oldColumnPath", "version")
+_CHANGED_ROWS = (
+    ("numTargetRowsInserted", "numTargetRowsUpdated", "numTargetRowsDeleted"), ("numUpdatedRows",), ("numDeletedRows",),
+    ("numOutputRows",), ("num_target_rows_inserted", "num_target_rows_updated", "num_target_rows_deleted"), ("num_updated_rows",),
+    ("num_deleted_rows",), ("num_added_rows",),
+)  # fmt: skip
+"""The metrics of Spark and of delta-rs whose sum is the number of changed rows. The first group that a commit has applies."""
 _RECENT_COMMITS = 8
 """How much of the history is read at first. Most passes need no more."""
 _ADJUSTMENT_MICROS = 1_000
@@ -37,12 +44,20 @@ class Commit(BaseModel, frozen=True):
 
 
 class LoggedCommit(NamedTuple):
-    """An entry of a table's history. `marker` is set if a sync made the commit. `parameters` has only a few of Delta's."""
+    """An entry of a table's history. `marker` is set if a sync made the commit.
+
+    Attributes:
+        parameters: A few of its `operationParameters`.
+        changed_rows: About how many rows it has inserted, updated or deleted, if its metrics say so.
+        copied_rows: How many other rows it has written again, if its metrics say so.
+    """
 
     commit: Commit
     operation: str
     marker: str | None
     parameters: Mapping[str, str]
+    changed_rows: int | None = None
+    copied_rows: int | None = None
 
     @property
     def changes_rows(self) -> bool:
@@ -56,6 +71,11 @@ class LoggedCommit(NamedTuple):
         return (
             not self.changes_rows or self.commit.version == 0 or (self.operation in ("WRITE", "STREAMING UPDATE") and is_append)
         )
+
+    @property
+    def keeps_metadata(self) -> bool:
+        """Whether it has certainly left the table's columns and properties as they were."""
+        return self.operation in ("OPTIMIZE", "VACUUM START", "VACUUM END")
 
     @property
     def bypasses_feed(self) -> bool:
@@ -126,27 +146,39 @@ class History:
 
 def read_history(spark: SparkSession, table: str, count: int = _RECENT_COMMITS) -> History:
     """Return the latest commits of the table with this SQL name."""
-    parameters = F.col("operationParameters")
-    # A user who replaces the table may repeat its properties, and with them the marker of its creation.
-    may_mark = (F.col("version") == 0) | (F.col("operation") == "MERGE")
-    marked = F.concat_ws(" ", "userMetadata", F.when(may_mark, F.map_values(parameters)))
-    rows = spark.sql(f"DESCRIBE HISTORY {table} LIMIT {count}").select(
-        "version",
-        F.unix_micros("timestamp").alias("micros"),
-        "operation",
-        F.regexp_extract(marked, _MARKER, 1).alias("marker"),
-        *(F.try_element_at(parameters, F.lit(name)).alias(f"{name}_parameter") for name in _PARAMETERS),
-    )
+    rows = connect.describe(spark, f"DESCRIBE HISTORY {table} LIMIT {count}", lambda history: to_records(_summarized(history)))
     commits = [
         LoggedCommit(
             commit=Commit(version=row["version"], micros=row["micros"]),
             operation=row["operation"] or "",
             marker=row["marker"] or None,
             parameters={name: value for name in _PARAMETERS if (value := row[f"{name}_parameter"])},
+            changed_rows=row["changed_rows"],
+            copied_rows=row["copied_rows"],
         )
-        for row in sorted(to_records(rows), key=lambda row: -row["version"])
+        for row in sorted(rows, key=lambda row: -row["version"])
     ]
     return History(commits, is_whole=len(commits) < count)
+
+
+def _summarized(history: DataFrame) -> DataFrame:
+    """Return the result of `DESCRIBE HISTORY` in flat columns."""
+
+    def metric(name: str) -> str:
+        return f"try_cast(try_element_at(operationMetrics, '{name}') AS BIGINT)"
+
+    # A user who replaces the table may repeat its properties, and with them the marker of its creation.
+    marked = "concat_ws(' ', userMetadata, IF(version = 0 OR operation = 'MERGE', map_values(operationParameters), NULL))"
+    changed = (" + ".join(map(metric, names)) for names in _CHANGED_ROWS)
+    return history.selectExpr(
+        "version",
+        "unix_micros(timestamp) AS micros",
+        "operation",
+        f"regexp_extract({marked}, {literal(_MARKER)}, 1) AS marker",
+        f"coalesce({', '.join(changed)}) AS changed_rows",
+        f"{metric('numTargetRowsCopied')} AS copied_rows",
+        *(f"try_element_at(operationParameters, '{name}') AS {name}_parameter" for name in _PARAMETERS),
+    )
 
 
 def extended(spark: SparkSession, table: str, history: History, version: int) -> History:

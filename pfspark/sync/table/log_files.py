@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-from pyspark.sql import DataFrame
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.spark.data.conversion import to_records
@@ -32,26 +32,25 @@ def column_metadata(table: UserTable) -> dict[str, Mapping[str, Any]]:
     """Return the metadata of each column by its name. Spark hides that of generated and identity columns from a DataFrame."""
     reader = table.spark.read.options(**STRICT_READ)
     sources: list[Callable[[], DataFrame]] = [
-        lambda: reader.schema(f"metaData {_METADATA}").json(_path(table, "[0-9]*.json")),
-        lambda: reader.schema(f"metaData {_METADATA}").parquet(_path(table, "[0-9]*.checkpoint*.parquet")),
+        lambda: reader.schema(f"metaData {_METADATA}").json(path_in_log(table, "[0-9]*.json")),
+        lambda: reader.schema(f"metaData {_METADATA}").parquet(path_in_log(table, "[0-9]*.checkpoint*.parquet")),
     ]
-    if schema := _attempt(table, lambda: _schema_in_checksum_file(table)):
+    if schema := attempt(table, lambda: _schema_in_checksum_file(table)):
         return _by_name(schema)
     for source in sources:
-        if schema := _attempt(table, lambda: _latest_schema(source(), table.commit.version)):  # noqa: B023
+        if schema := attempt(table, lambda: _latest_schema(source(), table.commit.version)):  # noqa: B023
             return _by_name(schema)
     return {each.name: each.metadata for each in table.declared_schema}
 
 
 def _schema_in_checksum_file(table: UserTable) -> str | None:
     """Spark writes this small file with each commit. Other engines do not."""
-    rows = table.spark.read.schema(f"metadata {_METADATA}").json(_path(table, f"{table.commit.version:020}.crc"))
+    rows = table.spark.read.schema(f"metadata {_METADATA}").json(path_in_log(table, f"{table.commit.version:020}.crc"))
     return next((row["schemaString"] for row in to_records(rows.select("metadata.schemaString"))), None)
 
 
 def _latest_schema(actions: DataFrame, version: int) -> str | None:
-    number = F.substring("_metadata.file_name", 1, 20).try_cast("bigint")
-    rows = actions.select("metaData.schemaString", number.alias("version")).where(
+    rows = actions.select("metaData.schemaString", version_of_file().alias("version")).where(
         f"schemaString is not null and version <= {version}"
     )
     [row] = to_records(rows.agg(F.max_by("schemaString", "version").alias("schema")))
@@ -62,17 +61,28 @@ def _by_name(schema: str) -> dict[str, Mapping[str, Any]]:
     return {each["name"]: each.get("metadata") or {} for each in json.loads(schema)["fields"]}
 
 
-def _path(table: UserTable, pattern: str) -> str:
-    location = re.sub(r"[*?\[\]{}\\]", r"\\\g<0>", table.detail.location)  # Spark takes every path for a pattern
-    return f"{location}/_delta_log/{pattern}"
+def version_of_file() -> Column:
+    """Return the version in the name of the log file from which a row is read."""
+    return F.substring("_metadata.file_name", 1, 20).try_cast("bigint")
 
 
-def _attempt(table: UserTable, read: Callable[[], T]) -> T | None:
+def escaped(path: str) -> str:
+    """Return the pattern that matches only this path. Spark takes every path for a pattern."""
+    return re.sub(r"[*?\[\]{}\\]", r"\\\g<0>", path)
+
+
+def path_in_log(table: UserTable, pattern: str) -> str:
+    """Return the pattern for some files in the table's log directory."""
+    return f"{escaped(table.detail.location)}/_delta_log/{pattern}"
+
+
+def attempt(table: UserTable, read: Callable[[], T]) -> T | None:
+    """Return the result of a function that reads files of the table by name, or log why it has failed and return None."""
     try:
         with suppress_error_logs():
             return read()
     except SPARK_ERRORS as error:
         if is_process_failure(error):
             raise
-        logger.info("Going on without a file of the log of %s: %s", table.name.shown, short_cause(error))
+        logger.info("Cannot read the files of %s by name: %s", table.name.shown, short_cause(error))
         return None

@@ -7,18 +7,20 @@ A pass appends its records together with its state, in one commit. If it also wr
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
 from pydantic import BaseModel
-from pyspark.sql import DataFrame
+from pyspark.sql import DataFrame, Window
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructType
 
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLE_RECORDS
 from pfspark.rules import row_decisions
+from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.row_decisions import RECORD_COLUMNS, Wait
 from pfspark.spark.data.conversion import schema_of, struct
 from pfspark.spark.data.relation import Relation
@@ -26,18 +28,25 @@ from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.graph.dag import rule
 from pfspark.storage.delta import table_creation
 from pfspark.storage.delta.quoting import literal
+from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync.table import columns
 from pfspark.sync.table.checksums import Checksum
 from pfspark.sync.table.generations import Generation
 from pfspark.sync.table.history import Commit
+from pfspark.sync.table.listing import Folder, Position
 from pfspark.sync.table.notices import Notice
+from pfspark.sync.table.sizing import materialized
+from pfspark.sync.table.user_table import Detail, Known
 
 MIN_SUPERSEDED = 1_000
-MIN_WRITES = 200
-KEYS_PER_WRITE = 1_000
-"""The records are rewritten once most of them, and at least `MIN_SUPERSEDED`, are superseded. They are also rewritten after
-`MIN_WRITES` passes, or later if that would rewrite more than `KEYS_PER_WRITE` keys for each."""
+"""All records are rewritten once most of them, and at least this many, are superseded."""
+MAX_WRITES = 50
+"""The number of passes after which their records are merged, because each has added files that every later pass must consider."""
+BASE_RECORDS = 50_000
+"""The number of records that are left alone once they were written together."""
+STEPS_READ = 5
+"""The number of steps whose states are read. That is enough for two that count, and for the steps that these confirm."""
 _STAMP = "pair string, step bigint, at timestamp"
 
 
@@ -47,8 +56,12 @@ class Tally(BaseModel, frozen=True):
     Attributes:
         rows: The keys whose record has a `hash`.
         stored: The records, including superseded ones.
-        writes: The passes that have written these.
+        writes: The passes that have written records since the `State.base_step`.
+        recent: The records that these have written.
         unchecked: The versions that have arrived or were sent since a pass last looked for superseded ones.
+        waiting_rows: The waiting keys whose record has a `hash`.
+        table_rows: The rows that the table has, including those that wait to be sent. A release that did not count them has
+            not sorted its records either.
     """
 
     keys: int = 0
@@ -57,6 +70,9 @@ class Tally(BaseModel, frozen=True):
     writes: int = 0
     unchecked: int = 0
     waiting: dict[Wait, int] = {}
+    recent: int = 0
+    waiting_rows: int = 0
+    table_rows: int | None = None
 
 
 class TablePosition(BaseModel, frozen=True):
@@ -68,6 +84,7 @@ class TablePosition(BaseModel, frozen=True):
         columns: The portable schema that the table had in it, as JSON.
         key: The names of its key columns.
         marker: The text by which the last write of the sync is found in the table's history.
+        detail: Its properties, unless the pass has changed them.
     """
 
     table_id: str | None = None
@@ -75,6 +92,12 @@ class TablePosition(BaseModel, frozen=True):
     columns: dict[str, Any]
     key: tuple[str, ...]
     marker: str | None = None
+    detail: Detail | None = None
+
+    @property
+    def known_table(self) -> Known | None:
+        """What a pass need not ask again if the table has no later commit."""
+        return Known(self.commit, self.detail, self.table_schema) if self.commit and self.detail else None
 
     @property
     def table_schema(self) -> StructType:
@@ -90,6 +113,7 @@ class FolderPosition(BaseModel, frozen=True):
         incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
         cursors: For each writer, the number up to which the records have all its versions.
         generation: The reseed to which these change sets belong.
+        folder: The ID of the folder, and `settled` its changes that the next pass need not read.
         past_gaps: The IDs of the change sets that were applied although earlier ones are lost.
     """
 
@@ -97,7 +121,14 @@ class FolderPosition(BaseModel, frozen=True):
     incarnation: int
     cursors: dict[str, int] = {}
     generation: Generation | None = None
+    folder: str | None = None
+    settled: list[tuple[str, int, int]] = []
     past_gaps: list[str] = []
+
+    def position_in(self, folder: Folder) -> Position:
+        """Return from where the folder is listed. A replica that was filled again may have other changes under its numbers."""
+        is_same = (folder.id, folder.incarnation) == (self.folder, self.incarnation)
+        return Position(folder, self.cursors, self.settled if is_same else ())
 
 
 class PassSummary(BaseModel, frozen=True):
@@ -142,6 +173,7 @@ class State(TablePosition, FolderPosition, PassSummary, frozen=True):
     Attributes:
         step: The number under which the pass has appended its records.
         first_step: The step from which records count.
+        base_step: The step after which records are merged.
         is_intended: Whether the pass was about to write the table.
         intention: That write, unless a release that did not check its writes has left the state.
         confirms: The step of the intended state that this one confirms. It counts only while that step's rows exist.
@@ -149,10 +181,17 @@ class State(TablePosition, FolderPosition, PassSummary, frozen=True):
 
     step: int = 0
     first_step: int = 0
+    base_step: int = 0
     is_intended: bool = False
     intention: Intention | None = None
     confirms: int | None = None
     tally: Tally = Tally()
+
+    def with_only(self, records: int, tally: Tally, base_step: int) -> State:
+        """Return this state for a step whose `records` replace all since a `base_step`. Many of them become the next base."""
+        is_base = records >= BASE_RECORDS
+        tally = tally.model_copy(update={"writes": 0 if is_base else 1, "recent": 0 if is_base else records})
+        return self.model_copy(update={"base_step": self.step if is_base else base_step, "tally": tally})
 
 
 def next_step(after: int) -> int:
@@ -165,7 +204,8 @@ class Records:
     """The records of a pair as a pass found them, and their writer.
 
     Attributes:
-        stored: All rows of the pair, including superseded ones. They are not read yet, unless they are few.
+        stored: All rows of the table, including superseded ones and those of other pairs. They are not read yet, unless they are
+            few.
         states: The last two states, newest first.
     """
 
@@ -189,7 +229,12 @@ class Records:
         if state is None or not state.tally.keys:
             return Relation.empty(schema_of(TABLE_RECORDS))
         in_steps = self.stored.where(lambda column: (column("step") >= state.first_step) & (column("step") <= state.step))
-        return in_steps.where(lambda column: column("key") >= row_decisions.NULL_KEY)
+        return in_steps.where(lambda column: (column("pair") == self.pair) & (column("key") >= row_decisions.NULL_KEY))
+
+    def current(self, stored: Relation, *keys: Relation) -> Relation:
+        """Return the `row_decisions.current_records` among some `stored` rows, for the keys of some materialized relations."""
+        count = sum(each.estimated_rows for each in keys)
+        return materialized(self.evaluator, _current_of(*(each.node for each in keys), stored=stored.fetched().node), count)
 
     def append(self, state: State, records: Relation | None = None) -> None:
         """Commit a state, with any new `row_decisions.RECORD` rows."""
@@ -209,19 +254,36 @@ class Records:
         self.tables.delete(TABLE_RECORDS, f"pair = {literal(self.pair)} AND {condition}")
 
     def remove_obsolete(self, state: State) -> None:
-        """Delete the rows that no longer count after the `state` that was just written, or rewrite all if that removes enough."""
-        tally = state.tally
-        are_mostly_superseded = tally.stored - tally.keys > max(tally.keys, MIN_SUPERSEDED)
-        is_rewrite_due = are_mostly_superseded or tally.writes > max(MIN_WRITES, tally.keys // KEYS_PER_WRITE)
+        """Delete the rows that no longer count after the `state` that was just written, and merge the others if that is due."""
+        tally, last = state.tally, self.states[0] if self.states else state
+        are_unsorted = last.tally.table_rows is None and last.first_step == state.first_step and tally.keys > BASE_RECORDS
+        rewrites_all = are_unsorted or tally.stored - tally.keys > max(tally.keys, MIN_SUPERSEDED)
         is_new_start = any(each.first_step < state.first_step for each in self.states)
-        if not (is_rewrite_due or is_new_start) or (current := self.read_again(state)) is None:
+        if not (rewrites_all or tally.writes >= MAX_WRITES or is_new_start) or (current := self.read_again(state)) is None:
             return
-        if is_rewrite_due:
-            stored, step = current.of_state(state), next_step(state.step)
-            tally = tally.model_copy(update={"stored": tally.keys, "writes": 1})
-            state = state.model_copy(update={"step": step, "first_step": step, "confirms": None, "tally": tally})
-            self.append(state, self.evaluator.view(row_decisions.current_records(stored.node)))
-        self._delete(f"step < {state.first_step}")
+        if rewrites_all or is_new_start:
+            self._delete(f"step < {current._rewrite(state).first_step if rewrites_all else state.first_step}")
+        else:
+            self._delete(f"step > {state.base_step} AND step < {current._merge_recent(state).step}")
+
+    def _rewrite(self, state: State) -> State:
+        """Append a copy of all current records, and return the state from which only that copy counts."""
+        step, tally = next_step(state.step), state.tally.model_copy(update={"stored": state.tally.keys})
+        rewritten = state.model_copy(update={"step": step, "first_step": step, "confirms": None}).with_only(
+            tally.keys, tally, step - 1
+        )
+        self.append(rewritten, self.evaluator.view(row_decisions.current_records(self.of_state(state).node)))
+        return rewritten
+
+    def _merge_recent(self, state: State) -> State:
+        """Append a copy of the current records that follow the `base_step`, and return the state that has it."""
+        recent = self.of_state(state).where(lambda column: column("step") > state.base_step).fetched()
+        merged = self.evaluator.run(row_decisions.current_records(recent.node))
+        tally = state.tally.model_copy(update={"stored": state.tally.stored - state.tally.recent + merged.estimated_rows})
+        following = state.model_copy(update={"step": next_step(state.step), "confirms": None})
+        following = following.with_only(merged.estimated_rows, tally, state.base_step)
+        self.append(following, merged)
+        return following
 
     def read_again(self, state: State) -> Records | None:
         """Return the records with what was appended since they were read, or None unless this state is the last that counts."""
@@ -231,24 +293,52 @@ class Records:
 
 def read_records(tables: Tables, evaluator: Evaluator, pair: str) -> Records:
     """Read the last states of a pair."""
-    stored = tables.recent_snapshot().relation(TABLE_RECORDS, cache=True).where(lambda column: column("pair") == pair)
-    states = stored.where(lambda column: column("state") != "").select(struct("step bigint, state string, at timestamp"))
-    rows = evaluator.collect(_last_states(states.node)).sort_by([("step", "descending")])
-    found = [*map(State.model_validate_json, rows["state"].to_pylist())]
-    # A second process takes over if a lease ends during a write, and discards the records that the first then confirms.
-    steps = {each.step for each in found}
-    return Records(tables, evaluator, pair, stored, [each for each in found if each.confirms in (None, *steps)][:2])
+    return read_all_records(tables, evaluator, [pair])[pair]
 
 
-@rule("step bigint, state string")
+def read_all_records(tables: Tables, evaluator: Evaluator, pairs: Sequence[str]) -> dict[str, Records]:
+    """Read the last states of some pairs, with one query."""
+
+    def query(snapshot: Snapshot) -> tuple[Relation, list[dict[str, Any]]]:
+        stored = snapshot.relation(TABLE_RECORDS, cache=True)
+        states = stored.where(lambda column: column("pair").isin([*pairs]) & (column("state") > ""))
+        last = _last_states(states.select(struct("pair string, step bigint, state string, at timestamp")).fetched().node)
+        rows = evaluator.collect(evaluator.run_few(last, max_rows=STEPS_READ * len(pairs)))
+        return stored, rows.sort_by([("step", "descending")]).to_pylist()
+
+    stored, rows = tables.recent_snapshot().optimistically(query)
+    found = defaultdict[str, list[State]](list)
+    for row in rows:
+        found[row["pair"]].append(State.model_validate_json(row["state"]))
+    return {pair: Records(tables, evaluator, pair, stored, _counting(found[pair])) for pair in pairs}
+
+
+def _counting(states: Sequence[State]) -> list[State]:
+    """Return the first two states that count.
+
+    A second process takes over if a lease ends during a write, and discards the records that the first then confirms.
+    """
+    steps = {each.step for each in states}
+    return [each for each in states if each.confirms in (None, *steps)][:2]
+
+
+@rule("pair string, step bigint, state string")
 def _last_states(states: DataFrame) -> DataFrame:
-    """Return the state of each of the last few steps. That is enough for two that count, and the steps that they confirm."""
+    """Return the state of each of the last `STEPS_READ` steps of each pair."""
     is_confirmed = F.get_json_object("state", "$.is_intended") == "false"
-    by_step = states.groupBy("step").agg(F.max_by("state", F.struct(is_confirmed, "at")).alias("state"))
-    return by_step.orderBy(F.desc("step")).limit(6)
+    by_step = states.groupBy("pair", "step").agg(F.max_by("state", F.struct(is_confirmed, "at")).alias("state"))
+    position = F.row_number().over(Window.partitionBy("pair").orderBy(F.desc("step")))
+    return by_step.withColumn("position", position).where(f"position <= {STEPS_READ}").drop("position")
+
+
+@rule(row_decisions.RECORD, adds="recorded_row boolean")
+def _current_of(*keys: DataFrame, stored: DataFrame) -> DataFrame:
+    wanted = union_all(*(each.select("key") for each in keys))
+    return row_decisions.current_records(stored.join(wanted, "key", "left_semi"))
 
 
 @rule(OPTIONAL_TABLES[TABLE_RECORDS].ddl, inline=True)
 def _stamped(records: DataFrame, *, stamp: DataFrame) -> DataFrame:
-    stamped = records.select(*RECORD_COLUMNS).crossJoin(F.broadcast(stamp))
+    """Return the rows to store. In the order of their keys, the statistics of files and pages show which have a key."""
+    stamped = records.select(*RECORD_COLUMNS).sortWithinPartitions("key").crossJoin(F.broadcast(stamp))
     return stamped.withColumn("state", F.lit(None).cast("string")).select(*OPTIONAL_TABLES[TABLE_RECORDS].names)

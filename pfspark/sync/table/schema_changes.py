@@ -53,7 +53,7 @@ def feature_prerequisites(table: UserTable, schema: T.StructType) -> Iterator[Pr
         yield Prerequisite("a column has the type TIMESTAMP_NTZ", [statement])
     if needs_column_mapping(schema) and schema != table.schema and not table.has_column_mapping:
         yield Prerequisite("a column's name needs column mapping", [set_statement(table, COLUMN_MAPPING, "name")])
-    if table.is_enabled(CHANGE_FEED) and not allows_feed(schema):
+    if table.has_feed and not allows_feed(schema):
         yield Prerequisite("Delta's change feed cannot handle a column's name", [set_statement(table, CHANGE_FEED, "false")])
 
 

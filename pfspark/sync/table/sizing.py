@@ -7,7 +7,7 @@ from pyspark.sql import functions as F
 
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.execution.evaluator import Evaluator
+from pfspark.spark.execution.evaluator import FEW_ROWS, Evaluator
 from pfspark.spark.runtime.tuning import BULK_ROWS
 
 BROADCAST_KEYS = 500_000
@@ -18,9 +18,19 @@ def lazy(frame: DataFrame, columns: str, estimated_rows: int) -> Relation:
     return Relation(lambda _spark: frame, schema=struct(columns), estimated_rows=estimated_rows)
 
 
+def is_bulk(rows: int) -> bool:
+    """Return whether reading this many rows costs more than a query that avoids it."""
+    return rows >= BULK_ROWS
+
+
 def reusable(evaluator: Evaluator, rows: Relation) -> Relation:
     """Materialize few rows, so that the steps which read them are small. Many cost less if they are computed as they are read."""
-    return evaluator.run(rows.node) if rows.estimated_rows < BULK_ROWS else rows
+    return rows if is_bulk(rows.estimated_rows) else materialized(evaluator, rows.node, rows.estimated_rows)
+
+
+def materialized(evaluator: Evaluator, output: DataFrame, count: int) -> Relation:
+    """Materialize a graph node of about this many rows. Few rows take one query."""
+    return evaluator.run_few(output) if count <= FEW_ROWS else evaluator.run(output)
 
 
 def hinted(keys: DataFrame, count: int) -> DataFrame:

@@ -23,6 +23,7 @@ from pfspark.sync.holds import Holds
 from pfspark.sync.options import Options
 from pfspark.sync.table import compaction, constraints, policies
 from pfspark.sync.table.notices import PassLog
+from pfspark.sync.table.packed_rows import PackedRows
 from pfspark.sync.table.records import State
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.steps.advice import advise_feed, advise_identity, storage_warning
@@ -36,11 +37,11 @@ from pfspark.sync.table.steps.plan import Plan, has_work, make_plan
 from pfspark.sync.table.steps.replacement import Verdict, review_replacement
 from pfspark.sync.table.steps.reporting import folder_notices, returned_rows, row_notices
 from pfspark.sync.table.steps.reseeding import enter_generation
-from pfspark.sync.table.steps.scope import choose_keys
+from pfspark.sync.table.steps.scope import Scope, choose_keys
 from pfspark.sync.table.steps.sending import send
 from pfspark.sync.table.steps.situation import classify
-from pfspark.sync.table.steps.values import Composed, compose_rows, rows_to_write
-from pfspark.sync.table.steps.write_limits import leave_out_unwritable
+from pfspark.sync.table.steps.values import compose_rows, rows_to_write
+from pfspark.sync.table.steps.write_limits import leave_out_changes, leave_out_unfit_rows
 from pfspark.sync.table.steps.writing import confirm_interrupted_write, require_current, write
 from pfspark.sync.table.write_errors import TableBusyError, TableChangedError
 
@@ -147,8 +148,9 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     observed, log = plan.observed, supervisor.log
     decisions = _compare(plan)
     decisions, held = limit_deletions(decisions, supervisor.holds)
+    decisions = leave_out_changes(decisions)
     decisions, composed = compose_rows(decisions)
-    decisions = leave_out_unwritable(decisions, composed)
+    decisions = leave_out_unfit_rows(decisions, composed)
     totals = decisions.totals
     if rollback := find_rollback(observed, totals.sent):
         log.report([rollback])
@@ -163,7 +165,7 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     log.report(returned)
     if not is_complete:
         return Next.FOLLOW_UP
-    log.counts["known"] = decisions.untouched_rows + totals.known
+    log.counts["known"] = decisions.known_rows
     log.report([*folder_notices(plan), *state.notices])
     return Next.NOTHING
 
@@ -174,15 +176,15 @@ def _compare(plan: Plan) -> Decisions:
     decisions = decide(plan, read_inputs(plan, scope))
     if doubt := doubt_about_feed(decisions):
         logger.warning("Comparing all rows of %s, because %s.", plan.observed.request.name.shown, doubt)
-        return decide(plan, read_inputs(plan, replace(scope, is_full=True)))
+        return decide(plan, read_inputs(plan, Scope(scope.changed, is_full=True)))
     return decisions
 
 
-def _carry_out(decisions: Decisions, composed: Composed | None, held: Held, state: State, supervisor: Supervisor) -> bool:
+def _carry_out(decisions: Decisions, composed: PackedRows | None, held: Held, state: State, supervisor: Supervisor) -> bool:
     """Send, write, confirm and compact. Return whether the write was as intended."""
     plan, observed, totals, log = decisions.plan, decisions.plan.observed, decisions.totals, supervisor.log
     supervisor.renew()
-    require_current(observed)
+    require_current(observed, has_read_rows=not decisions.inputs.rows.is_empty or decisions.totals.sent > 0)
     if abandoned := observed.progress.abandoned:
         observed.records.discard(abandoned)
     if send(decisions, held, log.reports):

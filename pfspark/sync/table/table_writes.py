@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
@@ -17,12 +17,15 @@ from pyspark.sql import functions as F
 from pyspark.sql import types as T
 
 from pfspark.errors import RefusedError
+from pfspark.spark import connect
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.tuning import without_char_padding
+from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.storage.delta.quoting import column, literal
 from pfspark.storage.failures import SPARK_ERRORS, error_text, is_write_conflict, short_cause
 from pfspark.sync.table import checksums, columns, constraints, schema_changes
 from pfspark.sync.table.checksums import Checksum
+from pfspark.sync.table.key_filter import KeyFilter
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.user_table import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, TableName, UserTable, as_read, as_values
 from pfspark.sync.table.write_errors import TableBusyError, TableChangedError, is_race, is_refusal, refused_row
@@ -30,6 +33,8 @@ from pfspark.sync.table.write_errors import TableBusyError, TableChangedError, i
 logger = logging.getLogger(__name__)
 
 MERGE_ATTEMPTS = 3
+ROWS_PER_FILE = 250_000
+"""The most rows in a file of a first copy. Without deletion vectors, a change of one row rewrites its file."""
 MAX_PARTITIONS = 1_000
 """The most partitions that a MERGE names in its condition."""
 _UNRESOLVED_CHAR = "DELTA_MERGE_RESOLVED_ATTRIBUTE_MISSING_FROM_INPUT"
@@ -38,12 +43,19 @@ _ALWAYS_GENERATED = "DELTA_IDENTITY_COLUMNS_EXPLICIT_INSERT_NOT_SUPPORTED"
 
 @dataclass(frozen=True)
 class Writes:
-    """The `rows` to write in the `value_names` of the portable `schema`, and the `marker` of their commit."""
+    """The `rows` to write in the `value_names` of a portable `schema`, their commit's `marker`, and a filter for the `keys`."""
 
     rows: DataFrame
     schema: T.StructType
     key: Sequence[str]
     marker: str
+    keys: KeyFilter = KeyFilter()
+
+    def in_key_order(self) -> Writes:
+        """Return the writes with each partition sorted by the key columns, so that a file has a narrow range of them."""
+        names = columns.value_names(self.schema)
+        ordered = self.rows.sortWithinPartitions(*(names[index] for index in RowIdentity(self.schema, self.key).key_fields))
+        return Writes(ordered, self.schema, self.key, self.marker, self.keys)
 
     def named(self, schema: T.StructType) -> DataFrame:
         """Return only the values, under the names and in the types of a portable schema that holds them."""
@@ -53,7 +65,8 @@ class Writes:
 def create(name: TableName, writes: Writes) -> None:
     """Create a table with its rows. It gets a change feed, unless the name of a column prevents that."""
     # Delta logs the properties of a new table, but not its `userMetadata`.
-    writer = writes.named(writes.schema).writeTo(name.sql).using("delta").tableProperty(CREATED_BY, writes.marker)
+    writer = writes.in_key_order().named(writes.schema).writeTo(name.sql).using("delta").tableProperty(CREATED_BY, writes.marker)
+    writer = writer.option("maxRecordsPerFile", str(ROWS_PER_FILE))
     if schema_changes.needs_column_mapping(writes.schema):
         writer = writer.tableProperty(COLUMN_MAPPING, "name")  # Delta 4.0 refuses rows, a mapping and a feed in one commit
     elif schema_changes.allows_feed(writes.schema):
@@ -96,13 +109,14 @@ def replace(table: UserTable, writes: Writes, expected: Checksum) -> None:
     hashed = _latest_rows(table).selectExpr(f"{RowIdentity(table.schema, ()).hash} AS hash")
     has_changed = f"rows != {expected.rows} OR hashes != {expected.hashes}BD"
     check = checksums.aggregated(hashed).where(f"IF({has_changed}, raise_error({literal(writes.marker)}), false)").select()
+    options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(ROWS_PER_FILE)}
     has_same_columns = table.schema == writes.schema
-    rows = writes.rows.select(*columns.value_names(writes.schema)).unionByName(check, allowMissingColumns=True)
+    rows = writes.in_key_order().rows.select(*columns.value_names(writes.schema)).unionByName(check, allowMissingColumns=True)
     with _explaining_failures(table, writes):
         if has_same_columns:
-            rows.toDF(*table.schema.names).writeTo(table.name.sql).option("userMetadata", writes.marker).overwrite(F.lit(True))
+            rows.toDF(*table.schema.names).writeTo(table.name.sql).options(**options).overwrite(F.lit(True))
         else:
-            _overwrite_schema(table, rows, writes)
+            _overwrite_schema(table, rows, writes.schema, options)
     if clustering := _remaining(table.detail.clustering_columns, writes.schema):  # an overwrite can remove it
         table.spark.sql(f"ALTER TABLE {table.name.sql} CLUSTER BY ({', '.join(map(column, clustering))})")
 
@@ -111,14 +125,14 @@ def _remaining(names: Sequence[str], schema: T.StructType) -> list[str]:
     return [field.name for name in names if (field := columns.field_named(schema, name))]
 
 
-def _overwrite_schema(table: UserTable, rows: DataFrame, writes: Writes) -> None:
+def _overwrite_schema(table: UserTable, rows: DataFrame, schema: T.StructType, options: Mapping[str, str]) -> None:
     comments = {each.name.lower(): {"comment": text} for each in table.declared_schema if (text := each.metadata.get("comment"))}
-    names = zip(columns.value_names(writes.schema), writes.schema.names, strict=True)
+    names = zip(columns.value_names(schema), schema.names, strict=True)
     named = rows.select(*(F.col(value).alias(name, metadata=comments.get(name.lower(), {})) for value, name in names))
-    writer = named.write.format("delta").mode("overwrite").partitionBy(*_remaining(table.detail.partition_columns, writes.schema))
-    writer = writer.options(userMetadata=writes.marker, overwriteSchema="true", partitionOverwriteMode="static")
+    writer = named.write.format("delta").mode("overwrite").partitionBy(*_remaining(table.detail.partition_columns, schema))
+    writer = writer.options(**options, overwriteSchema="true", partitionOverwriteMode="static")
     # Delta refuses to drop a mapped column and to write rows in one commit while the table has a change feed.
-    pauses_feed = table.has_column_mapping and table.is_enabled(CHANGE_FEED)
+    pauses_feed = table.has_column_mapping and table.has_feed
     if pauses_feed:
         table.spark.sql(schema_changes.set_statement(table, CHANGE_FEED, "false"))
     try:
@@ -185,6 +199,8 @@ def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Seq
     sources = [f"source.{name}" for name in columns.value_names(table.schema)]
     identity, failure = RowIdentity(table.schema, writes.key, values), f"raise_error({literal(writes.marker)})"
     same_key = f"source.may_match AND {_same_key(table, identity, values, sources)}"
+    # Delta skips files by a condition on the target alone.
+    in_bounds = writes.keys.condition(table.key_columns(writes.key, targets))
     # Delta evaluates the conditions of all clauses for every joined row, whether it has matched or not. A test for null cannot
     # tell these apart, because Spark removes it if the column is never null before the join.
     has_changed = f"{same_key} AND NOT (source.expected <=> {identity.hash})"
@@ -192,7 +208,7 @@ def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Seq
     assignments = ", ".join(f"{targets[index]} = {sources[index]}" for index in updated)
     inserted = [f"IF(source.expected IS NULL, {sources[0]}, {failure})", *sources[1:]]
     return f"""
-        MERGE INTO {table.name.sql} AS target USING {view} AS source ON {" AND ".join((same_key, *narrowing))}
+        MERGE INTO {table.name.sql} AS target USING {view} AS source ON {" AND ".join((same_key, in_bounds, *narrowing))}
         WHEN MATCHED AND IF({has_changed}, {failure}, source.is_removal) THEN DELETE
         {f"WHEN MATCHED THEN UPDATE SET {assignments}" if assignments else ""}
         WHEN NOT MATCHED THEN INSERT ({", ".join(column(each.name) for each in table.schema)}) VALUES ({", ".join(inserted)})"""
@@ -228,26 +244,27 @@ def _partition_conditions(table: UserTable, writes: Writes) -> list[str]:
 def _run_merge(spark: SparkSession, statement: str) -> None:
     """Change a setting only if the statement fails without that, because some sessions refuse it."""
     try:
-        spark.sql(statement).collect()
+        spark.sql(statement)
     except SPARK_ERRORS as error:
         if _UNRESOLVED_CHAR not in error_text(error):
             raise
         logger.info("Repeating the MERGE without the padding of CHAR columns: %s", short_cause(error))
         with without_char_padding(spark):
-            spark.sql(statement).collect()
+            spark.sql(statement)
 
 
-def _latest_rows(table: UserTable) -> DataFrame:
+def _latest_rows(table: UserTable, condition: str = "true") -> DataFrame:
     """Return the rows that the table has when they are read. Raise TableChangedError if its columns have changed."""
-    rows = table.spark.sql(f"SELECT * FROM {table.name.sql}")
+    rows = connect.statement(table.spark, f"SELECT * FROM {table.name.sql}")
     if columns.portable(rows.schema) != table.schema:
         raise TableChangedError
-    return as_values(rows, table.declared_schema)
+    return as_values(rows.where(condition), table.declared_schema)
 
 
 def _present_rows(table: UserTable, writes: Writes) -> DataFrame:
     """Return the rows that the table now has for the written keys."""
-    keyed = _latest_rows(table).withColumn("key", F.expr(RowIdentity(table.schema, writes.key).key))
+    rows = _latest_rows(table, writes.keys.condition(table.key_columns(writes.key, [*map(column, table.schema.names)])))
+    keyed = rebound(rows, writes.rows.sparkSession).withColumn("key", F.expr(RowIdentity(table.schema, writes.key).key))
     return keyed.join(writes.rows.select("key"), "key", "left_semi")
 
 

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from typing import Any, NamedTuple
 
+from pydantic import BaseModel
 from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import DataType, StructField, StructType, TimestampType
 
 from pfspark.errors import UsageError
+from pfspark.spark import connect
+from pfspark.spark.data.conversion import to_records
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.spark.runtime.tuning import session_for_rows
 from pfspark.storage.delta.quoting import column
 from pfspark.storage.failures import is_missing
 from pfspark.sync.table import columns
@@ -24,6 +27,7 @@ CHANGE_FEED, COLUMN_MAPPING = "delta.enableChangeDataFeed", "delta.columnMapping
 CREATED_BY = "pfspark.createdBy"
 """The table property that has the marker of a table's creation by a sync."""
 _VIEW = ("EXPECT_TABLE_NOT_VIEW", "DELTA_UNSUPPORTED_DESCRIBE_DETAIL_VIEW")
+_NOT_DELTA = ("DELTA_ONLY_OPERATION", "DELTA_TABLE_ONLY_OPERATION")
 _ADJUSTING_COMMITS = 100
 """How many earlier commits are searched for the one to whose time Delta has adjusted that of a commit."""
 BYTES_PER_ROW = 50
@@ -54,31 +58,41 @@ class TableName:
             raise _not_delta(self)
 
 
-@dataclass(frozen=True)
-class Detail:
+class Detail(BaseModel, frozen=True):
     """The result of `DESCRIBE DETAIL`.
 
     That statement takes no version, so it can describe another one than the pass reads. It may select a method or a session, but
-    must never decide which rows the table has.
+    must never decide which rows the table has. A state keeps it, so it has only the `properties` that Delta or a sync interprets.
     """
 
     id: str
     location: str
     size: int
-    properties: Mapping[str, str]
-    features: Sequence[str]
-    partition_columns: Sequence[str]
-    clustering_columns: Sequence[str]
+    files: int
+    properties: dict[str, str]
+    features: list[str]
+    partition_columns: list[str]
+    clustering_columns: list[str]
+
+
+class Known(NamedTuple):
+    """What an earlier pass has found out about a table at a commit. `schema` is portable."""
+
+    commit: Commit
+    detail: Detail
+    schema: StructType
 
 
 @dataclass(frozen=True)
 class UserTable:
-    """A table as of its latest commit when it was opened. `spark` is the session that suits its size."""
+    """A table as of its latest commit when it was opened. `spark` is the session in which the lake was opened."""
 
     spark: SparkSession
     name: TableName
     detail: Detail
     history: History
+    known_schema: StructType | None = None
+    """The portable schema, if no statement is needed to find it."""
 
     @property
     def commit(self) -> Commit:
@@ -95,9 +109,14 @@ class UserTable:
         return self.detail.properties.get(feature, "").lower() == "true"
 
     @property
+    def has_feed(self) -> bool:
+        """Whether the change feed is enabled."""
+        return self.is_enabled(CHANGE_FEED)
+
+    @property
     def may_have_feed(self) -> bool:
         """Whether a change feed is worth trying. Recent Databricks runtimes derive one from row tracking."""
-        return self.is_enabled(CHANGE_FEED) or self.is_enabled("delta.enableRowTracking")
+        return self.has_feed or self.is_enabled("delta.enableRowTracking")
 
     @property
     def is_append_only(self) -> bool:
@@ -134,7 +153,7 @@ class UserTable:
         return replace(self, history=extended(self.spark, self.name.sql, self.history, version))
 
     def _at(self, version: int) -> DataFrame:
-        return self.spark.sql(f"SELECT * FROM {self.name.sql} VERSION AS OF {version}")
+        return connect.statement(self.spark, f"SELECT * FROM {self.name.sql} VERSION AS OF {version}")
 
     @cached_property
     def _latest(self) -> DataFrame:
@@ -148,17 +167,21 @@ class UserTable:
     @cached_property
     def schema(self) -> StructType:
         """The portable schema."""
-        return columns.portable(self.declared_schema)
+        return self.known_schema or columns.portable(self.declared_schema)
+
+    def declared_rows(self) -> DataFrame:
+        """Return the rows in the table's own columns."""
+        return self._latest
 
     def rows(self) -> DataFrame:
         """Return the rows in the `value_names` of `schema`."""
         return as_values(self._latest, self.declared_schema)
 
-    def hashed_rows(self, key: Sequence[str], version: int | None = None) -> DataFrame:
-        """Return the `key` and the `hash` of each row, by default in the version as of which the table is read."""
+    def hashed_rows(self, key: Sequence[str], version: int | None = None, condition: str = "true") -> DataFrame:
+        """Return the `key` and the `hash` of the rows that meet an SQL condition, by default as of `commit`."""
         rows = self._latest if version is None else self._at(version)
         identity = RowIdentity(columns.portable(rows.schema), key)
-        return as_values(rows, rows.schema).selectExpr(f"{identity.key} AS key", f"{identity.hash} AS hash")
+        return as_values(rows.where(condition), rows.schema).selectExpr(f"{identity.key} AS key", f"{identity.hash} AS hash")
 
     def count_rows(self) -> int:
         """Return the number of rows. Delta answers that from its log, if its files have statistics."""
@@ -166,8 +189,20 @@ class UserTable:
 
     def is_unreplaced(self) -> bool:
         """Return whether the name still stands for this table. Otherwise a query of its version may have read another one."""
-        table = open_table(self.spark, self.name)
+        table = _unless_missing(self.name, self.with_latest_history)
         return table is not None and table.with_history_of(self.commit).history.match(self.commit) is not Match.OTHER
+
+    def with_latest_history(self) -> UserTable:
+        """Return the table as of its latest commit, but with the `detail` as it was."""
+        return replace(self, history=read_history(self.spark, self.name.sql), known_schema=None)
+
+    def key_columns(self, key: Sequence[str], names: Sequence[str]) -> dict[str, str]:
+        """Return the SQL for the key columns by which files can be skipped, given the SQL `names` of all columns."""
+        return {
+            field.name.lower(): name
+            for name, field in zip(names, self.schema, strict=True)
+            if field.name.lower() in key and columns.is_compared_exactly(self.declared_schema[field.name])
+        }
 
     def change_feed(self, after: int) -> DataFrame:
         """Return the changes after a version, in the `value_names` of `schema` and with the feed's own columns."""
@@ -177,28 +212,43 @@ class UserTable:
         return as_values(feed, self.declared_schema, "_change_type", "_commit_version", "_commit_timestamp")
 
 
-def read_table(spark: SparkSession, name: TableName) -> UserTable:
-    """Read the log of a table that exists, but no data file. Raise UsageError if it has another format than Delta."""
-    [row] = (each.asDict() for each in spark.sql(f"DESCRIBE DETAIL {name.sql}").drop("createdAt", "lastModified").collect())
-    if (row["format"] or "").lower() != "delta":
-        raise _not_delta(name)
+def read_table(spark: SparkSession, name: TableName, known: Known | None = None) -> UserTable:
+    """Read the log of a table that exists, but no data file. If it is as it was `known`, that takes one statement."""
+    history = read_history(spark, name.sql)
+    if (
+        known
+        and history.match(known.commit) is Match.SAME
+        and all(each.keeps_metadata for each in history.after(known.commit.version))
+    ):
+        return UserTable(spark, name, known.detail, history, known.schema)
+    [row] = connect.describe(spark, f"DESCRIBE DETAIL {name.sql}", _detail_rows)
+    properties = dict(row["properties"]).items()
     detail = Detail(
         id=row["id"],
         location=row["location"],
         size=row["sizeInBytes"],
-        properties=dict(row["properties"]),
+        files=row["numFiles"],
+        properties={key: value for key, value in properties if key.startswith(("delta.", "pfspark."))},
         features=row.get("tableFeatures") or [],
         partition_columns=row["partitionColumns"] or [],
         clustering_columns=row.get("clusteringColumns") or [],
     )
-    return UserTable(session_for_rows(spark, detail.size // BYTES_PER_ROW), name, detail, read_history(spark, name.sql))
+    return UserTable(spark, name, detail, history)
 
 
-def open_table(spark: SparkSession, name: TableName) -> UserTable | None:
+def _detail_rows(detail: DataFrame) -> list[dict[str, Any]]:
+    return to_records(detail.drop("createdAt", "lastModified"))
+
+
+def open_table(spark: SparkSession, name: TableName, known: Known | None = None) -> UserTable | None:
     """Return the table, or None if it does not exist. Raise UsageError if it is not a Delta table."""
+    return _unless_missing(name, lambda: read_table(spark, name, known))
+
+
+def _unless_missing(name: TableName, read: Callable[[], UserTable]) -> UserTable | None:
     try:
         with suppress_error_logs():
-            return read_table(spark, name)
+            return read()
     except PySparkException as error:
         condition = error.getCondition() or ""
         if condition.startswith(_VIEW):
@@ -206,9 +256,9 @@ def open_table(spark: SparkSession, name: TableName) -> UserTable | None:
                 f"{name.shown} is a view, and only a Delta table can be synchronized. Synchronize the tables that it reads, and "
                 "create the view at each site."
             ) from error
-        if condition.startswith("DELTA_ONLY_OPERATION"):
+        if condition.startswith(_NOT_DELTA) and name.path is None:
             raise _not_delta(name) from error
-        if is_missing(error):
+        if is_missing(error) or condition.startswith(_NOT_DELTA):  # `require_no_files` finds other formats at a path
             return None
         raise
 

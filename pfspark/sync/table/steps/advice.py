@@ -26,11 +26,7 @@ _WARNED_BUCKETS: set[str] = set()
 def advise_feed(observed: Observation) -> None:
     """Log that a change feed would be faster, unless the table has one, cannot have one, or an earlier pass has said so."""
     table, state = observed.table, observed.state or observed.former_state
-    if (
-        table
-        and schema_changes.allows_feed(table.schema)
-        and not (table.is_enabled(CHANGE_FEED) or (state and state.is_feed_advised))
-    ):
+    if table and schema_changes.allows_feed(table.schema) and not (table.has_feed or (state and state.is_feed_advised)):
         logger.warning(
             "Table %s has no change feed, so each pass after a change compares all its rows. For faster passes, run "
             "`ALTER TABLE %s SET TBLPROPERTIES (%s = true)`.", table.name.shown, table.name.sql, CHANGE_FEED,
@@ -65,11 +61,11 @@ def advise_identity(plan: Plan) -> None:
         return
     field = columns.field_named(table.schema, plan.columns.key[0])
     assert field is not None
-    metadata, stores = log_files.column_metadata(table).get(field.name, {}), sorted(plan.observed.listing.replicas)
-    if log_files.IDENTITY_STEP not in metadata or len(stores) < 2 or plan.observed.listing.store not in stores:
+    metadata, stores = log_files.column_metadata(table).get(field.name, {}), sorted(plan.observed.listing.folder.replicas)
+    if log_files.IDENTITY_STEP not in metadata or len(stores) < 2 or plan.observed.listing.folder.store not in stores:
         return
     start, step = metadata[log_files.IDENTITY_START], metadata[log_files.IDENTITY_STEP]
-    position = stores.index(plan.observed.listing.store) + 1
+    position = stores.index(plan.observed.listing.folder.store) + 1
     if abs(step) >= len(stores) and (start - position) % step == 0:
         return
     new_step = max(MIN_IDENTITY_STEP, len(stores))

@@ -15,11 +15,12 @@ from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.sync.table.checksums import checksums
 from pfspark.sync.table.history import Commit, LoggedCommit
+from pfspark.sync.table.key_filter import KeyFilter
 from pfspark.sync.table.records import Records, State, Tally, next_step, read_records
 from pfspark.sync.table.sizing import lazy
 from pfspark.sync.table.user_table import UserTable
+from pfspark.sync.table.write_check import is_as_intended
 
 logger = logging.getLogger(__name__)
 
@@ -32,17 +33,24 @@ class Confirmation:
     altered: Relation | None
 
 
-def confirm(table: UserTable, records: Records, intended: State, write: LoggedCommit) -> Confirmation:
-    """Return the confirmation of an intended state, given its commit in the table's history. Nothing is written."""
+def confirm(table: UserTable, records: Records, intended: State, write: LoggedCommit, keys: KeyFilter) -> Confirmation:
+    """Return the confirmation of an intended state, given its commit in the table's history. Nothing is written.
+
+    The filter `keys` must accept the written keys.
+    """
+    commit = _described_commit(table, intended, write)
+    # The properties were read before the write, unless it has created or replaced the table.
+    others = (each for each in table.history.after((intended.commit or write.commit).version) if each != write)
     changes = {
+        "detail": table.detail if all(each.keeps_metadata for each in others) else None,
         "step": next_step(intended.step),
         "confirms": intended.step,
         "is_intended": False,
         "intention": None,
         "table_id": intended.table_id or table.detail.id,
-        "commit": _described_commit(table, intended, write),
+        "commit": commit,
     }
-    if (altered := _altered_records(table, records, intended, write)) is None:
+    if (altered := _altered_records(table, records, intended, write, keys)) is None:
         return Confirmation(intended.model_copy(update=changes), None)
     # Without its digest of the options, the next pass looks at the waiting keys, and so reports these.
     return Confirmation(
@@ -60,11 +68,13 @@ def _described_commit(table: UserTable, intended: State, write: LoggedCommit) ->
     return commit
 
 
-def _altered_records(table: UserTable, records: Records, intended: State, write: LoggedCommit) -> Relation | None:
+def _altered_records(
+    table: UserTable, records: Records, intended: State, write: LoggedCommit, keys: KeyFilter
+) -> Relation | None:
     """Return the `row_checks.altered_records`, or None if there are none or the table no longer has these versions."""
     try:
         with suppress_error_logs():
-            if _is_as_intended(table, intended, write):
+            if intended.intention and is_as_intended(records.evaluator, table, write, intended.intention, intended.key, keys):
                 return None
             logger.info("Comparing all rows of %s, because version %d is not as intended", table.name.shown, write.commit.version)
             altered = _compare_versions(table, records, intended, write)
@@ -74,17 +84,6 @@ def _altered_records(table: UserTable, records: Records, intended: State, write:
         logger.warning("Cannot check the last write of the sync to %s: %s", table.name.shown, short_cause(error))
         return None
     return None if altered.is_empty else altered
-
-
-def _is_as_intended(table: UserTable, intended: State, write: LoggedCommit) -> bool:
-    """Return whether the write has changed the checksum of the table by that of its own rows."""
-    if (intention := intended.intention) is None:
-        return False
-    after = table.hashed_rows((), write.commit.version)
-    if intention.removed is None:
-        return checksums(after) == [intention.added]
-    found_after, found_before = checksums(after, table.hashed_rows((), write.commit.version - 1))
-    return found_after - found_before == intention.added - intention.removed
 
 
 def _compare_versions(table: UserTable, records: Records, intended: State, write: LoggedCommit) -> Relation:
@@ -111,6 +110,7 @@ def _tally(records: Records, intended: State, altered: Relation) -> Tally:
         "keys": tally.keys + counts["keys"],
         "rows": tally.rows + counts["rows"],
         "stored": tally.stored + altered.estimated_rows,
+        "recent": tally.recent + altered.estimated_rows,
         "waiting": tally.waiting | {Wait.PUSH: tally.waiting.get(Wait.PUSH, 0) + counts["waiting"]},
     }
     return tally.model_copy(update=changes)

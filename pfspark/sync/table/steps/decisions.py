@@ -40,6 +40,25 @@ class Decisions:
         """The number of recorded rows about which there was nothing to decide."""
         return self.plan.observed.tally.rows - self.totals.recorded_rows
 
+    @property
+    def untouched_waiting_rows(self) -> int:
+        """The number of those that wait, and that the pass has left alone."""
+        return 0 if self.inputs.scope.has_waiting_keys else self.plan.observed.tally.waiting_rows - self.totals.waited_rows
+
+    @property
+    def known_rows(self) -> int:
+        """The number of rows that both sides had before the pass."""
+        return self.untouched_rows - self.untouched_waiting_rows + self.totals.known
+
+    @property
+    def implied_rows(self) -> int:
+        """The number of rows that the table must have, if the scope has all keys that users have changed."""
+        totals, before = self.totals, self.plan.observed.tally.table_rows
+        in_scope = totals.rows_in_table - totals.invalid_keys + totals.invalid_rows
+        if self.inputs.scope.has_waiting_keys or before is None:
+            return self.untouched_rows + in_scope
+        return before - totals.rows_at_last_pass + in_scope
+
     def materialized(self) -> Decisions:
         """Return the decisions with stored `rows`. In a plan, a filter on `action` would become a huge expression."""
         return self if self.rows.count is not None else replace(self, rows=self.evaluator.run(self.rows.node))
@@ -52,7 +71,7 @@ def decide(plan: Plan, inputs: Inputs, mode: Mode | None = None) -> Decisions:
     decided = _decided(inputs, mode)
     # In a first copy, the decisions are a projection of the one side that has rows. That costs less than storing them.
     rows = evaluator.run(decided) if mode.shape is Shape.GENERAL else evaluator.plan(decided)
-    [counts] = evaluator.collect(row_totals.totals(rows.node)).to_pylist() or [{}]
+    [counts] = evaluator.collect(evaluator.run_few(row_totals.totals(rows.node))).to_pylist() or [{}]
     totals = Totals(**{name: int(count) for name, count in counts.items()})
     if mode.shape is Shape.ONE_SIDED and not totals.invalid_rows:
         mode = replace(mode, shape=Shape.ONE_SIDED_AND_UNIQUE)
@@ -67,9 +86,8 @@ def doubt_about_feed(decisions: Decisions) -> str | None:
         return None
     if totals.contradictions:
         return f"its change feed differs from the table or the records for {counted(totals.contradictions, 'key')}"
-    implied = decisions.untouched_rows + totals.rows_in_table - totals.invalid_keys + totals.invalid_rows
-    if (count := table.count_rows()) != implied:
-        return f"it has {counted(count, 'row')}, but the records and its change feed imply {implied:,}"
+    if (count := table.count_rows()) != decisions.implied_rows:
+        return f"it has {counted(count, 'row')}, but the records and its change feed imply {decisions.implied_rows:,}"
     return None
 
 

@@ -6,11 +6,10 @@ from collections.abc import Sequence
 
 from pfspark.rules.row_decisions import Wait
 from pfspark.sync.table.notices import Notice
-from pfspark.sync.table.records import State, Tally, next_step
+from pfspark.sync.table.records import BASE_RECORDS, State, Tally, next_step
 from pfspark.sync.table.steps.decisions import Decisions
 from pfspark.sync.table.steps.deletion_limit import Held
 from pfspark.sync.table.steps.sending import has_change_set
-from pfspark.sync.table.user_table import CHANGE_FEED
 
 
 def next_state(decisions: Decisions, held: Held, notices: Sequence[Notice]) -> State:
@@ -19,10 +18,12 @@ def next_state(decisions: Decisions, held: Held, notices: Sequence[Notice]) -> S
     last, table = observed.state, observed.table
     was_feed_advised = any(each and each.is_feed_advised for each in (last, observed.former_state))
     step = next_step(max((each.step for each in observed.records.states), default=0))
-    return State(
+    state = State(
         step=step,
         first_step=last.first_step if last else step,
+        base_step=last.base_step if last else step - 1,
         tally=_tally(decisions),
+        detail=table.detail if table else None,
         table_id=table.detail.id if table else None,
         commit=table.commit if table else None,
         marker=last.marker if last else None,
@@ -32,14 +33,18 @@ def next_state(decisions: Decisions, held: Held, notices: Sequence[Notice]) -> S
         incarnation=observed.incarnation,
         cursors=_cursors(decisions, held),
         generation=observed.listing.generation,
+        folder=observed.listing.folder.id,
+        settled=[*observed.listing.settled],
         past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others else [],
         options=plan.options_digest,
         searched_sets=observed.listing.digest if totals.unavailable else "",
         held=[*held.by_direction],
-        is_feed_advised=was_feed_advised or bool(table and not table.is_enabled(CHANGE_FEED)),
-        known=decisions.untouched_rows + totals.known + totals.shown_edits + totals.written,
+        is_feed_advised=was_feed_advised or bool(table and not table.has_feed),
+        known=decisions.known_rows + totals.shown_edits + totals.written,
         notices=[*notices],
     )
+    is_base = totals.updated_records >= BASE_RECORDS
+    return state.with_only(totals.updated_records, state.tally, state.base_step) if is_base else state
 
 
 def _cursors(decisions: Decisions, held: Held) -> dict[str, int]:
@@ -61,6 +66,9 @@ def _tally(decisions: Decisions) -> Tally:
         rows=decisions.untouched_rows + totals.rows_after,
         stored=before.stored + totals.updated_records,
         writes=before.writes + 1,
+        recent=before.recent + totals.updated_records,
+        waiting_rows=decisions.untouched_waiting_rows + totals.waiting_rows,
+        table_rows=decisions.implied_rows + totals.written - totals.overwritten - totals.removed,
         unchecked=before.unchecked + totals.sent + decisions.inputs.reader.count,
         waiting={
             Wait.PULL: before.waiting.get(Wait.PULL, 0) - totals.waited_for_pull + totals.wait_for_pull,

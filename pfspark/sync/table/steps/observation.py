@@ -6,10 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from pfspark.query.lookup import Lookup
+from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.requirements import settings_for_table, validate_session
 from pfspark.sync.records import digest
 from pfspark.sync.table.history import LoggedCommit, Match
-from pfspark.sync.table.manifests import Listing, list_change_sets
+from pfspark.sync.table.listing import Folder, Listing, Position, list_change_sets, open_folder
 from pfspark.sync.table.records import Records, State, Tally, read_records
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.user_table import UserTable, open_table
@@ -39,7 +40,6 @@ class Observation:
     """The two sides at the start of a pass.
 
     Attributes:
-        incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
         table: The user's table, or None if it does not exist. Its history reaches back to the commit of the state.
         former_state: The last state, if it is of an earlier generation and therefore no longer counts.
         outdated_table: The user's table, if it is of an earlier generation. `table` is then None, because no row of it counts.
@@ -47,13 +47,17 @@ class Observation:
 
     request: Request
     lookup: Lookup
-    incarnation: int
     table: UserTable | None
     records: Records
     progress: Progress
     listing: Listing
     former_state: State | None = None
     outdated_table: UserTable | None = None
+
+    @property
+    def incarnation(self) -> int:
+        """The incarnation of the store's replica, which changes when the store recovers from a loss."""
+        return self.listing.folder.incarnation
 
     @property
     def written_table(self) -> UserTable | None:
@@ -102,12 +106,23 @@ class Observation:
 
 def observe(request: Request) -> Observation:
     """Return the two sides as they are now. Raise RefusedError if the folder cannot be synchronized at this store."""
-    store, lookup = request.store, request.store.current()
-    records = read_records(store.tables, lookup.evaluator, request.pair)
-    table = open_table(store.tables.spark, request.name)
-    validate_session(
-        store.tables.spark, settings_for_table(is_partitioned_by_time=table is not None and table.has_time_partitions)
+    store = request.store
+    # The records come first. A folder that is older than they are would seem to have lost the table's last change set.
+    records = read_records(store.tables, Evaluator(store.tables.session, store.runner.materializer), request.pair)
+    table, progress = observe_table(request, records)
+    lookup = store.current()
+    folder = open_folder(lookup, store.org, store.name, store.root, store.root_path)
+    listing = list_change_sets(lookup, position_of(request, progress.state, folder))
+    return Observation(
+        request, lookup, table, records, progress, listing.at_least(progress.state.generation if progress.state else None)
     )
+
+
+def observe_table(request: Request, records: Records) -> tuple[UserTable | None, Progress]:
+    """Return the table with as much of its history as the pass needs, and the progress that this history shows."""
+    spark = request.store.tables.spark
+    table = open_table(spark, request.name, records.states[0].known_table if records.states else None)
+    validate_session(spark, settings_for_table(is_partitioned_by_time=table is not None and table.has_time_partitions))
     for state in records.unsettled_states:
         table = table and _with_history_since(table, state)
     progress = _find_progress(records, table)
@@ -115,12 +130,14 @@ def observe(request: Request) -> Observation:
         progress = replace(progress, state=None)
     if table and progress.state is None:
         table = table.with_history_from(table.commit.version - SEARCHED_COMMITS)
-    cursors = progress.state.cursors if progress.state else {}
-    listing = list_change_sets(lookup, store.org, store.name, store.root, store.root_path, cursors)
-    listing = listing.at_least(progress.state.generation if progress.state else None)
-    lives = lookup.table("replicas", "life", org=store.org, store=store.name, folder=listing.folder)["life"].to_pylist()
-    incarnation = max(lives, default=1)  # a folder whose creation is pending will have the first
-    return Observation(request, lookup, incarnation, table, records, progress, listing)
+    return table, progress
+
+
+def position_of(request: Request, state: State | None, folder: Folder) -> Position:
+    """Return from where a folder is listed. A full pass also reads the changes that earlier ones have found to be settled."""
+    if state is None:
+        return Position(folder)
+    return Position(folder, state.cursors) if request.is_full else state.position_in(folder)
 
 
 def _with_history_since(table: UserTable, state: State) -> UserTable:

@@ -49,7 +49,7 @@ def find_rollback(observed: Observation, versions: int) -> Notice | None:
 
 def _lag(observed: Observation) -> Notice | None:
     """Return a notice if the store has not caught up. It would then take the rows that others have deleted for new ones."""
-    store, folder = observed.request.store, observed.listing.folder
+    store, folder = observed.request.store, observed.listing.folder.id
     if lag := lags(observed.lookup, store.org, store.name, [folder], store.runner.settled_stores).get(folder):
         return waiting_notice(lag.describe(store.name, "the folder"), observed.request.options, "row"), 1
     return None

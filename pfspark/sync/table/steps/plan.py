@@ -19,6 +19,9 @@ from pfspark.sync.table.steps.observation import Observation
 from pfspark.sync.table.steps.situation import Classification, Writer
 from pfspark.sync.table.user_table import CREATED_BY, UserTable
 
+MAX_IDLE_COMMITS = 5
+"""The commits of maintenance after which a pass records its position, so that the history that it reads first reaches that."""
+
 
 @dataclass(frozen=True)
 class Columns:
@@ -124,7 +127,11 @@ def has_work(plan: Plan, holds: Holds) -> bool:
         return plan.pushes
     if state is None or plan.situation is not Situation.ROUTINE or observed.request.is_full or observed.progress.abandoned:
         return True
-    has_table_changed = observed.user_commits or not observed.has_all_commits
+    # A state that is behind commits of other kinds would cost each later pass more statements.
+    is_state_behind = len(observed.new_commits) > MAX_IDLE_COMMITS or not all(
+        each.keeps_metadata for each in observed.new_commits
+    )
+    has_table_changed = observed.user_commits or is_state_behind or not observed.has_all_commits
     has_folder_changed = plan.incoming or plan.obsolete_sets or state.searched_sets not in ("", observed.listing.digest)
     have_columns_changed = plan.must_announce or (plan.pushes and plan.columns.missing)
     may_release_keys = any(state.tally.waiting.values()) and state.options != plan.options_digest

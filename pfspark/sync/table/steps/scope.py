@@ -1,23 +1,28 @@
-"""Choose the keys that a pass compares: those that the change feed lists and those that wait, or else all."""
+"""Choose the keys that a pass compares: those that users have changed and those that wait, or else all."""
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
 
 from pfspark.rules import row_checks
-from pfspark.rules.row_decisions import ALTERED, CHANGED, YIELDING, Wait
+from pfspark.rules.row_decisions import CHANGED, Wait
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
+from pfspark.sync.table import data_files
+from pfspark.sync.table.history import LoggedCommit
 from pfspark.sync.table.row_identity import RowIdentity
-from pfspark.sync.table.sizing import lazy
+from pfspark.sync.table.sizing import is_bulk, lazy, materialized
 from pfspark.sync.table.steps.plan import Plan
 from pfspark.sync.table.steps.situation import NUMBERS_PER_COMMIT
+from pfspark.sync.table.user_table import UserTable
 
 logger = logging.getLogger(__name__)
 
@@ -29,45 +34,54 @@ class Scope:
     Attributes:
         changed: The materialized `row_decisions.CHANGED` keys. If all rows are compared, they only supply the times of commits.
         is_full: Whether all rows are compared.
+        has_waiting_keys: Whether it includes the keys that earlier passes could not send or write.
     """
 
     changed: Relation
     is_full: bool
+    has_waiting_keys: bool = True
 
 
 def choose_keys(plan: Plan) -> Scope:
     """Return the scope of a pass."""
-    fed = _keys_in_feed(plan)
-    if fed is None or plan.observed.request.is_full or plan.situation.is_recovery:
-        return Scope(fed or Relation.empty(struct(CHANGED)), is_full=True)
-    return Scope(_with_waiting_keys(plan, fed), is_full=False)
+    changed = _changed_keys(plan)
+    if changed is None or plan.observed.request.is_full or plan.situation.is_recovery:
+        return Scope(changed or Relation.empty(struct(CHANGED)), is_full=True)
+    if not any(plan.observed.tally.waiting.values()):
+        return Scope(changed, is_full=False)
+    if _revisits_waiting_keys(plan):
+        return Scope(_with_waiting_keys(plan, changed), is_full=False)
+    return Scope(changed, is_full=False, has_waiting_keys=False)
 
 
-def _keys_in_feed(plan: Plan) -> Relation | None:
-    """Return the keys that users have changed, or None if only a comparison of all rows can tell."""
+def _changed_keys(plan: Plan) -> Relation | None:
+    """Return the keys that users have changed, or None if only a comparison of all rows can tell, or is faster."""
     observed, table, commits = plan.observed, plan.observed.table, plan.observed.user_commits
     if not (table and observed.has_all_commits):
         return None
     if not commits:
         return Relation.empty(struct(CHANGED))
-    if not table.may_have_feed or any(each.bypasses_feed for each in commits):
+    size = observed.tally.rows + table.estimated_rows
+    count = sum(size if each.changed_rows is None else each.changed_rows for each in commits)
+    # The feed of a single commit has no times to offer either.
+    rewrites_most = len(commits) == 1 and is_bulk(rows := commits[0].changed_rows or 0) and 2 * rows > observed.tally.rows
+    if (rewrites_most and not commits[0].only_adds_rows) or any(each.bypasses_feed for each in commits):
         return None
-    identity, own_write = (
-        RowIdentity(table.schema, plan.columns.key),
-        table.history.marked(observed.state.marker if observed.state else None),
-    )
     try:
         with suppress_error_logs():
-            feed = table.change_feed(commits[-1].commit.version - 1)
-            events = feed.where(f"_commit_version != {own_write.commit.version if own_write else -1}").selectExpr(
+            if (feed := changed_rows(plan, table, commits)) is None:
+                return None
+            identity = RowIdentity(table.schema, plan.columns.key)
+            events = feed.selectExpr(
                 f"{identity.key} AS key",
                 f"{identity.hash} AS hash",
                 "_change_type IN ('insert', 'update_postimage') AS is_insertion",
                 f"_commit_version * {NUMBERS_PER_COMMIT} AS commit_cn",
                 "_commit_timestamp AS commit_at",
             )
-            size = table.estimated_rows + observed.tally.rows
-            return observed.lookup.evaluator.run(row_checks.net_changes(lazy(events, row_checks.FEED, size).node))
+            return materialized(
+                observed.lookup.evaluator, row_checks.net_changes(lazy(events, row_checks.FEED, count).node), count
+            )
     except SPARK_ERRORS as error:
         if is_process_failure(error):
             raise
@@ -75,18 +89,46 @@ def _keys_in_feed(plan: Plan) -> Relation | None:
         return None
 
 
-def _with_waiting_keys(plan: Plan, changed: Relation) -> Relation:
-    """Add the keys that earlier passes could not send or write."""
-    observed = plan.observed
-    directions = [str(each) for each in Wait if observed.tally.waiting.get(each) and (each is Wait.PULL or plan.pushes)]
-    if not directions:
-        return changed
-    waiting = observed.records.of_state(observed.state).where(
-        lambda column: column("waits_for").isin([*directions, YIELDING, ALTERED])
+def changed_rows(plan: Plan, table: UserTable, commits: Sequence[LoggedCommit]) -> DataFrame | None:
+    """Return the change feed of the users' commits, or None if there is none. For appends, their files can stand in for it."""
+    if not table.has_feed and all(each.only_adds_rows for each in commits):
+        changes = data_files.changed_files(table, [each.commit.version for each in commits])
+        if changes and changes.added and not (changes.removed or changes.has_deletion_vectors):
+            times = F.create_map(*(F.lit(number) for each in commits for number in (each.commit.version, each.commit.micros)))
+            return data_files.read_files(table, changes.added).withColumns(
+                {
+                    "_change_type": F.lit("insert"),
+                    "_commit_version": F.col("version"),
+                    "_commit_timestamp": F.timestamp_micros(times[F.col("version")]),
+                }
+            )
+    if not table.may_have_feed:
+        return None
+    own_write = table.history.marked(plan.observed.state.marker if plan.observed.state else None)
+    return table.change_feed(commits[-1].commit.version - 1).where(
+        f"_commit_version != {own_write.commit.version if own_write else -1}"
     )
-    return observed.lookup.evaluator.run(_with_keys(changed.node, records=waiting.node))
 
 
-@rule(CHANGED, drives=("changed", "records"))
-def _with_keys(changed: DataFrame, *, records: DataFrame) -> DataFrame:
-    return changed.join(records.select("key").distinct(), "key", "full")
+def _revisits_waiting_keys(plan: Plan) -> bool:
+    """Return whether the waiting keys must be reported again, or may be released.
+
+    Otherwise they are left alone. Without `--delete`, for example, every deleted key waits for good.
+    """
+    state = plan.observed.state
+    assert state is not None
+    return bool(state.notices) or state.options != plan.options_digest or state.tally.table_rows is None
+
+
+def _with_waiting_keys(plan: Plan, changed: Relation) -> Relation:
+    observed = plan.observed
+    # The statistics of this column let Delta skip the files in which no key waits.
+    waiting = observed.records.of_state(observed.state).where(lambda column: column("waits_for") >= str(Wait.PULL))
+    keys = waiting.select(struct("key string")).fetched()
+    count = changed.estimated_rows + sum(observed.tally.waiting.values())
+    return materialized(observed.lookup.evaluator, _with_keys(changed.node, keys=keys.node), count)
+
+
+@rule(CHANGED, drives=("changed", "keys"))
+def _with_keys(changed: DataFrame, *, keys: DataFrame) -> DataFrame:
+    return changed.join(keys.distinct(), "key", "full")

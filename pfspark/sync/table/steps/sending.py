@@ -7,9 +7,11 @@ import uuid
 
 from pfspark.model.units import counted
 from pfspark.rules.row_decisions import Wait
+from pfspark.spark.execution.evaluator import FEW_ROWS
 from pfspark.sync.options import Reports
 from pfspark.sync.table import batches
 from pfspark.sync.table.manifests import HeldDeletions, Manifest
+from pfspark.sync.table.sizing import is_bulk
 from pfspark.sync.table.steps.decisions import Decisions
 from pfspark.sync.table.steps.deletion_limit import Held
 from pfspark.sync.table.steps.observation import Observation
@@ -48,8 +50,9 @@ def send(decisions: Decisions, held: Held, reports: Reports) -> bool:
         generation=generation,
         held=_held_deletions(plan.observed, held),
     )
+    is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))
     reports.progress(0, manifest.versions)
-    plan.observed.request.store.submit_rows(batches.posts(outgoing_versions(decisions), manifest))
+    plan.observed.request.store.submit_rows(batches.posts(outgoing_versions(decisions), manifest), expect_few=is_few)
     reports.progress(manifest.versions, manifest.versions)
     _explain_undo(plan.observed, decisions.totals.sent_deletions)
     return True

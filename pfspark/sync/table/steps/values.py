@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
@@ -16,25 +16,13 @@ from pfspark.spark.graph.dag import rule
 from pfspark.sync.table import columns
 from pfspark.sync.table.batches import in_columns, open_batches
 from pfspark.sync.table.manifests import Manifest
+from pfspark.sync.table.packed_rows import PackedRows, pack
 from pfspark.sync.table.row_identity import RowIdentity
-from pfspark.sync.table.sizing import for_join, hinted, lazy
+from pfspark.sync.table.sizing import for_join, hinted
 from pfspark.sync.table.steps.decisions import Decisions, decide
 
 
-@dataclass(frozen=True)
-class Composed:
-    """The rows of the keys whose values do not simply come from an incoming winner.
-
-    Attributes:
-        rows: The result of `row_versions.composed`.
-        sources: What that plan reads. Scratch data lasts only as long as it is referenced.
-    """
-
-    rows: DataFrame
-    sources: tuple[object, ...]
-
-
-def compose_rows(decisions: Decisions) -> tuple[Decisions, Composed | None]:
+def compose_rows(decisions: Decisions) -> tuple[Decisions, PackedRows | None]:
     """Look up the rows of the keys that need values, if any, and decide again with their hashes.
 
     A key needs values if its winner arrived in an earlier pass, or if it may take a column from a losing version.
@@ -53,12 +41,11 @@ def compose_rows(decisions: Decisions) -> tuple[Decisions, Composed | None]:
     wanted = versions.join(for_join(spark, heads), [*row_versions.IDENTITY], "left_semi")
     names = {name: each.name.lower() for name, each in zip(columns.value_names(schema), schema, strict=True)}
     rows = row_versions.composed(heads.frame(spark), versions=wanted, columns=names)
-    hashes = rows.selectExpr("key", f"{RowIdentity(schema, plan.columns.key).hash} AS composed_hash")
-    found = (
-        needy.frame(spark).select("key").join(hashes, "key", "left").selectExpr("*", "composed_hash IS NULL AS is_unavailable")
+    packed = pack(
+        evaluator, rows, schema, RowIdentity(schema, plan.columns.key), count=needy.estimated_rows, rows_read=reader.count
     )
-    inputs = replace(decisions.inputs, targets=evaluator.run(lazy(found, TARGETS, reader.count).node))
-    return decide(plan, inputs, decisions.mode), Composed(rows, sources=(decisions, heads, reader))
+    inputs = replace(decisions.inputs, targets=evaluator.run(_targets(needy.node, composed=packed.hashes())))
+    return decide(plan, inputs, decisions.mode), packed
 
 
 def _change_sets_with(decisions: Decisions, heads: Relation) -> list[Manifest]:
@@ -77,7 +64,8 @@ def outgoing_versions(decisions: Decisions) -> DataFrame:
     assert table is not None
     identity, spark = RowIdentity(table.schema, decisions.plan.columns.key), table.spark
     sent = row_decisions.sent_versions(decisions.rows.frame(spark), settings=decisions.inputs.settings.frame(spark))
-    rows = table.rows().withColumn("key", F.expr(identity.key))
+    packed = decisions.inputs.packed
+    rows = packed.values(spark).drop("hash") if packed else table.rows().withColumn("key", F.expr(identity.key))
     if _sends_all_alike(decisions):  # this saves a shuffle of the whole table
         versions = rows.crossJoin(F.broadcast(sent.drop("key", "hash").limit(1))).withColumn("hash", F.expr(identity.hash))
     else:
@@ -94,7 +82,7 @@ def _sends_all_alike(decisions: Decisions) -> bool:
     return is_alone and inputs.scope.is_full and totals.sent_rows == totals.rows_in_table
 
 
-def rows_to_write(decisions: Decisions, composed: Composed | None) -> DataFrame:
+def rows_to_write(decisions: Decisions, composed: PackedRows | None) -> DataFrame:
     """Return the changes to the table as `table_writes` takes them, in the session that suits a statement which reads it all."""
     observed, reader, totals = decisions.plan.observed, decisions.inputs.reader, decisions.totals
     names: list[Column | str] = ["key", "expected", *columns.value_names(reader.schema), F.lit(False).alias("is_removal")]
@@ -120,7 +108,7 @@ def _fills_empty_table(decisions: Decisions) -> bool:
     return totals.written == decisions.inputs.reader.count and not (totals.rows_in_table or totals.need_values)
 
 
-def _written_rows(decisions: Decisions, composed: Composed | None) -> list[DataFrame]:
+def _written_rows(decisions: Decisions, composed: PackedRows | None) -> list[DataFrame]:
     """Return the rows to insert or update: those of incoming winners, and the composed ones."""
     totals, parts = decisions.totals, []
     written = _with_action(decisions, RowAction.WRITE)
@@ -128,9 +116,8 @@ def _written_rows(decisions: Decisions, composed: Composed | None) -> list[DataF
         winners = written.where("not needs_values").select("key", "winner.origin", "winner.cn", "expected")
         parts.append(decisions.inputs.reader.with_values().join(hinted(winners, totals.written), [*row_versions.IDENTITY]))
     if composed:
-        parts.append(
-            composed.rows.join(hinted(written.where("needs_values").select("key", "expected"), totals.need_values), "key")
-        )
+        rows = composed.values(decisions.evaluator.spark)
+        parts.append(rows.join(hinted(written.where("needs_values").select("key", "expected"), totals.need_values), "key"))
     return parts
 
 
@@ -156,6 +143,12 @@ def _key_values(schema: StructType, identity: RowIdentity) -> list[str]:
 @rule(like="decisions")
 def _needing_values(decisions: DataFrame) -> DataFrame:
     return decisions.where("needs_values")
+
+
+@rule(TARGETS)
+def _targets(needy: DataFrame, *, composed: DataFrame) -> DataFrame:
+    found = needy.select("key").join(composed, "key", "left")
+    return found.select("key", F.col("hash").alias("composed_hash"), F.isnull("hash").alias("is_unavailable"))
 
 
 @rule("origin string, first bigint, last bigint")

@@ -7,60 +7,55 @@ from dataclasses import replace
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.rules.dataframe_ops import union_all
 from pfspark.rules.row_decisions import REFUSED, RowAction
+from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.sync.table import constraints
+from pfspark.sync.table.packed_rows import PackedRows
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.sizing import lazy
 from pfspark.sync.table.steps.decisions import Decisions, decide
-from pfspark.sync.table.steps.values import Composed, readable_decisions, rows_to_write
+from pfspark.sync.table.steps.values import readable_decisions, rows_to_write
 
 
-def leave_out_unwritable(decisions: Decisions, composed: Composed | None) -> Decisions:
-    """Return the decisions without the writes that Delta would refuse or alter. Those keys wait, and are reported."""
-    decisions = readable_decisions(decisions)
-    refusals = [*_unfit_for_partitions(decisions, composed), *_changes_of_rows(decisions)]
-    if not refusals:
+def leave_out_changes(decisions: Decisions) -> Decisions:
+    """Return the decisions without updates and removals, if the pass can only insert. Those keys wait, and are reported."""
+    table, totals = decisions.plan.observed.table, decisions.totals
+    if not (table and (totals.overwritten or totals.removed) and (table.is_append_only or decisions.plan.only_appends)):
         return decisions
-    table = decisions.plan.observed.written_table
-    assert table is not None
-    found = lazy(union_all(*refusals), REFUSED, max(table.estimated_rows, decisions.totals.keys))
-    refused = decisions.evaluator.run(_one_per_key(found.node))
-    if refused.is_empty:
-        return decisions
-    return readable_decisions(decide(decisions.plan, replace(decisions.inputs, refused=refused), decisions.mode))
+    refusal = RowAction.APPEND_ONLY if table.is_append_only else RowAction.CONTENDED
+    return _decide_without(
+        decisions, decisions.evaluator.run(_changes_of_rows(decisions.materialized().rows.node, refusal=refusal))
+    )
 
 
-def _unfit_for_partitions(decisions: Decisions, composed: Composed | None) -> list[DataFrame]:
-    """Return the keys whose new row has a partition value that Delta alters, and those whose present row has one.
+def leave_out_unfit_rows(decisions: Decisions, composed: PackedRows | None) -> Decisions:
+    """Return `readable_decisions` without the writes of partition values that Delta alters. Those keys wait, and are reported.
 
-    Another engine can write such a row. Rewriting its file would alter all other rows in it.
+    Another engine can write such a value. That row is then left alone too, because rewriting its file would alter all its rows.
     """
+    decisions = readable_decisions(decisions)
     plan, table, totals = decisions.plan, decisions.plan.observed.written_table, decisions.totals
     if not (
         table and (totals.written or totals.removed) and (is_unfit := constraints.unfit_partition(table, plan.columns.schema))
     ):
-        return []
+        return decisions
     writes = rows_to_write(decisions, composed)
-    keys = [writes.where(f"NOT is_removal AND ({is_unfit})").select("key")]
+    keys = writes.where(f"NOT is_removal AND ({is_unfit})").select("key")
     if (totals.overwritten or totals.removed) and (was_unfit := constraints.unfit_partition(table, table.schema)):
         present = table.rows().where(was_unfit).selectExpr(f"{RowIdentity(table.schema, plan.columns.key).key} AS key")
-        keys.append(present.join(writes.select("key"), "key", "left_semi"))
-    return [each.withColumn("refusal", F.lit(str(RowAction.UNFIT))) for each in keys]
+        keys = keys.union(present.join(writes.select("key"), "key", "left_semi"))
+    unfit = lazy(keys.distinct().withColumn("refusal", F.lit(str(RowAction.UNFIT))), REFUSED, totals.keys)
+    return readable_decisions(_decide_without(decisions, decisions.evaluator.run_few(unfit.node)))
 
 
-def _changes_of_rows(decisions: Decisions) -> list[DataFrame]:
-    """Return the keys to update or remove, if the pass can only insert."""
-    plan, table, totals = decisions.plan, decisions.plan.observed.table, decisions.totals
-    if not (table and (totals.overwritten or totals.removed) and (table.is_append_only or plan.only_appends)):
-        return []
-    refusal = RowAction.APPEND_ONLY if table.is_append_only else RowAction.CONTENDED
-    rows = decisions.rows.frame(decisions.evaluator.spark)
-    changes = rows.where(F.col("action").isin(RowAction.WRITE, RowAction.REMOVE) & F.col("current").isNotNull())
-    return [changes.select("key", F.lit(str(refusal)).alias("refusal"))]
+def _decide_without(decisions: Decisions, refused: Relation) -> Decisions:
+    if refused.is_empty:
+        return decisions
+    return decide(decisions.plan, replace(decisions.inputs, refused=decisions.inputs.refused.union(refused)), decisions.mode)
 
 
 @rule(REFUSED)
-def _one_per_key(refusals: DataFrame) -> DataFrame:
-    return refusals.groupBy("key").agg(F.min("refusal").alias("refusal"))
+def _changes_of_rows(decisions: DataFrame, *, refusal: RowAction) -> DataFrame:
+    changes = decisions.where(F.col("action").isin(RowAction.WRITE, RowAction.REMOVE) & F.col("current").isNotNull())
+    return changes.select("key", F.lit(str(refusal)).alias("refusal"))

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import logging
 
-from pyspark.sql import DataFrame
-
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.graph.dag import rule
+from pfspark.spark.scratch.checkpoint import rebound
 from pfspark.sync.options import Reports
 from pfspark.sync.table import columns, schema_changes, table_writes
 from pfspark.sync.table.checksums import Checksum, checksums
+from pfspark.sync.table.key_filter import KeyFilter
+from pfspark.sync.table.packed_rows import PackedRows
 from pfspark.sync.table.records import Intention, State
 from pfspark.sync.table.steps.confirmation import confirm
 from pfspark.sync.table.steps.decisions import Decisions
 from pfspark.sync.table.steps.observation import Observation
 from pfspark.sync.table.steps.plan import Plan
-from pfspark.sync.table.steps.values import Composed, rows_to_write
+from pfspark.sync.table.steps.values import rows_to_write
 from pfspark.sync.table.table_writes import Writes
 from pfspark.sync.table.user_table import UserTable, read_table
 from pfspark.sync.table.write_errors import TableChangedError
@@ -24,9 +24,10 @@ from pfspark.sync.table.write_errors import TableChangedError
 logger = logging.getLogger(__name__)
 
 
-def require_current(observed: Observation) -> None:
-    """Raise TableChangedError if the table was replaced, or another process has written records, since they were observed."""
-    if observed.records.is_outdated() or (observed.written_table and not observed.written_table.is_unreplaced()):
+def require_current(observed: Observation, *, has_read_rows: bool = False) -> None:
+    """Raise TableChangedError if another process has written records, or the rows that were read may be another table's."""
+    table = observed.written_table
+    if observed.records.is_outdated() or (table and has_read_rows and not table.is_unreplaced()):
         raise TableChangedError
 
 
@@ -35,11 +36,11 @@ def confirm_interrupted_write(observed: Observation) -> None:
     intended, table = observed.progress.unconfirmed, observed.table
     assert intended is not None and table is not None
     require_current(observed)
-    if state := _append_confirmation(observed, table, intended):
+    if state := _append_confirmation(observed, table, intended, KeyFilter()):
         observed.records.remove_obsolete(state)
 
 
-def write(decisions: Decisions, composed: Composed | None, state: State, reports: Reports) -> State | None:
+def write(decisions: Decisions, composed: PackedRows | None, state: State, reports: Reports) -> State | None:
     """Append the records, write the table, check the write and confirm the records.
 
     Returns:
@@ -53,7 +54,7 @@ def write(decisions: Decisions, composed: Composed | None, state: State, reports
     amount, request = totals.written + totals.removed, observed.request
     table = _prepare_table(plan, has_writes=amount > 0)
     if table and observed.table:
-        state = state.model_copy(update={"columns": table.schema.jsonValue()})
+        state = state.model_copy(update={"columns": table.schema.jsonValue(), "detail": table.detail})
     if observed.table and not amount:
         observed.records.append(state, _updated_records(decisions))
         return state
@@ -61,12 +62,15 @@ def write(decisions: Decisions, composed: Composed | None, state: State, reports
     intended = state.model_copy(update={"is_intended": True, "marker": marker, "intention": intention})
     observed.records.append(intended, _updated_records(decisions))
     reports.progress(0, amount)
-    _write_rows(plan, table, Writes(rows_to_write(decisions, composed), plan.columns.schema, plan.columns.key, marker))
-    reports.progress(amount, amount)
-    written = read_table(request.store.tables.spark, request.name)
-    return _append_confirmation(
-        observed, written.with_history_from(state.commit.version if state.commit else intention.after), intended
+    _write_rows(
+        plan,
+        table,
+        Writes(rows_to_write(decisions, composed), plan.columns.schema, plan.columns.key, marker, decisions.inputs.keys),
     )
+    reports.progress(amount, amount)
+    written = table.with_latest_history() if table and observed.table else read_table(request.store.tables.spark, request.name)
+    written = written.with_history_from(state.commit.version if state.commit else intention.after)
+    return _append_confirmation(observed, written, intended, decisions.inputs.keys)
 
 
 def _prepare_table(plan: Plan, *, has_writes: bool) -> UserTable | None:
@@ -97,7 +101,7 @@ def _write_rows(plan: Plan, table: UserTable | None, writes: Writes) -> None:
     if table is None:
         table_writes.create(plan.observed.request.name, writes)
     elif outdated := plan.observed.outdated_table:
-        [reviewed] = checksums(outdated.hashed_rows(()))
+        [reviewed] = checksums(rebound(outdated.hashed_rows(()), writes.rows.sparkSession))
         table_writes.replace(table, writes, expected=reviewed)
     elif plan.only_appends:
         table_writes.append(table, writes)
@@ -105,7 +109,7 @@ def _write_rows(plan: Plan, table: UserTable | None, writes: Writes) -> None:
         table_writes.merge(table, writes)
 
 
-def _append_confirmation(observed: Observation, table: UserTable, intended: State) -> State | None:
+def _append_confirmation(observed: Observation, table: UserTable, intended: State, keys: KeyFilter) -> State | None:
     """Confirm the records of a write if the table's history shows it. Return the new state if the write is as intended."""
     records = observed.records
     if (commit := table.history.marked(intended.marker)) is None:
@@ -113,7 +117,7 @@ def _append_confirmation(observed: Observation, table: UserTable, intended: Stat
         assert intended.intention is not None
         records.append(intended.model_copy(update={"intention": intended.intention.model_copy(update={"is_made": True})}))
         return None
-    confirmation = confirm(table, records, intended, commit)
+    confirmation = confirm(table, records, intended, commit, keys)
     records.append(confirmation.state, confirmation.altered)
     return None if confirmation.altered else confirmation.state
 
@@ -121,9 +125,4 @@ def _append_confirmation(observed: Observation, table: UserTable, intended: Stat
 def _updated_records(decisions: Decisions) -> Relation:
     if decisions.totals.updated_records == decisions.totals.keys:
         return decisions.rows
-    return decisions.evaluator.view(_updated(decisions.rows.node))
-
-
-@rule(like="decisions", inline=True)
-def _updated(decisions: DataFrame) -> DataFrame:
-    return decisions.where("is_updated")
+    return decisions.rows.where(lambda column: column("is_updated"))

@@ -1,0 +1,256 @@
+"""List the change sets that a store has in some folders."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import reduce
+from operator import and_
+from typing import Any, NamedTuple
+
+from pydantic import ValidationError
+from pyspark.sql import DataFrame
+from pyspark.sql.types import StructType
+
+from pfspark.errors import RefusedError
+from pfspark.model.constants import REVISION_ACTIONS, Action, Entry
+from pfspark.query import pending
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView
+from pfspark.query.items import documents
+from pfspark.query.lookup import Lookup
+from pfspark.query.state import store_state
+from pfspark.rules import change_sets, items
+from pfspark.rules import state as state_rules
+from pfspark.spark.data.relation import Columns, Relation
+from pfspark.spark.graph.dag import rule
+from pfspark.spark.graph.pushdown import any_of
+from pfspark.sync.records import digest
+from pfspark.sync.table import columns, generations
+from pfspark.sync.table.generations import Generation
+from pfspark.sync.table.manifests import RESEED, HeldDeletions, Manifest
+
+Settled = Sequence[tuple[str, int, int]]
+"""The origin and the first and last change number of each of the `change_sets.settled_ranges` of a folder."""
+MAX_SETTLED_RANGES = 200
+"""The most ranges that are kept for one folder, and that become a filter for all folders."""
+
+
+class ChangeSet(NamedTuple):
+    """A row of `change_sets.in_order`."""
+
+    manifest: Manifest
+    is_complete: bool
+    is_linked: bool
+    is_ready: bool
+
+
+@dataclass(frozen=True)
+class Folder:
+    """A folder of which a store has a replica.
+
+    Attributes:
+        id: Its ID, or `@EDIT_ID` if its creation is pending.
+        replicas: The stores on its replica list.
+        incarnation: The incarnation of the store's replica, which changes when the store recovers from a loss.
+    """
+
+    org: str
+    store: str
+    id: str
+    path: str
+    replicas: frozenset[str]
+    incarnation: int
+
+
+@dataclass(frozen=True)
+class Position:
+    """How far a sync has come in a folder.
+
+    Attributes:
+        cursors: The number up to which it has the versions of each writer. The change sets that follow without a gap are ready.
+        settled: The changes that need not be read.
+    """
+
+    folder: Folder
+    cursors: Mapping[str, int] = field(default_factory=dict)
+    settled: Settled = ()
+
+
+@dataclass(frozen=True)
+class Listing:
+    """The batches of a folder at a store, after its pending edits.
+
+    Attributes:
+        batches: The `change_sets.BATCHES`.
+        all_sets: Their change sets, oldest first. Compaction keeps them few.
+        generation: The generation that counts, or None before the first reseed.
+        settled: The changes that a later listing need not read.
+    """
+
+    lookup: Lookup
+    folder: Folder
+    batches: Relation
+    all_sets: Sequence[ChangeSet]
+    generation: Generation | None
+    settled: Settled
+
+    @property
+    def sets(self) -> list[ChangeSet]:
+        """The change sets of the `generation`, oldest first."""
+        return [each for each in self.all_sets if each.manifest.generation == self.generation]
+
+    @property
+    def is_seeded(self) -> bool:
+        """Whether the rows with which the `generation` began have arrived."""
+        founder = self.generation and self.generation.founder
+        return founder is None or any(each.is_linked and each.manifest.writer == founder for each in self.sets)
+
+    @property
+    def held_deletions(self) -> dict[str, tuple[str, HeldDeletions]]:
+        """The store and the last announcement of each sync that has ever held deletions."""
+        announced = [(each.store, each.held) for each in self.complete if each.held]
+        return {held.sync: (store, held) for store, held in sorted(announced, key=lambda each: each[1].sequence)}
+
+    @property
+    def digest(self) -> str:
+        """A digest that changes whenever a change set becomes complete or is deleted."""
+        return digest([each.id for each in self.complete])
+
+    def at_least(self, generation: Generation | None) -> Listing:
+        """Return the listing for a table that is in this generation, even if the folder has no change set of it."""
+        return replace(self, generation=generations.latest([self.generation, generation]))
+
+    @property
+    def complete(self) -> list[Manifest]:
+        """The change sets of which the store has all batches."""
+        return [each.manifest for each in self.sets if each.is_complete]
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        """The folder's key columns, or none if it has no table yet. Raises RefusedError if its writers disagree."""
+        keys = {each.manifest.key: each.manifest.store for each in self.sets}
+        if len(keys) > 1:
+            found = " and ".join(f"({', '.join(key)}) from {store}" for key, store in keys.items())
+            raise RefusedError(
+                f"Folder {self.folder.path} has rows with the keys {found}. At the site with the right key, {RESEED}."
+            )
+        return next(iter(keys), ())
+
+    def schema(self, manifests: Iterable[Manifest]) -> StructType:
+        """Return the columns of some change sets, combined. Raise RefusedError if that is impossible."""
+        try:
+            return reduce(columns.combined, (each.table_schema for each in manifests), StructType())
+        except columns.IncompatibleError as error:
+            raise RefusedError(
+                f"The sites of folder {self.folder.path} disagree: {error}. At the site with the right type, {RESEED}."
+            ) from error
+
+    def stores_with_lost_changes(self) -> set[str]:
+        """Return the stores whose missing change sets no peer can supply."""
+        lookup, replica = self.lookup, {"org": self.folder.org, "store": self.folder.store, "folder": self.folder.id}
+        state = lookup.state.restricted(Relation.of([replica], "org string, folder string"))
+        gaps = lookup.where(lookup.evaluator.run(store_state.gaps(state)), **replica)
+        return lookup.values(lookup.evaluator.run(change_sets.stores_with_lost_changes(gaps.node)), "store")
+
+
+def open_folder(lookup: Lookup, org: str, store: str, folder: str, path: str) -> Folder:
+    """Look up a folder by its ID. Raise RefusedError unless the store has a replica of it."""
+    folder = pending.resolve(lookup, org, folder) if folder.startswith("@") else folder
+    view = StoreView(RelatedFolders(lookup, org, store).of_folders([folder]), store)
+    if view.path(folder) is None:
+        raise RefusedError(f"Folder {path} is deleted or unknown at {store}. Choose another folder.")
+    if not view.folders[folder].is_open:
+        raise RefusedError(f"Store {store} has no replica of folder {path}. Add one with `pfspark replica add`, and run a round.")
+    lives = lookup.table("replicas", "life", org=org, store=store, folder=folder)["life"].to_pylist()
+    incarnation = max(lives, default=1)  # a folder whose creation is pending will have the first
+    return Folder(org, store, folder, path, frozenset(view.folders[folder].listed), incarnation)
+
+
+def list_change_sets(lookup: Lookup, position: Position) -> Listing:
+    """Return the change sets of a folder. Raise RefusedError if a manifest cannot be read."""
+    return read_contents(lookup, [position]).listing(position.folder)
+
+
+@dataclass(frozen=True)
+class Contents:
+    """The batches of some folders of one store, and the rows of `change_sets.in_order` and `settled_ranges` by folder ID."""
+
+    lookup: Lookup
+    batches: Relation
+    sets: Mapping[str, Sequence[Mapping[str, Any]]]
+    settled: Mapping[str, Settled]
+
+    def listing(self, folder: Folder) -> Listing:
+        """Return the change sets of one of the folders. Raise RefusedError if a manifest cannot be read."""
+        try:
+            sets = [
+                ChangeSet(Manifest.model_validate_json(row["manifest"]), row["is_complete"], row["is_linked"], row["is_ready"])
+                for row in self.sets.get(folder.id, ())
+            ]
+        except ValidationError as error:
+            raise RefusedError(
+                f"Folder {folder.path} has batches of rows that cannot be read here. Upgrade pfspark and Spark at this site."
+            ) from error
+        sets.sort(key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))
+        generation = generations.latest(each.manifest.generation for each in sets)
+        batches = self.lookup.where(self.batches, folder=folder.id)
+        return Listing(self.lookup, folder, batches, sets, generation, self.settled.get(folder.id, ()))
+
+
+def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:
+    """List the batches of some folders of one store, with the same few queries for any number of them."""
+    org, store, evaluator = positions[0].folder.org, positions[0].folder.store, lookup.evaluator
+    ids = [each.folder.id for each in positions]
+    scope = Relation.of(({"org": org, "folder": each} for each in ids), "org string, folder string")
+    state = lookup.state.restricted(scope).restricted(Relation.of([{"store": store}], "store string"))
+    readable = state_rules.own_rows(state.node("state"), replicas=items.open_to_readers(state.node("replicas")))
+    applied = state_rules.ranges_of(readable, entry=Entry.APPLIED)
+    held = evaluator.run_all({"content": store_state.readable_content(state), "applied": applied})
+    changes = _unsettled_changes(lookup, scope, positions)
+    edits = lookup.where(pending.edits(lookup, org, store=store, action=(Action.POST, *REVISION_ACTIONS)), folder=ids)
+    found = evaluator.run_all(
+        {
+            "batches": _batches(changes.node, edits.node, content=held["content"].node),
+            "settled": change_sets.settled_ranges(held["applied"].node, changes=changes.node, content=held["content"].node),
+        }
+    )
+    cursors = (
+        {"folder": each.folder.id, "writer": writer, "cursor": cn} for each in positions for writer, cn in each.cursors.items()
+    )
+    sets, settled = defaultdict[str, list[dict[str, Any]]](list), defaultdict[str, list[tuple[str, int, int]]](list)
+    ordered = change_sets.in_order(found["batches"].node, cursors=Relation.of(cursors, change_sets.CURSORS).node)
+    for row in evaluator.records(ordered, ["folder", "manifest"]):
+        sets[row["folder"]].append(row)
+    for row in evaluator.records(found["settled"], ["folder", "origin", "cn_min"]):
+        settled[row["folder"]].append((row["origin"], row["cn_min"], row["cn_max"]))
+    largest = {
+        folder: sorted(ranges, key=lambda each: each[1] - each[2])[:MAX_SETTLED_RANGES] for folder, ranges in settled.items()
+    }
+    return Contents(lookup, found["batches"], sets, largest)
+
+
+def _unsettled_changes(lookup: Lookup, scope: Relation, positions: Sequence[Position]) -> Relation:
+    """Return the changes of the folders, except for the largest settled ranges. Their number does not grow with the history."""
+    ranges = [(each.folder.id, *settled) for each in positions for settled in each.settled]
+    skipped = sorted(ranges, key=lambda each: each[2] - each[3])[:MAX_SETTLED_RANGES]
+
+    def is_unsettled(column: Columns) -> Any:
+        def is_within(folder: str, origin: str, first: int, last: int) -> Any:
+            return reduce(
+                and_, (column("folder") == folder, column("origin") == origin, column("cn") >= first, column("cn") <= last)
+            )
+
+        return ~any_of([is_within(*each) for each in skipped])
+
+    changes = lookup.state.relation("changes")
+    found = lookup.evaluator.matching(changes.where(is_unsettled) if skipped else changes, scope).fetched()
+    return found if found.count is not None else lookup.evaluator.run_few(found.node)
+
+
+@rule(change_sets.BATCHES)
+def _batches(changes: DataFrame, edits: DataFrame, *, content: DataFrame) -> DataFrame:
+    """Return the batches that the store has after its pending `edits`. It is one step, because each takes a query."""
+    versions = items.versions(items.held_versions(changes, applied=content))
+    return change_sets.batches(documents.after_edits(versions, edits, winners=items.winning_versions(versions)))
