@@ -62,12 +62,13 @@ class LakeContext:
         self._entries: dict[str, tuple[int, dict[tuple[str, ...], JsonRecord]]] = {}
 
     @contextmanager
-    def pinned(self) -> Iterator[None]:
+    def pinned(self, head: Head | None = None) -> Iterator[None]:
         """Check the lake for changes once, and answer this thread's lookups in the block from that state.
 
-        Each check of a catalog lake takes several queries. The block must not read what it has written.
+        Each check of a catalog lake takes several queries. The block must not read what it has written. With a `head`,
+        the lake is not checked at all.
         """
-        token = _PINNED.set((self, self.head()))
+        token = _PINNED.set((self, head or self.head()))
         try:
             yield
         finally:

@@ -208,7 +208,11 @@ class Runner:
 
     def is_rolled_back(self, org: str) -> bool:
         """Return whether a readable peer knows rounds that this lake has lost, and no round has recovered from that yet."""
-        return any(peer.org == org and peer.is_ahead for peer in self.exchange.peers(self._refresh()))
+        return any(peer.org == org and peer.is_ahead for peer in self.exchange.peers(self.last_head()))
+
+    def last_head(self) -> Head:
+        """Return the head as this process has last seen it, without checking the lake for changes."""
+        return self._head or self._refresh()
 
     def last_snapshot(self) -> Snapshot:
         """Return the last round that this process has read or committed. Another writer may have committed since."""

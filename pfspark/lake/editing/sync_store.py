@@ -6,7 +6,7 @@ import logging
 import time
 import uuid
 from collections.abc import Callable, Collection, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime
 from functools import partial
 
@@ -123,7 +123,9 @@ class _LakeStore:
 
     def submit_rows(self, rows: DataFrame, *, expect_few: bool = False) -> None:
         self.tables.compact_before_append("edits")
-        submit(self._context, rows, self.name, self.root, org=self.org, expect_few=expect_few)
+        # The pass has just checked the lake, unless it has read many rows.
+        with self._context.pinned(self.runner.last_head()) if expect_few else nullcontext():
+            submit(self._context, rows, self.name, self.root, org=self.org, expect_few=expect_few)
 
     def store_blocks(self, body: BlockList, load: Callable[[Sequence[Block]], pa.Table]) -> None:
         store_blocks(self._context, body, load, commit_bytes=COMMIT_BYTES)

@@ -31,7 +31,7 @@ from pfspark.sync.table.steps.decisions import Decisions, decide, doubt_about_fe
 from pfspark.sync.table.steps.deletion_limit import Held, limit_deletions
 from pfspark.sync.table.steps.inputs import read_inputs
 from pfspark.sync.table.steps.next_state import next_state
-from pfspark.sync.table.steps.observation import observe
+from pfspark.sync.table.steps.observation import Observation, observe
 from pfspark.sync.table.steps.obstacles import find_obstacle, find_rollback
 from pfspark.sync.table.steps.plan import Plan, has_work, make_plan
 from pfspark.sync.table.steps.replacement import Verdict, review_replacement
@@ -74,13 +74,17 @@ class Next(Enum):
     RESEED = auto()
 
 
-def run_pass(request: Request, supervisor: Supervisor) -> None:
-    """Make a pass, and start it again if the table changes under it. `Lake.sync_table` lists the errors."""
-    failures = 0
+def run_pass(request: Request, supervisor: Supervisor, observed: Observation | None = None) -> None:
+    """Make a pass, and start it again if the table changes under it. `Lake.sync_table` lists the errors.
+
+    The first attempt starts from what the caller has just `observed`, if anything.
+    """
+    failures, first = 0, iter([observed])
     for _ in range(MAX_STARTS):
         try:
             with request.store.new_pass():
-                following = _attempt(replace(request, is_full=request.is_full or failures == ATTEMPTS - 1), supervisor)
+                request = replace(request, is_full=request.is_full or failures == ATTEMPTS - 1)
+                following = _attempt(next(first, None) or observe(request, request.store.current()), supervisor)
         except TableChangedError as error:
             logger.info("Starting the pass again, because %s has changed: %r", request.name.shown, error.__cause__)
             if (failures := failures + 1) == ATTEMPTS:
@@ -103,10 +107,9 @@ def _options_for(following: Next, options: Options) -> Options:
     return options
 
 
-def _attempt(request: Request, supervisor: Supervisor) -> Next:
+def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
     """Find out from the logs alone whether there is work, and do it."""
-    log = supervisor.log
-    observed = observe(request)
+    request, log = observed.request, supervisor.log
     supervisor.clock_warnings.check(request.store, observed.lookup)
     if observed.progress.unconfirmed and not request.options.dry_run:
         supervisor.renew()

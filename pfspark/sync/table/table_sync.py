@@ -22,6 +22,7 @@ from pfspark.sync.table import batches, encoding, policies
 from pfspark.sync.table.history import Commit, read_history
 from pfspark.sync.table.notices import PassLog
 from pfspark.sync.table.request import Request
+from pfspark.sync.table.steps.observation import observe
 from pfspark.sync.table.table_pass import Supervisor, run_pass
 
 logger = logging.getLogger(__name__)
@@ -38,12 +39,15 @@ def key_names(key: str | Iterable[str] | None) -> tuple[str, ...]:
 def synchronize(request: Request, reports: Reports) -> Counts:
     """Make one pass over a table, or watch it, under the lock of its sync. Return the counts of `Lake.sync_table`."""
     store, name, clock_warnings = request.store, request.name, ClockWarnings()
+    unused_lookups = [] if request.options.watch else [store.current()]  # opening the store has just checked the lake
 
     def make_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> PassLog:
         log = PassLog(store.root_path, reports)
         try:
             with reporting_failures(f"Table {name.shown} cannot be synchronized"):
-                run_pass(replace(request, options=options), Supervisor(log, renew, holds, clock_warnings))
+                with_options = replace(request, options=options)
+                observed = observe(with_options, unused_lookups.pop()) if unused_lookups else None
+                run_pass(with_options, Supervisor(log, renew, holds, clock_warnings), observed)
         finally:
             if not options.dry_run:
                 Activity().log({store.root_path: log.counts}, "row")

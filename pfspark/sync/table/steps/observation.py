@@ -104,17 +104,29 @@ class Observation:
         return bool(self.table and commit and self.table.history.match(commit) is Match.SAME)
 
 
-def observe(request: Request) -> Observation:
-    """Return the two sides as they are now. Raise RefusedError if the folder cannot be synchronized at this store."""
+def observe(request: Request, lookup: Lookup) -> Observation:
+    """Return the two sides, given a recent state of the lake. Raise RefusedError if the store cannot synchronize the folder."""
     store = request.store
-    # The records come first. A folder that is older than they are would seem to have lost the table's last change set.
     records = read_records(store.tables, Evaluator(store.tables.session, store.runner.materializer), request.pair)
     table, progress = observe_table(request, records)
-    lookup = store.current()
+    listing = _list_folder(request, lookup, progress.state)
+    if is_behind(listing, progress.state):
+        with store.new_pass():
+            listing = _list_folder(request, store.current(), progress.state)
+    return Observation(request, listing.lookup, table, records, progress, listing)
+
+
+def _list_folder(request: Request, lookup: Lookup, state: State | None) -> Listing:
+    store = request.store
     folder = open_folder(lookup, store.org, store.name, store.root, store.root_path)
-    listing = list_change_sets(lookup, position_of(request, progress.state, folder))
-    return Observation(
-        request, lookup, table, records, progress, listing.at_least(progress.state.generation if progress.state else None)
+    return list_change_sets(lookup, position_of(request, state, folder)).at_least(state.generation if state else None)
+
+
+def is_behind(listing: Listing, state: State | None) -> bool:
+    """Return whether a listing lacks change sets that the records include. They are lost, unless it is older than these."""
+    last = {(each.manifest.writer, each.manifest.number) for each in listing.all_sets}
+    return state is not None and any(
+        not any(writer == listed and number >= cursor for listed, number in last) for writer, cursor in state.cursors.items()
     )
 
 
