@@ -129,14 +129,14 @@ def copy_from_period(
         return hashes
     since = None if own.is_cached else pc.min(locations["at"]).as_py()
     # Usually none is stored, which saves the queries for pending purges.
-    stored = evaluator.run(evaluator.matching(_added_since(own, since).select(HASHES), hashes).fetched().node)
+    stored = evaluator.run_few(evaluator.matching(_added_since(own, since).select(HASHES), hashes).fetched().node)
     lacking = hashes if stored.is_empty else lacking_hashes(evaluator, target, hashes, since=since)
     return _copy_located(evaluator, candidates, locations, target, lacking, dry_run=dry_run)
 
 
 def _locate(evaluator: Evaluator, content: Relation, hashes: Relation) -> pa.Table:
     """Return the times and sizes of a few bodies."""
-    return evaluator.collect(evaluator.matching(content.select(SIZED_LOCATIONS), hashes).fetched().node)
+    return evaluator.collect(evaluator.run_few(evaluator.matching(content.select(SIZED_LOCATIONS), hashes).fetched().node))
 
 
 def _copy_located(
@@ -151,7 +151,10 @@ def _copy_located(
     candidates = added_between(content, *pc.min_max(locations["at"]).as_py().values())
     max_bytes = FETCHED_BYTES if content.can_fetch else limits.FETCH_BYTES
     if dry_run or pc.sum(locations["size"], min_count=0).as_py() <= max_bytes:
-        return _copy_materialized(evaluator, candidates, target, hashes, dry_run=dry_run)
+        # `run_few` allows each row an equal share of the cache, and measures it as text. A larger body would be read twice.
+        count, largest = locations.num_rows, pc.max(locations["size"]).as_py() or 0
+        max_rows = count if limits.is_within_cache(count, 2 * count * largest) else None
+        return _copy_materialized(evaluator, candidates, target, hashes, max_rows=max_rows, dry_run=dry_run)
     wanted = locations.filter(pc.is_in(locations["hash"], evaluator.collect(hashes)["hash"].combine_chunks()))
     batches = (batch.node for part in _parts(content, wanted) for batch in part.batches(evaluator.spark))
     copied = _verify_and_append(evaluator, batches, target)
@@ -173,14 +176,21 @@ def _parts(content: Relation, locations: pa.Table) -> Iterator[Relation]:
 
 
 def _copy_materialized(
-    evaluator: Evaluator, candidates: Relation, target: Snapshot, hashes: Relation, *, dry_run: bool
+    evaluator: Evaluator, candidates: Relation, target: Snapshot, hashes: Relation, *, max_rows: int | None = None, dry_run: bool
 ) -> Relation:
-    """Materialize the intact bodies with these hashes and append them. Return the hashes that were not copied."""
+    """Materialize the intact bodies with these hashes and append them. Return the hashes that were not copied.
+
+    `max_rows` is their highest possible number, if it is known and they fit on the driver.
+    """
     verified = _verified(evaluator.matching(candidates, hashes).fetched().node, datetime.now(UTC))
-    intact = evaluator.run(evaluator.plan(verified).select(HASHES).node if dry_run else verified)
+    kept = evaluator.plan(verified).select(HASHES).node if dry_run else verified
+    intact = evaluator.run(kept) if max_rows is None else evaluator.run_few(kept, max_rows)
     if not dry_run and not intact.is_empty:
         target.tables.append("content", evaluator.writable(intact))
-    return evaluator.run(transfer.absent_bodies(hashes.node, present=intact.select(HASHES).node))
+    copied = intact.select(HASHES)
+    if copied.is_cached and hashes.is_cached and evaluator.matching(hashes, copied).count == hashes.count:
+        return Relation.empty(hashes.columns)  # no body was missing or damaged, which saves a query
+    return evaluator.run(transfer.absent_bodies(hashes.node, present=copied.node))
 
 
 def _verify_and_append(evaluator: Evaluator, batches: Iterable[DataFrame], target: Snapshot) -> Relation:

@@ -40,7 +40,7 @@ def outdated(folder_properties: DataFrame, *, by_object: DataFrame) -> DataFrame
     return compared.where("built_by_object != coalesce(merges_objects, false)").select("org").distinct()
 
 
-@rule(like="rows", inline=True)
+@rule(like="rows", filters=True)
 def of_hierarchy(rows: DataFrame) -> DataFrame:
     """Return the rows that belong to the hierarchy."""
     return rows.where(F.col("folder") == HIERARCHY)

@@ -45,7 +45,7 @@ INTACT = f"CASE WHEN blocks IS NULL THEN coalesce({INTACT_BODY}, false) ELSE {IN
 """The SQL condition for an undamaged row of `content`, which may also be a block list."""
 
 
-@rule(like="messages")
+@rule(like="messages", inline=True)
 def addressed_to_local(messages: DataFrame, *, local: DataFrame, hosted: DataFrame) -> DataFrame:
     """Return a peer's messages to the `local` stores, with only these as recipients.
 
@@ -73,7 +73,7 @@ def carried_ranges(messages: DataFrame) -> DataFrame:
     return deliveries.where("lost is null").select(*REPLICA_KEY, "message_id", F.inline("carries"))
 
 
-@rule("keys", drives=("replicas", "announced"))
+@rule("keys", drives=("replicas", "announced"), inline=True)
 def receiving_replicas(replicas: DataFrame, announced: DataFrame, *, local: DataFrame) -> DataFrame:
     """Return the replicas that may accept content in this round: the live ones, and those that `announced` changes list.
 
@@ -307,7 +307,7 @@ def stale_replies(replies: DataFrame, *, ledger: DataFrame, echo_key: str, repli
     return joined.where("coalesce(echo, 0) < unix_micros(at)").select(*MESSAGE_KEY)
 
 
-@rule(like="messages")
+@rule(like="messages", inline=True)
 def mark_arrived(messages: DataFrame, *, stale: DataFrame, clocks: DataFrame) -> DataFrame:
     """Date pulled messages with the local round, in which they are due. A `stale` reply becomes an ordinary status message."""
     joined = messages.join(clocks, "org").join(stale.distinct().withColumn("_stale", F.lit(True)), list(MESSAGE_KEY), "left")

@@ -4,13 +4,15 @@ import errno
 import os
 import threading
 import time
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from pfspark.replication.hosts import exchange
+from pfspark.model.constants import RoundKind
+from pfspark.replication.hosts import exchange, polling
 from pfspark.storage.delta.delta_log import commit_name, latest_version
 from pfspark.storage.remote.files import MountedFiles
+from pfspark.storage.rounds.ledger import LedgerRow
 from tests.support.hosts import named
 from tests.support.job_history import completed_stages
 from tests.support.peers import blocking, opened_paths
@@ -29,6 +31,18 @@ def poll(sites, host):
 def send(sites, name, store="PFS1"):
     sites.post(store, "/Sales", name)
     assert sites.step(sites.declared["stores"][store]["host"])
+
+
+def test_remembered_digest_is_used_only_below_its_direct_successor():
+    def row(number, before, writer="first"):
+        now = datetime.now(UTC)
+        unsealed = LedgerRow(round=number, kind=RoundKind.PLAYED, writer=writer, began=now, ended=now, versions={}, cursors={})
+        return unsealed.sealed(before)
+
+    seen, after_rollback = row(5, "fourth"), row(5, "fourth", writer="second")
+    assert polling._proven_digest(row(6, seen.digest), seen) == {5: seen.digest}
+    for other in (after_rollback, row(6, after_rollback.digest), row(7, seen.digest)):
+        assert polling._proven_digest(other, seen) == {}
 
 
 def check_requests(sites):

@@ -23,8 +23,7 @@ from pfspark.replication.hosts.verification import CNSET_TABLES, require_intact
 from pfspark.replication.scheduling import PeerWork
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.rules import state as state_rules
-from pfspark.rules import status, transfer, transitions
-from pfspark.spark.data.conversion import schema_of
+from pfspark.rules import status, transfer
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.lazy_session import Check
 from pfspark.spark.scratch.checkpoint import Materializer
@@ -230,9 +229,7 @@ def cursors_after(head: Head, incoming: Incoming, sent: Relation, round_times: M
 
 
 def _deliver(state: ReplicationState, pulled: Pulled) -> None:
-    no_receipts = Relation.empty(schema_of("receipts")).node
-    in_flight = state.evaluator.run(transitions.in_flight_update(pulled.messages.node, no_receipts))
-    state.update({"changes": pulled.changes, "in_flight": in_flight})
+    state.update({"changes": pulled.changes, "in_flight": pulled.in_flight})
     state.append("in_flight_statuses", pulled.messages)
 
 

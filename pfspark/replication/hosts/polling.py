@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
+from typing import NamedTuple
 
 import pyarrow as pa
 
@@ -19,7 +20,14 @@ from pfspark.replication.directory import DIRECTORY, directory
 from pfspark.spark.data.arrow_keys import TablesByName
 from pfspark.spark.jobs.watchdog import Watched
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
-from pfspark.storage.remote.tables import forget, latest_versions, open_peer, reads_committed_directory, require_whole_ledger
+from pfspark.storage.remote.tables import (
+    ORDINARY,
+    forget,
+    latest_versions,
+    open_peer,
+    reads_committed_directory,
+    require_whole_ledger,
+)
 from pfspark.storage.rounds.cursors import Cursor
 from pfspark.storage.rounds.ledger import LEDGER, LedgerRow
 from pfspark.storage.snapshot import Snapshot
@@ -54,13 +62,21 @@ class PeerLedger:
     digests: Mapping[int, str]
 
 
+class _VerifiedRow(NamedTuple):
+    """A peer's last ledger row, and the `PeerLedger.digests` for a cursor."""
+
+    row: LedgerRow
+    cursor: Cursor | None
+    digests: Mapping[int, str]
+
+
 class Poller:
     """Polls one peer. No attempt starts while another is under way, so blocked threads do not accumulate."""
 
     def __init__(self, local: Tables, org: str, host: str, lake: str) -> None:
         self._local, self._org, self._host, self._lake = local, org, host, lake
         self._tables: Tables | None = None
-        self._verified: tuple[object, Mapping[int, str]] | None = None
+        self._verified: _VerifiedRow | None = None
         self._directories: dict[bool, tuple[object, TablesByName]] = {}
         self._overdue: Watched[PeerLedger] | None = None
         self._patience_s = FIRST_PATIENCE_S
@@ -112,15 +128,21 @@ class Poller:
         row = snapshot.row
         if cursor and cursor.round > row.round:
             require_whole_ledger(snapshot.tables)
-        if self._verified is None or self._verified[0] != (row, cursor):
-            expected = {1: cursor.lake, cursor.round: cursor.digest} if cursor else {1: ""}
-            digests = ledger_digests(snapshot, {*expected, row.round - 1})
-            suspects = {number for number, digest in expected.items() if number <= row.round and digests.get(number) != digest}
-            if row.sealed(digests.get(row.round - 1, "")) != row:
-                raise _ledger_damage(snapshot, row.round)
-            require_sealed(snapshot, suspects)
-            self._verified = (row, cursor), digests
-        return self._verified[1]
+        last = self._verified
+        if last and (last.row, last.cursor) == (row, cursor):
+            return last.digests
+        is_unchanged = last is not None and last.row == row
+        known = last.digests if last and is_unchanged else _proven_digest(row, last.row if last else None)
+        expected = {1: cursor.lake, cursor.round: cursor.digest} if cursor else {1: ""}
+        digests = ledger_digests(snapshot, {*expected, row.round - 1}, known)
+        suspects = {number for number, digest in expected.items() if number <= row.round and digests.get(number) != digest}
+        if row.sealed(digests.get(row.round - 1, "")) != row:
+            raise _ledger_damage(snapshot, row.round)
+        require_sealed(snapshot, suspects)
+        if not (is_unchanged or (known and row.kind in ORDINARY)):  # pinned versions can repeat after a rollback or a repair
+            self._directories = {}
+        self._verified = _VerifiedRow(row, cursor, digests)
+        return digests
 
     def _is_host(self, entries: TablesByName) -> bool:
         return any((row["org"], row["host"]) == (self._org, self._host) for row in entries["organizations"].to_pylist())
@@ -143,7 +165,8 @@ class Poller:
     def _directory(self, snapshot: Snapshot, table_versions: Mapping[str, int], *, is_latest: bool) -> TablesByName:
         """Return the directory at these versions. The latest directory and the committed one are cached separately."""
         versions = {name: table_versions[name] for name in DIRECTORY}
-        fingerprint = snapshot.row.digest, versions  # versions can repeat after a rollback
+        # A version that no round has pinned can be lost and used again, even in an unbroken series of rounds.
+        fingerprint = snapshot.row.digest if is_latest else None, versions
         if is_latest not in self._directories or self._directories[is_latest][0] != fingerprint:
             self._directories[is_latest] = fingerprint, _validated(directory(replace(snapshot, user_table_versions=versions)))
         return self._directories[is_latest][1]
@@ -159,21 +182,28 @@ class KnownDigests:
     """Remembers `ledger_digests` while a ledger's last digest, which covers all earlier rows, stays the same."""
 
     def __init__(self) -> None:
-        self._known: tuple[str, dict[frozenset[int], dict[int, str]]] = "", {}
+        self._known: tuple[LedgerRow | None, Mapping[int, str], dict[frozenset[int], dict[int, str]]] = None, {}, {}
 
     def of(self, snapshot: Snapshot, rounds: Collection[int]) -> dict[int, str]:
         """See `ledger_digests`."""
-        row, (digest, results) = snapshot.row, self._known
-        if digest != row.digest:
-            self._known = row.digest, (results := {})
+        row, (last, proven, results) = snapshot.row, self._known
+        if last is None or last.digest != row.digest:
+            self._known = row, (proven := _proven_digest(row, last)), (results := {})
         if (key := frozenset(rounds)) not in results:
-            results[key] = ledger_digests(snapshot, rounds)
+            results[key] = ledger_digests(snapshot, rounds, proven)
         return results[key]
 
 
-def ledger_digests(snapshot: Snapshot, rounds: Collection[int]) -> dict[int, str]:
-    """Return the digests of those of the given rounds that the ledger has."""
-    known = {1: snapshot.summary.lake, snapshot.row.round: snapshot.row.digest}
+def _proven_digest(row: LedgerRow, earlier: LedgerRow | None) -> dict[int, str]:
+    """Return the digest of an `earlier` row by its round, if the seal of `row` proves that it directly follows that row."""
+    if earlier is None or row.round != earlier.round + 1 or row.sealed(earlier.digest) != row:
+        return {}
+    return {earlier.round: earlier.digest}
+
+
+def ledger_digests(snapshot: Snapshot, rounds: Collection[int], proven: Mapping[int, str] | None = None) -> dict[int, str]:
+    """Return the digests of those of the given rounds that the ledger has. Those in `proven` are not read again."""
+    known = {**(proven or {}), 1: snapshot.summary.lake, snapshot.row.round: snapshot.row.digest}
     digests = {number: known[number] for number in rounds if known.get(number)}
     others = snapshot.ledger_rows({*rounds} - digests.keys(), ["round", "digest"])
     return digests | {row["round"]: row["digest"] for row in others.to_pylist()}

@@ -32,13 +32,14 @@ from pfspark.replication.hosts.verification import Rounds, Verified, intact_rows
 from pfspark.replication.recovery import store_keys
 from pfspark.replication.state import SCHEMAS, ReplicationState, times
 from pfspark.replication.tree_rebuild import of_hierarchy
-from pfspark.rules import receiving, sending, transfer
+from pfspark.rules import receiving, sending, transfer, transitions
 from pfspark.rules import state as state_rules
 from pfspark.rules.blocks import large_bodies
-from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges, union_all
+from pfspark.rules.dataframe_ops import BY_RANGES, in_ranges, materialized, union_all
 from pfspark.spark.data.conversion import schema_of, struct
 from pfspark.spark.data.relation import Relation
-from pfspark.spark.execution.evaluator import PUSHED_KEYS, Evaluator
+from pfspark.spark.execution.evaluator import EAGER_ROWS, PUSHED_KEYS, Evaluator
+from pfspark.spark.graph.dag import rule
 from pfspark.spark.graph.pushdown import narrowed
 from pfspark.spark.jobs.watchdog import report_progress
 from pfspark.storage.disk_space import shortage_in_lake
@@ -64,23 +65,26 @@ class Offer:
         peer: The peer.
         snapshot: The round up to which the messages were read.
         messages: The messages to local stores, with the peer's round numbers and times.
-        wanted: The ranges that they carry and that the recipients have not applied.
+        replies: Those of them that answer a delete-pending replica.
+        wanted: The ranges that the messages carry and that the recipients have not applied.
         announced: The hierarchy changes in these ranges.
     """
 
     peer: Peer
     snapshot: Snapshot
     messages: Relation
+    replies: Relation
     wanted: Relation
     announced: Relation
 
 
 @dataclass(frozen=True)
 class Pulled:
-    """The rows that a round adds to `messages` and `changes`. The bodies of the carried changes are already committed."""
+    """The rows that a round adds to three tables. The bodies of the carried changes are already committed."""
 
     messages: Relation
     changes: Relation
+    in_flight: Relation
 
 
 class Puller:
@@ -99,14 +103,18 @@ class Puller:
         assert peer.snapshot is not None
         peer_stores = store_keys({self._org: self._hosts.stores_of(peer.host)}).node
         unread = self._unread_messages(peer)
-        messages = self._evaluator.run(transfer.addressed_to_local(unread.node, local=self._local, hosted=peer_stores))
+        addressed = transfer.addressed_to_local(unread.node, local=self._local, hosted=peer_stores)
+        messages, carriers = _output_and_input(addressed, unread)
         own_entries = state_rules.own_rows(self._state.node("state"), replicas=self._state.node("replicas"))
         applied = state_rules.ranges_of(own_entries, entry=Entry.APPLIED)
-        ranges = receiving.new_ranges(transfer.carried_ranges(messages.node), applied=applied)
-        wanted = self._evaluator.run(ranges)
-        hierarchy = self._evaluator.run(of_hierarchy(wanted.node))
-        announced = self._evaluator.run(self._offered_changes(peer, hierarchy).rows.node)
-        return Offer(peer, peer.snapshot, messages, wanted, announced)
+        wanted = receiving.new_ranges(transfer.carried_ranges(carriers), applied=applied)
+        replies = transfer.of_type(messages, type=MessageType.STATUS, flag=Flag.DELETE_PENDING)
+        results = self._evaluator.run_all(
+            {"messages": messages, "replies": replies, "wanted": wanted, "hierarchy": of_hierarchy(wanted)}
+        )
+        hierarchy = results.pop("hierarchy")
+        announced = self._evaluator.view(in_ranges(self._offered_changes(peer, hierarchy).rows.node, hierarchy.node))
+        return Offer(peer, peer.snapshot, announced=self._evaluator.run(announced.node), **results)
 
     def copy_offer(self, offer: Offer, offers: Sequence[Offer], sources: Sequence[Peer]) -> Pulled:
         """Copy and verify what an offer carries. Raises one of `READ_ERRORS` if either lake fails.
@@ -125,24 +133,34 @@ class Puller:
         offered, damage = self._offered_changes(offer.peer, lacking)
         if damage:
             logger.warning("Refusing changes from host %s: %s. %s.", offer.peer.host, damage, REMEDY)
-        added = from_sender = evaluator.run(transfer.new_changes(offered.node, known=known.node, clocks=self._clocks))
+        added = from_sender = self._new_changes(offered, lacking, known)
         if sources and not lacking.is_empty and self._has_responses(offer):
             for peer in sources:
                 added = added.union(self._changes_if_readable(peer, self._lacking(lacking, added), known))
         changes = added.union(known).node
         is_bulk = added.rows is None and added.estimated_rows > PUSHED_KEYS  # then a later shuffle removes repeats
-        hashes = evaluator.plan(transfer.referenced_hashes(changes)) if is_bulk else evaluator.run(transfer.body_hashes(changes))
+        results = evaluator.run_all(
+            {
+                **({} if is_bulk else {"hashes": transfer.body_hashes(changes)}),
+                "large": large_bodies(changes, threshold=blocks.LAYOUT.threshold),
+                "incomplete": transfer.incomplete_ranges(needed.node, changes=changes),
+                "without_replica": transfer.outside_replicas(offer.wanted.node, needed=needed.node),
+            }
+        )
+        hashes = evaluator.plan(transfer.referenced_hashes(changes)) if is_bulk else results["hashes"]
         # The bodies of known changes are usually stored already, however recently the peer added them.
         new = needed if known.is_empty and added.count == from_sender.count else None
         failed = self._copy_bodies(offer, hashes, sources, new)
-        failed = union_all(failed, self._copy_large_bodies(offer, changes, sources, new).node)
-        without_replica = transfer.outside_replicas(offer.wanted.node, needed=needed.node)
+        failed = union_all(failed, self._copy_large_bodies(offer, results["large"], sources, new).node)
         checked = transfer.split_refused(
-            transfer.refuse_without_replica(offer.messages.node, without_replica=without_replica),
-            refused=self._refused_ranges(needed.node, changes, failed),
+            transfer.refuse_without_replica(offer.messages.node, without_replica=results["without_replica"].node),
+            refused=self._refused_ranges(needed.node, results["incomplete"].node, changes, failed),
         )
-        messages = evaluator.run(transfer.mark_arrived(checked, stale=self._stale_replies(offer), clocks=self._clocks))
-        return Pulled(messages.select(MESSAGES), added)
+        arrived = transfer.mark_arrived(checked, stale=self._stale_replies(offer), clocks=self._clocks)
+        messages, deliverable = _output_and_input(arrived, offer.messages)
+        in_flight = transitions.in_flight_update(deliverable, Relation.empty(schema_of("receipts")).node)
+        pulled = evaluator.run_all({"messages": messages, "in_flight": in_flight})
+        return Pulled(pulled["messages"].select(MESSAGES), added, pulled["in_flight"])
 
     def _unread_messages(self, peer: Peer) -> Relation:
         """Return the intact messages after the cursor. An unreadable file fails the pull, because the peer can repair that."""
@@ -174,36 +192,42 @@ class Puller:
         return not self._evaluator.run(responses).is_empty
 
     def _offered_changes(self, peer: Peer, ranges: Relation) -> Verified:
-        """Select a peer's intact changes. A large result is a plan, so that only the new changes go to scratch storage."""
+        """Return a peer's intact changes in the ranges, possibly with others of the same rounds.
+
+        A large result is a plan, so that only the new changes go to scratch storage.
+        """
         assert peer.snapshot is not None
-        evaluator, nothing = self._evaluator, Relation.empty(SCHEMAS["changes"])
+        evaluator, nothing = self._evaluator, Relation.empty(schema_of("changes"))
         try:
-            if ranges.is_empty or (rounds := rounds_of(evaluator, self._locate(peer, ranges))) is None:
+            if ranges.is_empty or (rounds := peer.snapshot.optimistically(partial(self._locate, peer, ranges))) is None:
                 return Verified(nothing, None)
             rows, damage = intact_rows(evaluator, peer.snapshot, "changes", rounds)
         except READ_ERRORS as error:
             if (unreadable := self._damage_at(peer.snapshot, "changes", error)) is None:
                 raise
             return Verified(nothing, f"its file changes/{unreadable.file} is missing or corrupt")
-        # A filter on `rows` would read them from the peer again.
-        return Verified(evaluator.view(in_ranges(rows.node, ranges.node)).select(SCHEMAS["changes"]), damage)
+        # A filter on uncached rows would read them from the peer again.
+        return Verified(narrowed(rows, ranges, BY_RANGES) if rows.is_cached else rows, damage)
 
-    def _locate(self, peer: Peer, ranges: Relation) -> Relation:
+    def _locate(self, peer: Peer, ranges: Relation, source: Snapshot) -> Rounds | None:
         """Find the rounds of a peer's changes. Most are sent as soon as they are made, and then no older file is opened."""
-        assert peer.snapshot is not None
-        changes = peer.snapshot.relation("changes").select(CHANGE_ROUNDS)
+        report_progress()  # a query that failed because it was cancelled must not be repeated
+        changes = source.relation("changes").select(CHANGE_ROUNDS)
         if changes.can_fetch:
             unread = changes.where(lambda column: column("round") > peer.unread_after)
             if (recent := narrowed(unread, ranges, BY_RANGES).fetched()).is_cached:
                 found = self._evaluator.run(in_ranges(recent.node, ranges.node))
                 if self._evaluator.run(transfer.incomplete_ranges(ranges.node, changes=found.node)).is_empty:
-                    return found
-        return self._evaluator.view(in_ranges(narrowed(changes, ranges, BY_RANGES).fetched().node, ranges.node))
+                    return rounds_of(self._evaluator, found)
+        found = self._evaluator.view(in_ranges(narrowed(changes, ranges, BY_RANGES).fetched().node, ranges.node))
+        return rounds_of(self._evaluator, found)
+
+    def _new_changes(self, offered: Relation, ranges: Relation, known: Relation) -> Relation:
+        return self._evaluator.run(_new_in_ranges(offered.node, ranges=ranges.node, known=known.node, clocks=self._clocks))
 
     def _changes_if_readable(self, peer: Peer, ranges: Relation, known: Relation) -> Relation:
         def read() -> Relation:
-            offered = self._offered_changes(peer, ranges).rows
-            return self._evaluator.run(transfer.new_changes(offered.node, known=known.node, clocks=self._clocks))
+            return self._new_changes(self._offered_changes(peer, ranges).rows, ranges, known)
 
         try:
             if not ranges.is_empty:
@@ -247,11 +271,9 @@ class Puller:
                 failed = self._copy_if_readable(peer, failed)
         return transfer.failure_reasons(failed.select(HASHES).node, offered=offered.node)
 
-    def _copy_large_bodies(self, offer: Offer, changes: DataFrame, sources: Sequence[Peer], new: Relation | None) -> Relation:
+    def _copy_large_bodies(self, offer: Offer, bodies: Relation, sources: Sequence[Peer], new: Relation | None) -> Relation:
         """Copy the blocks of the lists that `_copy_bodies` has stored. Return the incomplete bodies, each with the reason."""
-        large = (
-            () if self._dry_run else self._evaluator.records(large_bodies(changes, threshold=blocks.LAYOUT.threshold), ["hash"])
-        )
+        large = () if self._dry_run else self._evaluator.records(bodies, ["hash"])
         results = ({"hash": row["hash"], "reason": self._copy_blocks(offer, row["hash"], sources, new)} for row in large)
         return Relation.of((each for each in results if each["reason"]), f"{transfer.HASHES}, reason string")
 
@@ -280,17 +302,19 @@ class Puller:
 
     def _likely_periods(self, offer: Offer, ranges: Relation) -> Iterator[Period]:
         """Yield the times, by the peer's clock, at which it may have stored some bodies. The first costs no query."""
-        source = offer.snapshot
-        if source.relation(LEDGER).can_fetch:
-            yield cursors.from_micros(offer.peer.record.read_at), MAX_TIME
+        yield cursors.from_micros(offer.peer.record.read_at), MAX_TIME
+        yield offer.snapshot.optimistically(partial(self._ingestion_period, offer, ranges))
+
+    def _ingestion_period(self, offer: Offer, ranges: Relation, source: Snapshot) -> Period:
+        report_progress()  # a query that failed because it was cancelled must not be repeated
         changes = narrowed(source.relation("changes").select(CHANGE_ROUNDS), ranges, BY_RANGES).fetched()
         pulled = self._evaluator.view(in_ranges(changes.node, ranges.node))
         known = rounds_of(self._evaluator, changes) if changes.is_cached else None
         first, last, _ = known or Rounds(offer.peer.unread_after, source.row.round)
         ledger = source.relation(LEDGER).where(Rounds(first - EARLIER_ROUNDS, last).condition).select(ROUND_TIMES).fetched()
         period = transfer.ingestion_period(pulled.node, ledger=ledger.node)
-        [bounds] = self._evaluator.collect(period).to_pylist()
-        yield bounds["first"], bounds["last"]
+        [bounds] = self._evaluator.collect(self._evaluator.run_few(period, max_rows=1)).to_pylist()
+        return bounds["first"], bounds["last"]
 
     def _copy(self, source: Snapshot, hashes: Relation) -> Relation:
         return copy_from(self._evaluator, source, self._snapshot, hashes, dry_run=self._dry_run)
@@ -303,9 +327,9 @@ class Puller:
             logger.info("Cannot take bodies from host %s instead: %s", peer.host, error)
             return hashes
 
-    def _refused_ranges(self, needed: DataFrame, changes: DataFrame, failed: DataFrame) -> DataFrame:
+    def _refused_ranges(self, needed: DataFrame, incomplete: DataFrame, changes: DataFrame, failed: DataFrame) -> DataFrame:
         """Return the needed ranges whose change row or body is unavailable, each with the reason."""
-        absent = transfer.without_changes(transfer.incomplete_ranges(needed, changes=changes), changes=changes)
+        absent = transfer.without_changes(incomplete, changes=changes)
         versions = transfer.changes_without_body(changes, failed=failed)
         bodyless = transfer.at_recipients(versions, needed=needed)
         held = state_rules.contents_of(self._state.node("state"), replicas=self._state.node("replicas"))
@@ -315,12 +339,27 @@ class Puller:
         return union_all(absent, transfer.unless_superseded(bodyless, superseded=superseded))
 
     def _stale_replies(self, offer: Offer) -> DataFrame:
-        replies = self._evaluator.run(transfer.of_type(offer.messages.node, type=MessageType.STATUS, flag=Flag.DELETE_PENDING))
+        replies = offer.replies
         # A reply whose ledger row is damaged has no echo, and counts as stale.
         rounds = {row["round"] for row in self._evaluator.records(replies, MESSAGE_KEY)}
         ledger = Relation.of((row.to_dict() for row in sealed_rounds(offer.snapshot, rounds)), schema_of(LEDGER))
         echo_key = cursors.key("echo", self._org, self._hosts.local)
         return transfer.stale_replies(replies.node, ledger=ledger.node, echo_key=echo_key, replicas=self._state.node("replicas"))
+
+
+@rule(like="known", needs=("offered", "ranges"))
+def _new_in_ranges(offered: DataFrame, *, ranges: DataFrame, known: DataFrame, clocks: DataFrame) -> DataFrame:
+    """Select the new changes in one step, so that those in the ranges take no query and no scratch storage of their own."""
+    return transfer.new_changes(in_ranges(offered, ranges).drop("round"), known=known, clocks=clocks)
+
+
+def _output_and_input(step: DataFrame, source: Relation) -> tuple[DataFrame, DataFrame]:
+    """Return an inline step on the rows of `source` as a graph output, and as the input of another step.
+
+    A few rows are computed twice, so that the other step need not wait for a query.
+    """
+    output = materialized(step)
+    return output, step if source.is_cached and source.estimated_rows <= EAGER_ROWS else output
 
 
 def copy_from(evaluator: Evaluator, source: Snapshot, target: Snapshot, hashes: Relation, *, dry_run: bool = False) -> Relation:

@@ -7,6 +7,7 @@ no writer or reader, survives compaction, and also reveals the rows that damaged
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import Any, NamedTuple
 
 from pyspark.sql import DataFrame
@@ -20,6 +21,8 @@ from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Columns, Relation
 from pfspark.spark.execution.evaluator import PUSHED_KEYS, Evaluator
 from pfspark.spark.graph.dag import rule
+from pfspark.spark.jobs.watchdog import report_progress
+from pfspark.spark.scratch.checkpoint import FEW_ROWS
 from pfspark.storage.remote.tables import forget
 from pfspark.storage.rounds import digests, legacy_digests, sha256_digests
 from pfspark.storage.rounds.ledger import LEDGER
@@ -54,9 +57,8 @@ class Verified(NamedTuple):
 
 def intact_rows(evaluator: Evaluator, snapshot: Snapshot, name: str, rounds: Rounds) -> Verified:
     """Read all rows that some rounds have written to a table, and leave out the rounds that differ from their digest."""
-    rows = snapshot.relation(name).where(rounds.condition)
-    rows = rows.fetched() if rows.can_fetch else evaluator.cache_if_small(rows, expect_few=True)
-    damaged = _mismatched(evaluator, name, rows, _recorded(snapshot, rounds))
+    rows, recorded = snapshot.optimistically(partial(_rows_and_digests, evaluator, name, rounds))
+    damaged = _mismatched(evaluator, name, rows, recorded)
     if damaged and (rewrite := _last_rewrite(evaluator, snapshot, name, min(damaged))):
         rewritten = snapshot.relation(name).where(Rounds(1, rewrite).condition).fetched()
         if not _mismatched(evaluator, name, rewritten, _recorded(snapshot, Rounds(rewrite, rewrite)), rewrite):
@@ -92,11 +94,22 @@ def require_intact_restores(evaluator: Evaluator, snapshot: Snapshot) -> None:
 
 def rounds_of(evaluator: Evaluator, rows: Relation) -> Rounds | None:
     """Return the rounds that wrote some rows, or None if there are no rows. Of very many rounds, return only the span."""
-    if rows.rows is not None:
-        numbers = rows.rows["round"].unique().to_pylist()
-    else:
-        numbers = [row["round"] for row in evaluator.records(_distinct_rounds(rows.node), ["round"])]
+    if rows.rows is None:
+        spans = evaluator.collect(evaluator.run_few(_round_span(rows.node), max_rows=1))
+        return next((Rounds(**span) for span in spans.to_pylist()), None)
+    numbers = rows.rows["round"].unique().to_pylist()
     return Rounds(min(numbers), max(numbers), numbers if len(numbers) <= PUSHED_KEYS else None) if numbers else None
+
+
+def _rows_and_digests(evaluator: Evaluator, name: str, rounds: Rounds, snapshot: Snapshot) -> tuple[Relation, Relation]:
+    """Return the rows of some rounds and their `RECORDED` digests. If both are few, Spark reads them in one query."""
+    report_progress()  # a query that failed because it was cancelled must not be repeated
+    rows, recorded = snapshot.relation(name).where(rounds.condition), _recorded(snapshot, rounds)
+    if rows.can_fetch:
+        return rows.fetched(), recorded
+    is_short = len(rounds.only or range(rounds.first, rounds.last + 1)) <= FEW_ROWS
+    cached = evaluator.cache_all_if_small({"rows": rows, "recorded": recorded} if is_short else {"rows": rows}, expect_few=True)
+    return cached["rows"], cached.get("recorded", recorded)
 
 
 def _recorded(snapshot: Snapshot, rounds: Rounds) -> Relation:
@@ -152,9 +165,13 @@ def _except_rounds(rows: DataFrame, *, rounds: DataFrame) -> DataFrame:
     return rows.join(rounds, "round", "left_anti").select(*rows.columns)
 
 
-@rule("round bigint")
-def _distinct_rounds(rows: DataFrame) -> DataFrame:
-    return rows.select("round").distinct()
+@rule("first bigint, last bigint, only array<bigint>")
+def _round_span(rows: DataFrame) -> DataFrame:
+    """Return the fields of `Rounds` as one row, or no row if there are no rounds."""
+    numbers = F.collect_set("round")
+    only = F.when(F.size(numbers) <= PUSHED_KEYS, numbers)
+    span = rows.agg(F.min("round").alias("first"), F.max("round").alias("last"), only.alias("only"))
+    return span.where(F.col("first").isNotNull())
 
 
 @rule("round bigint")
