@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import pkgutil
+import subprocess
 import tarfile
 import time
 from collections.abc import Iterator
@@ -66,8 +67,7 @@ class CatalogCopy(Copy):
 
 
 def unpack(root: Path) -> None:
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(root, filter="data")
+    subprocess.run(["tar", "-xf", ARCHIVE, "-C", root], check=True)  # `tarfile` has no extraction filters before Python 3.11.4
 
 
 @contextmanager

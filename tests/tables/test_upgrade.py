@@ -69,8 +69,8 @@ def earlier_release(tmp_path_factory):
     if not shutil.which("git") or subprocess.run(["git", "cat-file", "-e", RELEASE], cwd=processes.ROOT).returncode:
         pytest.skip(f"This checkout does not have the commit {RELEASE}.")
     directory = tmp_path_factory.mktemp("release")
-    subprocess.run(["git", "archive", "--output", directory / "code.tar", RELEASE], cwd=processes.ROOT, check=True)
-    shutil.unpack_archive(directory / "code.tar", directory, filter="data")
+    subprocess.run(["git", "archive", "--output", directory / "code.zip", RELEASE], cwd=processes.ROOT, check=True)
+    shutil.unpack_archive(directory / "code.zip", directory)
     return directory
 
 
