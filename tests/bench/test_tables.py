@@ -35,11 +35,11 @@ WARM_UP_ROWS, OVERWRITES = 200_000, 10
 FOLDERS = ("/Warm", "/Table")
 
 
-def rows_query(rows, seed=0):
+def rows_query(ids, seed=0):
     random = f"substring(unhex(sha2(concat({seed}, ' ', id), 512)), 1, 50)"
     return (
         f"SELECT id, int(id % 1000) AS quantity, timestamp_seconds(1767225600 + id) AS updated, "
-        f"concat('product of the category ', lpad(id % 5000, 6, '0')) AS name, {random} AS payload FROM range({rows})"
+        f"concat('product of the category ', lpad(id % 5000, 6, '0')) AS name, {random} AS payload FROM {ids}"
     )
 
 
@@ -61,10 +61,10 @@ def tables_of(sites, root, folder):
     return [Copy(sites[host], store, root / f"{store}{folder[1:]}", folder) for host, [store] in TWO.items()]
 
 
-def carry(source, target, expected):
+def carry(source, target, expected, key="id"):
     """Return the seconds of each stage of one replication."""
     stages, counts = {}, {}
-    stages["sending pass"], counts["pulled"] = timed(lambda: source.sync(key="id")["pulled"])
+    stages["sending pass"], counts["pulled"] = timed(lambda: source.sync(key=key)["pulled"])
     stages["send"], _ = timed(lambda: source.lake.run(flush=True))
     stages["pull"], _ = timed(lambda: target.lake.run(flush=True))
     stages["writing pass"], counts["pushed"] = timed(lambda: target.sync()["pushed"])
@@ -79,7 +79,8 @@ def fingerprint(spark, name):
 def replicate(sites, root, folder, rows):
     """Return the stages and the baseline of each workload, and the size of each lake as a multiple of the table's."""
     bulk, (source, target), bare = session_for_rows(sites.spark, BULK_ROWS), tables_of(sites, root, folder), root / folder[1:]
-    bulk.sql(f"CREATE TABLE {source.name} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {rows_query(rows)}")
+    query = rows_query(f"range({rows})")
+    bulk.sql(f"CREATE TABLE {source.name} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {query}")
     baseline, _ = timed(lambda: bulk.sql(f"CREATE TABLE delta.`{bare}` USING delta AS SELECT * FROM {source.name}"))
     before = [size_of(each.lake.where) for each in (source, target)]
     times = {"first copy": (carry(source, target, rows), baseline)}
@@ -161,10 +162,10 @@ def test_overwrites_leave_no_history_after_the_retention(spark, tmp_path, pytest
     monkeypatch.setattr(compaction, "BODY_GRACE", timedelta(0))
     with hosts(spark, tmp_path) as sites:
         source, target = tables_of(sites, tmp_path, FOLDERS[1])
-        table_size = size_of(source.create(rows_query(rows)).path)
+        table_size = size_of(source.create(rows_query(f"range({rows})")).path)
         carry(source, target, rows)
         for seed in range(1, OVERWRITES + 1):
-            source.sql(f"INSERT OVERWRITE $t {rows_query(rows, seed)}")
+            source.sql(f"INSERT OVERWRITE $t {rows_query(f'range({rows})', seed)}")
             carry(source, target, rows)
         assert fingerprint(spark, source.name) == fingerprint(spark, target.name)
         source.lake.run(flush=True)  # it learns that the peer has pulled everything

@@ -3,13 +3,18 @@
 | Module | Result |
 |---|---|
 | `observation` | What the table's log, the records' state and the folder's listing contain |
+| `reseeding` | The same, in the folder's latest generation |
 | `situation` | Which `Situation` that is, and how the table numbers its versions |
+| `obstacles` | A reason to wait |
 | `plan` | The key, the columns and the change sets to apply, or a refusal |
+| `replacement` | Whether another site's reseed may replace the table |
 | `scope` | The keys to compare |
 | `inputs` | The rows, versions and records of these keys |
 | `decisions` | What to send, write and record for each key |
-| `deletion_limit` | The same, without the deletions that must be approved |
+| `deletion_limit`, `write_limits` | The same, without held deletions and rows that the table cannot take |
 | `values` | The rows to send and to write |
 | `next_state` | The state that holds afterwards |
 | `sending`, `writing` | The only steps that change the folder or the table |
+| `confirmation` | The state after the write, and any rows that it has altered |
+| `reporting`, `advice` | The notices and the warnings |
 """

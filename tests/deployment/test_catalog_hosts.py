@@ -1,0 +1,34 @@
+"""Two hosts with catalog lakes replicate tables along the code path of serverless compute, where each query takes a second."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support import compute
+from tests.support.processes import environment
+
+pytestmark = pytest.mark.integration
+
+MAX_QUERIES = {"sending pass": 35, "sending round": 35, "pulling round": 45, "writing pass": 35, "idle pass": 10}
+"""The limits for one changed row."""
+
+
+@pytest.fixture(scope="module")
+def seen(service):
+    command = compute.command("serverless", service, Path(compute.__file__).with_name("catalog_hosts.py"))
+    done = subprocess.run(command, env=environment(), capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr[-5000:]
+    print(done.stdout)
+    return json.loads(done.stdout.splitlines()[-1])
+
+
+def test_table_is_copied_and_updated(seen):
+    assert seen["counts"] == [{"pulled": 3}, {"pushed": 3}, {"pulled": 1, "known": 2}, {"pushed": 1, "known": 2}, {"known": 3}]
+    assert seen["rows"] == [[0, "old", "[1]"], [1, "new", "[1]"], [2, "old", "[1]"]]
+
+
+@pytest.mark.parametrize("step", MAX_QUERIES)
+def test_changed_row_takes_few_queries(seen, step):
+    assert 0 < seen["queries"][step] <= MAX_QUERIES[step], seen["queries"]
