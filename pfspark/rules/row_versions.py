@@ -41,6 +41,12 @@ def heads() -> Column:
     return F.concat(F.array_compact(F.array("winner")), or_empty(F.col("losers")))
 
 
+def count_conflicts() -> Column:
+    """Return the number of a key's `conflicts`."""
+    differing = F.filter("losers", lambda each: ~each["hash"].eqNullSafe(F.col("winner.hash")))
+    return F.when(F.col("losers").isNull(), 0).otherwise(F.size(differing))
+
+
 def number_of(version: Column) -> Column:
     """Return a version as an entry of a predecessor list."""
     return F.struct(version["origin"].alias("origin"), version["cn"].alias("cn"))
@@ -73,21 +79,22 @@ def _winners_first(versions: Column) -> Column:
 
 
 def with_versions(rows: DataFrame, version: Column, more: Column) -> DataFrame:
-    """Update `winner`, `losers` and `superseded` with a `version` and an array of `more`. Either may be null."""
+    """Update `winner`, `losers` and `superseded` with a new `version` and an array of `more` new ones. Either may be null."""
     winner, more = F.col("winner"), more.cast(f"array<{_NEW}>")
     follows_winner = winner.isNull() | ((winner["origin"] == version["origin"]) & (winner["cn"] < version["cn"]))
     is_only_head = follows_winner & version["predecessors"].isNull() & more.isNull() & F.col("losers").isNull()
     new = F.when(version.isNotNull() & ~is_only_head, F.concat(F.array(version), or_empty(more)))
+    # Usually there is no new version, or one that just follows the winner. Then `_new` is null, and nothing needs resolving.
     is_simple = F.col("_new").isNull()
 
-    lists = F.concat(or_empty(F.col("superseded")), F.flatten(F.array_compact(F.col("_new.predecessors"))))
+    predecessor_lists = F.concat(or_empty(F.col("superseded")), F.flatten(F.array_compact(F.col("_new.predecessors"))))
     candidates = F.array_distinct(F.concat(heads(), F.transform("_new", _stored)))
     undominated = F.filter("_candidates", lambda each: ~_is_dominated(each, F.col("_candidates"), F.col("superseded")))
     resolved = (
         rows.withColumn("_new", new)
         .withColumns(
             {
-                "superseded": F.when(is_simple, F.col("superseded")).otherwise(or_null(predecessors.merged(lists))),
+                "superseded": F.when(is_simple, F.col("superseded")).otherwise(or_null(predecessors.merged(predecessor_lists))),
                 "_candidates": F.when(~is_simple, candidates),
             }
         )

@@ -14,7 +14,7 @@ from deltalake import write_deltalake
 from pfspark.errors import SparkStartError
 from pfspark.model.schemas import TABLE_RECORDS
 from pfspark.spark.runtime.requirements import TIME_TRAVEL_SETTINGS
-from pfspark.sync.table import constraints, history, table_writes, user_table
+from pfspark.sync.table import constraints, history, sizing, table_writes, user_table
 from pfspark.sync.table.history import Commit, History, LoggedCommit, Match
 from pfspark.sync.table.steps import writing
 from tests.support.syncs import Killed
@@ -128,6 +128,19 @@ def test_no_setting_of_the_session_changes_a_key_or_a_hash(copies):
             c.sync()
     a.sql("DELETE FROM $t WHERE v IS NOT NULL")
     assert (a.send(), b.sync(), b.sync(full=True)) == ({"deleted": 1, "known": 1}, {"expunged": 1, "known": 1}, {"known": 1})
+
+
+@pytest.mark.exhaustive
+def test_key_ranges_hold_in_the_hour_that_a_time_zone_repeats(copies, monkeypatch):
+    """Both keys are 02:30 in Paris."""
+    monkeypatch.setattr(sizing, "BULK_ROWS", 0)  # so that the passes filter by key
+    a, b = copies[0].in_new_folder("times", "AB")
+    a.create("SELECT explode(array(TIMESTAMP'2026-10-25 00:30:00Z', TIMESTAMP'2026-10-25 01:30:00Z')) AS id, 'old' AS v")
+    a.send(key="id"), b.sync()
+    a.sql("UPDATE $t SET v = 'new' WHERE id = TIMESTAMP'2026-10-25 01:30:00Z'")
+    with session_setting(a.spark, "spark.sql.session.timeZone", "Europe/Paris"):
+        assert (a.send(), b.sync()) == ({"pulled": 1, "known": 1}, {"pushed": 1, "known": 1})
+    assert a.rows() == b.rows() and len(b.rows()) == 2
 
 
 @pytest.mark.integration

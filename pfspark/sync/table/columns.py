@@ -102,6 +102,8 @@ def nested_fields(kind: T.DataType, name: str = "") -> Iterator[tuple[str, T.Dat
 
 def as_literal(value: str, kind: T.DataType) -> str:
     """Return SQL that computes the text of an SQL literal for a scalar value. That text contains none of the user's."""
+    if isinstance(kind, T.TimestampType):  # as a local time, it would be ambiguous in the hour that a time zone repeats
+        return f"coalesce(concat('timestamp_micros(', unix_micros({value}), ')'), 'NULL')"
     as_hex = f"hex(CAST(CAST({value} AS STRING) AS BINARY))"
     return f"""coalesce(concat('CAST(CAST(X\\'', {as_hex}, '\\' AS STRING) AS {sql_type(kind)})'), 'NULL')"""
 
