@@ -27,6 +27,7 @@ COMMAND_MODULES = {
     "folders": ("folder", "replica"),
     "items": ("post", "modify", "delete", "undelete", "resolve", "import"),
     "export": ("export",),
+    "replicate": ("replicate",),
     "sync": ("sync",),
     "syncs": ("syncs",),
     "rounds": ("round", "run", "wait"),

@@ -31,6 +31,7 @@ EXAMPLES = {
     "resolve": "hello --store PFS1 --folder /Sales --keep PFS2:4",
     "import": "mail.mbox --store PFS1 --folder /Sales",
     "export": "copy.mbox --store PFS2 --folder /Sales",
+    "replicate": "main.sales --key products=sku",
     "sync": "imaps://ann@mail/Public --store PFS1 --folder /Shared",
     "syncs list": "--json",
     "syncs held": "--lake lake",

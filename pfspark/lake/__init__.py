@@ -38,6 +38,7 @@ from pfspark.lake.queries import DataFrameQueries
 from pfspark.lake.reading import display
 from pfspark.lake.record_queries import RecordQueries, status_records
 from pfspark.lake.replicas import Replicas
+from pfspark.lake.replicate import Replicate
 from pfspark.lake.restores import Restores
 from pfspark.lake.rounds import Rounds
 from pfspark.lake.search import Search
@@ -73,7 +74,7 @@ _STATUS_ERRORS = (PfsparkError, OSError, *SPARK_ERRORS)
 class Lake(
     Directory, Organizations, Folders, Replicas, Items, Imports, Exports, Rounds, DataFrameQueries, RecordQueries, Sql,
     HostQueries, Diagnostics, WhatIf, Maintenance, Restores, Submission, Documents, Sync, Search, Undeletion,
-    Publishing, WithFormerMembers,
+    Publishing, Replicate, WithFormerMembers,
 ):  # fmt: skip
     """A set of Delta tables that holds the replication state of one or more organizations.
 

@@ -128,10 +128,11 @@ class LakeContext:
 
     def current(self) -> Lookup:
         """Return a `Lookup` for the current state. The same instance is returned until the lake changes."""
-        head = self.head()
-        if self._latest is None or self._latest.evaluator is not head.state.evaluator or self._latest.snapshot != head.snapshot:
-            self._latest = Lookup(head.state.copy(), head)
-        return self._latest
+        with self.runner.lock:
+            head, latest = self.head(), self._latest
+            if latest is None or latest.evaluator is not head.state.evaluator or latest.snapshot != head.snapshot:
+                latest = self._latest = Lookup(head.state.copy(), head)
+            return latest
 
     def lookup(self, as_of: When, org: str | None) -> Lookup:
         """Return a `Lookup` for the state as of a round or time, or for the current state if `as_of` is None."""

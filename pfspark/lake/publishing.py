@@ -17,6 +17,7 @@ from pfspark.model.output_schemas import JsonRecord
 from pfspark.model.published_schemas import PUBLISHED_TABLES
 from pfspark.query import records
 from pfspark.query.json_records import format_time
+from pfspark.query.syncs import table_status
 from pfspark.replication.directory import DIRECTORY
 from pfspark.replication.hosts.polling import ledger_digests
 from pfspark.replication.loading import load_state
@@ -37,10 +38,11 @@ class Publishing:
     _context: LakeContext
 
     def publish(self, target: str | os.PathLike[str]) -> JsonRecord:
-        """Write the last round's `state`, `gaps`, `folders` and `hosts` to ordinary Delta tables. See `pfspark docs time-travel`.
+        """Write the last round's `state`, `gaps`, `folders` and `hosts`, and the replicated tables, to ordinary Delta tables.
 
         Only rows that have changed are written. The table `publications` gets a row with the round and the version of each
-        table. If the last round is already published, nothing is written. A publication also repairs one that has failed.
+        table. If the last round is already published and no replicated table has news, nothing is written. A publication also
+        repairs one that has failed. See `pfspark docs time-travel`.
 
         Args:
             target: A directory, URL or `catalog.schema` outside the lake. It and its tables are created if necessary.
@@ -62,10 +64,12 @@ def publish(context: LakeContext, where: str | os.PathLike[str]) -> JsonRecord:
     with target.opened(ledger_digests(context.runner.last_snapshot(), {1})[1]) as versions:
         last, snapshot = target.last_publication(), _last_committed(context)
         token = round_tokens.TEMPLATE % (snapshot.row.round, snapshot.row.digest[: round_tokens.DIGEST_CHARS])
-        if last and last["token"] == token and target.has_same_rows(last["versions"], versions):
+        tables = _replicated_tables(context)
+        is_published = last and last["token"] == token and target.has_same_rows(last["versions"], versions)
+        if last and is_published and (tables.is_empty or target.has_rows("tables", versions["tables"], tables)):
             return _as_record(target, last, dict.fromkeys(PUBLISHED_TABLES, 0), is_new=False)
         reader = _reader(context, snapshot)
-        versions, counts = target.update(_results(reader), versions)
+        versions, counts = target.update(_results(reader) | {"tables": tables}, versions)
         publication = {
             "publication": last["publication"] + 1 if last else 1, "round": snapshot.row.round, "token": token,
             "at": max(reader.at.values(), default=None), "org_times": dict(reader.at), "versions": versions,
@@ -74,6 +78,13 @@ def publish(context: LakeContext, where: str | os.PathLike[str]) -> JsonRecord:
         target.record(publication)
     context.runner.release_scratch()
     return _as_record(target, publication, counts, is_new=True)
+
+
+def _replicated_tables(context: LakeContext) -> Relation:
+    """Return the rows of `tables`. A pass changes them without a round, so they are those of the present."""
+    head = context.runner.head()
+    found = (each for org in head.policies for each in table_status.tables(head.snapshot, head.state.copy(), org))
+    return Relation.of(map(table_status.published, found), PUBLISHED_TABLES["tables"].ddl)
 
 
 def _last_committed(context: LakeContext) -> Snapshot:

@@ -180,7 +180,7 @@ class Sync:
         store: str,
         folder: str,
         *,
-        key: str | Iterable[str] | None = None,
+        key: str | Iterable[str] | bool | None = None,
         direction: str = "pull",
         delete: bool = False,
         max_delete: int | None = None,
@@ -196,6 +196,7 @@ class Sync:
         wait: bool = True,
         reseed: bool = False,
         policy_exempt: bool = False,
+        verify: bool = False,
     ) -> dict[str, dict[str, int]]:
         """Synchronize the rows of a Delta table with a folder, in one pass that runs no rounds.
 
@@ -205,7 +206,8 @@ class Sync:
             table: Name in a catalog, or path. A push creates the table if it does not exist.
             store: Store whose items are read and at which the edits are made.
             folder: Folder path or ID. One folder holds one table.
-            key: Column or columns that identify a row. The folder's first pass records them, and later ones may omit them.
+            key: Column or columns that identify a row, or False if the table has none. The folder's first pass records that,
+                and later ones may omit it.
             direction: `"pull"` changes only the lake, `"push"` only the table, and `"both"` either.
             delete: Also apply deletions, in the same direction.
             max_delete: Hold the deletions of a pass that has more than this many, if they are also over half of the rows.
@@ -225,6 +227,8 @@ class Sync:
             reseed: Make this table, with its columns and its key, the content of the folder. The other sites then replace theirs.
                 If the same sync is watching and `key` is omitted, it makes the reseed.
             policy_exempt: Declare that the session's user is exempt from the table's row filters and column masks.
+            verify: Instead of making a pass, compare every row with the folder's versions. The keys that differ although no
+                change of them is pending are passed to `left_out`, and counted as `differing`. This repairs nothing.
 
         Returns:
             For the folder's path, the numbers of rows that were `pulled` (sent), `pushed` (written), `known`, `deleted` (sent as
@@ -241,16 +245,21 @@ class Sync:
         from pfspark.lake.editing.sync_store import open_store
         from pfspark.sync.supervision import delegate_reset, starting
         from pfspark.sync.table.request import Request
-        from pfspark.sync.table.table_sync import key_names, synchronize
+        from pfspark.sync.table.table_sync import key_names, synchronize, verify_table
         from pfspark.sync.table.user_table import TableName
 
-        options = Options(direction, (), delete, False, max_delete, dry_run, reset, watch, rounds, wait, reseed=reseed)
+        options = Options(
+            direction, (), delete, False, max_delete, dry_run, reset, watch, rounds, wait, reseed=reseed, verify=verify
+        )
         names, reports, tables = key_names(key), Reports.of(left_out, progress, on_pass), self._context.tables
         name = TableName(os.fspath(table), *locations.resolve_table(tables.spark, table))
         with starting(tables, org, store, folder, name.sql, options):
             opened = open_store(self._context, org, store, folder, options)
-        delegated = None if reseed and names else delegate_reset(opened, name.sql, options, reports)  # a request has no key
-        return delegated or synchronize(Request(opened, name, names, options, full, policy_exempt), reports)
+        request = Request(opened, name, names, options, full or verify, policy_exempt)
+        if verify:
+            return verify_table(request, reports)
+        is_delegable = not reseed or names is None  # a request has no key
+        return (delegate_reset(opened, name.sql, options, reports) if is_delegable else None) or synchronize(request, reports)
 
     def row_conflicts(self, store: str, folder: str, *, org: str | None = None) -> DataFrame:
         """Return the versions of a synchronized table's rows that have lost a conflict, until somebody changes the row again.

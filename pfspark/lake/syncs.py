@@ -8,15 +8,14 @@ from datetime import datetime
 from pfspark.errors import RefusedError, UsageError
 from pfspark.lake import Lake
 from pfspark.model.output_schemas import JsonRecord
-from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.query.json_records import format_time
-from pfspark.query.syncs import sync_health
+from pfspark.query.syncs import sync_health, table_status
 from pfspark.query.syncs.sync_health import Health
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
-from pfspark.storage.delta.quoting import literal
 from pfspark.storage.sidecars import presence
 from pfspark.sync import holds, requests
+from pfspark.sync.health import forget
 from pfspark.sync.records import digest
 from pfspark.sync.requests import Command
 
@@ -26,14 +25,15 @@ class Syncs:
 
     def __init__(self, lake: Lake, *, org: str | None = None) -> None:
         """Select the syncs of one organization, or by default of all."""
-        context = lake._context
+        context = self._context = lake._context
         self._orgs = context.organizations if org is None else [context.resolve_org(org)]
         self._tables, self._evaluator = context.tables, Evaluator(context.tables.session, context.runner.materializer)
         self._snapshot = context.tables.recent_snapshot()  # no round pins the tables of syncs, so it stays current
 
     def status(self) -> list[JsonRecord]:
-        """Return a `sync_status` record for each sync, with its ID and its problems."""
-        return [record for org in self._orgs for record in sync_health.records(self._snapshot, org)]
+        """Return a `sync_status` record for each sync, with its ID and its problems, and for a table its rows and its lag."""
+        head = self._context.head()
+        return [record for org in self._orgs for record in table_status.records(head.snapshot, head.state.copy(), org)]
 
     def held(self) -> Iterator[JsonRecord]:
         """Yield a `held_deletion` record for each held deletion. Those of one sync share a `list` ID."""
@@ -66,7 +66,7 @@ class Syncs:
         return self._decide(list_id, Command.REJECT)
 
     def forget(self, sync: str) -> None:
-        """Stop reporting a retired sync. Its records of entries stay, so it can be started again.
+        """Stop reporting a retired sync, and the tables of a schema. Its records of entries stay, so it can be started again.
 
         Args:
             sync: The `sync` of a record from `status`.
@@ -75,13 +75,14 @@ class Syncs:
             UsageError: If the sync is unknown.
             RefusedError: If it is watching.
         """
-        health = next((each for each in self._all() if each.id == sync), None)
+        syncs = self._all()
+        health = next((each for each in syncs if each.id == sync), None)
         if health is None:
             raise UsageError(f"Unknown sync {sync!r}. Use an ID that `pfspark syncs list` shows.")
         if sync_health.is_watching(self._snapshot, health):
             raise RefusedError(f"The sync of {health.target} is running (process {health.process}). Stop it first.")
         requests.discard(self._snapshot, health)
-        self._tables.delete(IMAP_MAPPING, f"endpoint = {literal(health.scope['endpoint'])}")
+        forget(self._tables, health, *(each for each in syncs if each.parent == sync))
         presence.remove(self._tables, health.id)
 
     def _all(self) -> list[Health]:

@@ -128,6 +128,8 @@ MAX_SYNC_DELETIONS = 100
 """The default limit for the deletions that one sync applies to a folder."""
 ROW_BATCH = "pfspark.rows"
 """The item property that marks a batch of a table's rows, which only the sync of a table reads. Its value is JSON."""
+BATCH_NAME_PREFIX = "rows "
+"""The start of the name of such an item. The ID of its change set follows."""
 
 
 class MappingKind(StrEnum):

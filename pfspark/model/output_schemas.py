@@ -518,6 +518,18 @@ known | bigint | number of emails, files or rows at the target that the lake alr
 deleted | bigint | number of emails, files or rows deleted from the folder
 expunged | bigint | number of emails, files or rows removed from the target
 unkept | bigint | number of emails, files, rows, items, folders and deletions that were left out; these are listed on stderr
+differing? | bigint | with `--verify`, the number of keys whose rows differ from the folder's versions
+"""),
+        _record(
+            "replicated_table", "the result of `replicate` for one table", "replicate", """
+table | string | table name in lower case
+rows_sent | bigint | number of inserted or updated rows that were sent to the other sites
+rows_written | bigint | number of rows of other sites that were written to the table
+deletions_sent | bigint | number of deletions that were sent
+rows_removed | bigint | number of rows that were removed from the table
+problem | string? | what was left out or has failed, and the next step
+differing? | bigint | with `--verify`, the number of keys whose rows differ from the folder's versions
+checksum? | string | with `--verify`, the checksum of the rows
 """),
         _record(
             "sync_status", "a sync that has run in this lake", "syncs list", f"""
@@ -525,11 +537,20 @@ org | string | organization name
 sync | string | ID of the sync
 store | string | store name
 folder | string | folder that the sync was given
-target | string | directory, mailbox or table
+target | string | directory, mailbox, table or schema
 watching | boolean | whether it was last started with `--watch`
 problems | array<struct<{_SYNC_PROBLEM}>> | whether it is `stopped` or `blocked`, or has `held` deletions or `skipped` \
 entries, with their number, the start and age by the system time, and an explanation
 warning? | string | why the sync's writes to a table can overwrite the commit of another process
+last_pass? | time? | for a table, the last pass that had work or, if later, the last sign of life of `replicate`; for a \
+schema, that sign
+rows? | bigint? | number of rows in the table after that pass
+conflicts? | bigint? | number of losing versions that `row_conflicts` listed then
+lag_s? | bigint? | age of the oldest change of another store that the lake has or misses and the table lacks, or 0; null if the \
+sync does not write the table
+lag_since? | time? | time of that change, or at which it was found to be missing
+checksum? | string? | checksum of the rows at the last `--verify`; it is equal at sites that have applied the same changes
+verified_at? | time? | time of that verification
 """),
         _record(
             "held_deletion", "a deletion that a sync holds back", "syncs held", """

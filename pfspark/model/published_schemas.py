@@ -30,6 +30,22 @@ PUBLISHED_TABLES = by_name(
             "hosts", "the lakes that run an organization's stores, as this lake found them when it published", "host",
             ("org", "host"), ("round", "round_read", "read_until", "lag_s", "awaited_s"),
         ),
+        Table(
+            "tables", "the replicated tables, with their lag and their problems", ("org", "sync"), columns("""
+org | string | organization name
+sync | string | ID of the table's sync
+store | string | store name
+folder | string | path of the table's folder
+target | string | full name of the table
+last_pass | timestamp | last pass that had work or, if later, the last hourly sign of life of `replicate`
+rows | bigint | number of rows in the table after that pass
+conflicts | bigint | number of losing versions after that pass
+problem | string | the first thing that is blocked, held or left out; null if there is none
+lag_since | timestamp | time of the oldest change that the lake has or misses and the table lacks; its age is the lag
+checksum | string | checksum of the rows at the last verification; it is equal at sites that have applied the same changes
+verified_at | timestamp | time of that verification
+"""), "publish",
+        ),
     ]
 )  # fmt: skip
 """The tables that show the results of `Lake` queries."""

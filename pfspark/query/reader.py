@@ -24,7 +24,7 @@ from pfspark.query import edits, json_records, records
 from pfspark.query.folders.folder_names import FolderNames
 from pfspark.query.paging import history, paged
 from pfspark.query.state import gaps, hosts, peer_status, status, store_state
-from pfspark.query.syncs import sync_health
+from pfspark.query.syncs import sync_health, table_status
 from pfspark.replication.directory import clock_columns
 from pfspark.replication.hosts.peers import Peer
 from pfspark.replication.hosts.topology import Hosts
@@ -218,7 +218,12 @@ class SnapshotReader(WithAliases):
             for problem in sync_health.problems(self.snapshot, org)
             if problem["age_s"] is None or problem["age_s"] >= age.total_seconds()
         )
-        for org, message in heapq.merge(*late, late_peers, late_syncs, key=itemgetter(0)):
+        late_tables = (
+            (org, message)
+            for org in sorted(self.folder_names)
+            for message in table_status.overdue(self.snapshot, self.replication, org, age)
+        )
+        for org, message in heapq.merge(*late, late_peers, late_syncs, late_tables, key=itemgetter(0)):
             yield f"{org}: {message}"
 
     def edits(self) -> Iterator[JsonRecord]:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from threading import RLock
 from typing import TypeVar
 
 from pfspark.errors import OtherWriterError
@@ -67,6 +68,8 @@ class Runner:
         self._has_lent_writer = False
         self._head: Head | None = None
         """The cached head, if it is loaded."""
+        self.lock = RLock()
+        """Lets several threads read the head between rounds. Hold it while copying the head's state."""
         self.config_errors: Mapping[str, str] = {}
         """The error message of each organization that cannot run because its directory entries are invalid."""
         self.disconnected: frozenset[str] = frozenset()
@@ -197,22 +200,31 @@ class Runner:
 
     def head(self) -> Head:
         """Return the state after the last round, with the edits and directory changes made since."""
-        return self._refresh()
+        with self.lock:
+            return self._refresh()
 
-    def settled_stores(self, org: str, last_round: int) -> Iterator[str]:
-        """Yield the stores of the hosts with which no message is outstanding, or none if the lake has a later round."""
-        head = self._refresh()
-        for peer in self.exchange.peers(head) if head.snapshot.row.round == last_round else ():
-            if peer.org == org and peer.has_copies and not (peer.is_awaited or peer.has_unread or peer.is_ahead):
-                yield from head.hosts[org].stores_of(peer.host)
+    def settled_stores(self, org: str, last_round: int) -> list[str]:
+        """Return the stores of the hosts with which no message is outstanding, or none if the lake has a later round."""
+        head = self.head()
+        peers = self._peers(head, org) if head.snapshot.row.round == last_round else []
+        settled = (each for each in peers if each.has_copies and not (each.is_awaited or each.has_unread or each.is_ahead))
+        return [store for each in settled for store in head.hosts[org].stores_of(each.host)]
 
     def is_rolled_back(self, org: str) -> bool:
         """Return whether a readable peer knows rounds that this lake has lost, and no round has recovered from that yet."""
-        return any(peer.org == org and peer.is_ahead for peer in self.exchange.peers(self.last_head()))
+        return any(each.is_ahead for each in self._peers(self.last_head(), org))
+
+    def has_peer_with_folders(self, org: str) -> bool:
+        """Return whether a readable peer has ever had a folder."""
+        return any(each.snapshot and not each.snapshot.is_unwritten("hierarchy") for each in self._peers(self.last_head(), org))
+
+    def _peers(self, head: Head, org: str) -> list[Peer]:
+        with self.lock:
+            return [each for each in self.exchange.peers(head) if each.org == org]
 
     def last_head(self) -> Head:
         """Return the head as this process has last seen it, without checking the lake for changes."""
-        return self._head or self._refresh()
+        return self._head or self.head()
 
     def last_snapshot(self) -> Snapshot:
         """Return the last round that this process has read or committed. Another writer may have committed since."""

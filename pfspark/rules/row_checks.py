@@ -1,11 +1,11 @@
-"""What a table's change feed claims, what the sync's own write has really done, and which rows a reseed would discard."""
+"""What a table's change feed claims, what the sync's own write has really done, and which rows differ unexpectedly."""
 
 from __future__ import annotations
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.rules import predecessors, row_versions
+from pfspark.rules import predecessors, row_instances, row_versions
 from pfspark.rules.row_decisions import ALTERED, CHANGED, NULL_KEY, RECORD, RECORD_COLUMNS, Wait, is_waiting
 from pfspark.spark.graph.dag import rule
 
@@ -87,3 +87,33 @@ def first_unwritten(records: DataFrame) -> DataFrame:
     """Return each writer's lowest number among the winners that the table has not seen. If `seen` is null, it has seen all."""
     unwritten = records.where(F.col("winner").isNotNull() & ~predecessors.covers(F.col("seen"), F.col("winner")))
     return unwritten.groupBy("winner.origin").agg(F.min("winner.cn").alias("cn"))
+
+
+@rule("key string")
+def unexplained_differences(
+    decisions: DataFrame, *, records: DataFrame, edited: DataFrame, cursors: DataFrame, has_key: bool
+) -> DataFrame:
+    """Return the keys whose row differs from the folder's winner, although neither an edit nor a version of them is pending.
+
+    Args:
+        decisions: Those of a pass without records, which has compared all rows with all versions.
+        records: The current records. They only tell which versions the table has applied.
+        edited: The `ROWS` that users have inserted or removed since the last pass.
+        cursors: The `cursor` up to which the records have the versions of each `origin`.
+        has_key: Whether the table has key columns. Otherwise anything that is pending explains a difference in all equal rows.
+    """
+
+    def subject(row_hash: str) -> Column:
+        return (F.col("key") if has_key else F.coalesce(row_hash, row_instances.hash_in_key()).cast("string")).alias("subject")
+
+    recorded = records.select("key", F.col("winner").alias("recorded"))
+    keys = decisions.join(recorded, "key", "left").join(F.broadcast(cursors), F.col("winner.origin") == F.col("origin"), "left")
+    has_other_winner = F.expr("recorded is not null and not (recorded.origin <=> winner.origin and recorded.cn <=> winner.cn)")
+    is_unapplied = F.expr("recorded is null and winner is not null and (cursor is null or winner.cn > cursor)")
+    pending = (
+        keys.where(has_other_winner | is_unapplied).select(subject("current"))
+        .union(records.where("waits_for is not null").select(subject("hash")))
+        .union(edited.select(subject("hash")))
+    )  # fmt: skip
+    differing = decisions.where("not current <=> target or copies > 1").select("key", subject("current"))
+    return differing.join(pending, "subject", "left_anti").select("key")

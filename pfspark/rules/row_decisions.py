@@ -39,7 +39,7 @@ _SENT = f"struct<cn:bigint,made_at:timestamp,rank:int,predecessors:{predecessors
 _DECISIONS = (
     f"{RECORD}, current bigint, copies bigint, edit string, action string, sent {_SENT}, needs_values boolean, "
     "is_updated boolean, had_row boolean, recorded_row boolean, waited_for string, target bigint, contradicts_feed boolean, "
-    "was_present boolean"
+    "was_present boolean, conflicts_before int, conflicts int"
 )
 
 
@@ -47,7 +47,9 @@ class Wait(StrEnum):
     """Why later passes must look at a key again."""
 
     PULL = "pull"
+    """The table has an edit that was not sent to the folder."""
     PUSH = "push"
+    """The folder has a winner that was not written to the table."""
 
 
 YIELDING = f"{Wait.PULL}, yielding"
@@ -168,6 +170,7 @@ def proven_versions(versions: DataFrame, *, written: DataFrame, settings: DataFr
     These are the table's own, and those that equal its rows after a write of the sync that the records lack. `written` has
     these rows, and `written_cn` has the number of that commit, or no row if there is none.
     """
+    # Doubling leaves room to place a write after the versions that were sent with the same commit's number.
     marked = versions.crossJoin(F.broadcast(settings))
     own = marked.where("origin = writer").withColumn("position", 2 * F.col("cn"))
     others = marked.where("origin != writer").crossJoin(F.broadcast(written_cn))
@@ -238,7 +241,8 @@ def decide(
     checked = compared.withColumn("contradicts_feed", F.lit(False) if mode.is_full else _contradicts_feed())
     is_settled = "current <=> hash and not (is_invalid or contradicts_feed) and version is null and waits_for is null"
     unsettled = checked.where(f"not ({is_settled}) or resend_above is not null")
-    known = _with_versions(unsettled.withColumn("had_seen", _had_seen()), F.col("version"), F.col("more"), mode)
+    before = unsettled.withColumns({"had_seen": _had_seen(), "conflicts_before": row_versions.count_conflicts()})
+    known = _with_versions(before, F.col("version"), F.col("more"), mode)
     with_own = _with_edits(known, mode).withColumn("own", F.when(_is_sent(), _own_version()))
     resolved = _with_versions(with_own, F.col("own"), F.lit(None), mode)
     return _with_records(_with_actions(resolved, mode), mode)
@@ -354,8 +358,8 @@ def _with_actions(rows: DataFrame, mode: Mode) -> DataFrame:
     return rows.withColumn("target", shown).withColumn("action", action)
 
 
-def _has_arrived(head: Column) -> Column:
-    """Return whether a version is among the incoming ones, so that the store is sure to have its values."""
+def _is_incoming(head: Column) -> Column:
+    """Return whether a `head` has arrived in this pass, so that the store is sure to have its values."""
 
     def is_head(version: Column) -> Column:
         return version["origin"].eqNullSafe(head["origin"]) & version["cn"].eqNullSafe(head["cn"])
@@ -380,12 +384,13 @@ def _with_records(rows: DataFrame, mode: Mode) -> DataFrame:
     }
     is_same = new["hash"].eqNullSafe(F.col("hash")) & new["waits_for"].eqNullSafe(F.col("waits_for"))
     is_contested = F.lit(mode.writes is not Allowed.NOTHING and mode.has_mixed_columns) & F.col("losers").isNotNull()
-    is_rewritten = action.eqNullSafe(RowAction.WRITE) & ~_has_arrived(F.col("winner"))
+    is_rewritten = action.eqNullSafe(RowAction.WRITE) & ~_is_incoming(F.col("winner"))
     return rows.withColumns(
         {
             **new,
             "needs_values": F.col("target").isNotNull() & (is_contested | is_rewritten),
             "is_updated": F.col("version").isNotNull() | _is_sent() | ~is_same,
+            "conflicts": row_versions.count_conflicts(),
             "had_row": F.col("hash").isNotNull(),
             "was_present": F.when(F.col("commit_cn").isNull(), current).otherwise(F.col("hash_before")).isNotNull(),
             # Spark infers that `rank` is never null, and Arrow rejects a null struct that has a required field.

@@ -8,6 +8,7 @@ from typing import Any
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
+from pfspark.rules import row_versions
 from pfspark.rules.row_decisions import Edit, RowAction, Wait
 from pfspark.spark.graph.dag import rule
 
@@ -25,6 +26,7 @@ class Totals:
         invalid_rows: The number of rows whose key is null or not unique.
         added_hashes: The sum of the hashes of the rows that are written.
         removed_hashes: The sum of the hashes of the rows that are overwritten or removed.
+        new_conflicts: By how much the number of losing versions grows.
     """
 
     keys: int = _count_if("true")
@@ -64,6 +66,7 @@ class Totals:
     # The records
     updated_records: int = _count_if("is_updated")
     new_keys: int = _count_if("is_updated and recorded_row is null")
+    new_conflicts: int = 0
     waited_rows: int = _count_if("waited_for is not null and recorded_row")
     waiting_rows: int = _count_if("waits_for is not null and hash is not null")
     waited_for_pull: int = _count_if(f"startswith(waited_for, '{Wait.PULL}')")
@@ -86,13 +89,23 @@ def sum_of_hashes(hashes: Column) -> Column:
     return F.coalesce(F.sum(hashes.cast("decimal(28,0)")), F.lit(0).cast("decimal(38,0)"))
 
 
-@rule(f"{', '.join(f'{name} bigint' for name in CONDITIONS)}, invalid_rows bigint, added_hashes string, removed_hashes string")
+@rule(
+    f"{', '.join(f'{name} bigint' for name in CONDITIONS)}, invalid_rows bigint, new_conflicts bigint, added_hashes string, "
+    "removed_hashes string"
+)
 def totals(decisions: DataFrame) -> DataFrame:
     """Return one row with the fields of `Totals`. The sums are text, because they exceed 64 bits."""
     is_written, is_removed = F.col("action") == RowAction.WRITE, F.col("action") == RowAction.REMOVE
     return decisions.agg(
         *(F.count_if(F.expr(condition)).alias(name) for name, condition in CONDITIONS.items()),
         F.coalesce(F.sum(F.when(F.col("edit") == Edit.INVALID, F.col("copies"))), F.lit(0)).alias("invalid_rows"),
+        F.coalesce(F.sum(F.col("conflicts") - F.col("conflicts_before")), F.lit(0)).alias("new_conflicts"),
         sum_of_hashes(F.when(is_written, F.col("target"))).cast("string").alias("added_hashes"),
         sum_of_hashes(F.when(is_written | is_removed, F.col("current"))).cast("string").alias("removed_hashes"),
     )
+
+
+@rule("conflicts bigint")
+def count_conflicts(records: DataFrame) -> DataFrame:
+    """Return one row with the number of losing versions in some current records."""
+    return records.agg(F.coalesce(F.sum(row_versions.count_conflicts()), F.lit(0)).alias("conflicts"))

@@ -46,6 +46,13 @@ def table_bytes(path: str) -> int | None:
     return measured and (LARGE_BYTES if is_large_amount(*measured) else measured[1])
 
 
+def schema_bytes(path: str) -> int | None:
+    """Return the `input_bytes` of a directory of Delta tables, or None if measuring it needs Spark or it has yet to be filled."""
+    directory = _measurable_folder(path)
+    tables = [each.parent for each in directory.glob("*/_delta_log")] if directory else []
+    return sum(table_bytes(str(each)) or 0 for each in tables) if tables else None
+
+
 def is_large_lake(where: str | os.PathLike[str]) -> bool:
     """Return whether a lake has many edits or changes or large bodies, or False if measuring it needs Spark."""
     if (lake_dir := _measurable_folder(where)) is None:

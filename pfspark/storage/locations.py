@@ -159,7 +159,7 @@ def resolve_table(spark: SparkSession, table: str | os.PathLike[str]) -> tuple[s
         UsageError: If it is neither a name nor a path.
     """
     text = os.fspath(table)
-    parts = split_schema(text) if _TABLE_NAME.fullmatch(text) and isinstance(table, str) else []
+    parts = split_schema(text) if is_name(text) and isinstance(table, str) else []
     if len(parts) == 2 and parts[0].lower() == "delta" and "/" in parts[1]:
         text, parts = parts[1], []
     if parts and not os.path.isdir(os.path.join(text, "_delta_log")):
@@ -167,10 +167,21 @@ def resolve_table(spark: SparkSession, table: str | os.PathLike[str]) -> tuple[s
         return quoting.identifier(*(each.lower() for each in (*defaults[: 3 - len(parts)], *parts))), None
     if not text.strip():
         raise UsageError("The table's name is empty. Specify a name, such as sales.products, or a path.")
+    path = absolute_path(spark, text)
+    return quoting.identifier("delta", path), path
+
+
+def is_name(text: str) -> bool:
+    """Return whether a text has the form of a name in a catalog, with any number of parts."""
+    return _TABLE_NAME.fullmatch(text) is not None
+
+
+def absolute_path(spark: SparkSession, text: str) -> str:
+    """Return the one spelling of a path to users' data. That of a local directory starts with `file:`, and has no links."""
     path = normalize_path(text)
     if not REMOTE.match(path) and (text.startswith("file:") or files_are_local(spark)):
-        path = f"file:{os.path.realpath(os.path.expanduser(path))}"
-    return quoting.identifier("delta", path), path
+        return f"file:{os.path.realpath(os.path.expanduser(path))}"
+    return path
 
 
 def require_persistent_table(spark: SparkSession, table: str) -> None:

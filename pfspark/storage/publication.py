@@ -155,6 +155,12 @@ class PublicationTarget(TableIO):
             for name, version in later.items()
         )
 
+    def has_rows(self, name: str, version: int, rows: Relation) -> bool:
+        """Return whether a version of a table has exactly these rows."""
+        with self._reporting_damage():
+            new = rebound(rows.frame(self.spark), self.spark)
+            return _differences(PUBLISHED_TABLES[name], self.read_raw(name, version), new).isEmpty()
+
     def update(self, rows: Mapping[str, Relation], versions: Mapping[str, int]) -> tuple[dict[str, int], dict[str, int]]:
         """Make the tables equal to `rows`, starting from the given versions. A table that is already equal gets no commit.
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from threading import Lock
+from weakref import WeakSet
 
 from pfspark.model.units import MAX_AHEAD
 from pfspark.query.lookup import Lookup
@@ -19,9 +21,14 @@ class ClockWarnings:
 
     def __init__(self) -> None:
         self._logged: list[str] = []
+        self._lock, self._checked = Lock(), WeakSet[Lookup]()
 
     def check(self, store: Store, lookup: Lookup) -> None:
-        """Compare the lake with the system time."""
+        """Compare the lake with the system time, once for each state of it."""
+        with self._lock:
+            if lookup in self._checked:
+                return
+            self._checked.add(lookup)
         problems = [*_problems(store, lookup)]
         for problem in problems:
             if problem not in self._logged:

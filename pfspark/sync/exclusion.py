@@ -7,10 +7,11 @@ import threading
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from datetime import UTC, datetime
 from typing import Any
 
+from pyspark.sql import Column
 from pyspark.sql import functions as F
 
 from pfspark.config.process import has_exited, process_name
@@ -35,6 +36,9 @@ LEASE = MAX_SILENCE
 CHECK_INTERVAL_S = 30.0
 """How often the background thread checks whether the lease is due for renewal, or retries a failed one."""
 
+_ALL_TABLES = r"([./])\*`?$"
+"""The end of the endpoint of a schema, such as `main`.`sales`.* or `delta`.`/data/*`."""
+
 Renew = Callable[[], None]
 
 
@@ -46,6 +50,21 @@ def exclusive(tables: Tables, scope: Mapping[str, str], *, is_deferred: bool = F
     """
     lock = tables.sync_lock(scope["endpoint"])
     return _Lease(tables, scope).held(is_deferred) if lock is None else _locked(lock, scope["endpoint"])
+
+
+def locked_if_local(tables: Tables, endpoint: str) -> AbstractContextManager[bool]:
+    """Lock one table of a schema that the caller has locked, and yield whether it was free. A lease covers all its tables."""
+    return tables.sync_lock(endpoint) or nullcontext(True)
+
+
+def _overlaps(endpoint: str) -> Column:
+    """Return whether the `endpoint` of a lease is the same as another, or one of them is a schema that has the other."""
+
+    def has_table(schema: Column, table: Column) -> Column:
+        return schema.rlike(_ALL_TABLES) & table.startswith(F.regexp_replace(schema, _ALL_TABLES, "$1"))
+
+    first, second = F.col("endpoint"), F.lit(endpoint)
+    return (first == second) | has_table(first, second) | has_table(second, first)
 
 
 def _running(account: str, detail: str = "") -> OtherWriterError:
@@ -138,7 +157,7 @@ class _Lease:
         def query(snapshot: Snapshot) -> list[dict[str, Any]] | None:
             if snapshot.is_unwritten(IMAP_MAPPING):
                 return None
-            is_lease = (F.col("kind") == MappingKind.LEASE) & (F.col("endpoint") == self._account)
+            is_lease = (F.col("kind") == MappingKind.LEASE) & _overlaps(self._account)
             recent = (
                 snapshot.relation(IMAP_MAPPING).frame(self._tables.spark).where(is_lease & (F.col("at") > F.lit(now - LEASE)))
             )

@@ -11,19 +11,64 @@ from pfspark.errors import LakeError, PfsparkError
 from pfspark.model.constants import MIN_TIME, MappingKind
 from pfspark.model.schemas import IMAP_MAPPING
 from pfspark.model.units import TICK
+from pfspark.query.syncs import sync_health
 from pfspark.query.syncs.sync_health import Health, LastPass
 from pfspark.spark.data.conversion import schema_of
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.storage.delta import table_creation
+from pfspark.storage.delta.quoting import in_list
 from pfspark.storage.failures import SPARK_ERRORS, short_cause
 from pfspark.storage.tables import Tables
 from pfspark.sync.options import Options
+from pfspark.sync.records import digest
+from pfspark.sync.store import AnyStore
 
 logger = logging.getLogger(__name__)
 
 MAX_FOLDERS = 100
 """The number of folders for which the age of skipped entries is kept."""
+
+
+def sync_id(store: AnyStore, target: str) -> str:
+    """Return the `Health.id` of the sync of a target."""
+    return digest(store.org, store.name, store.root_name, target)[:8]
+
+
+def read_health(store: AnyStore, target: str) -> Health | None:
+    """Return the health of the sync of a target, or None if it has never worked."""
+    return next(iter(sync_health.read(store.runner.last_snapshot(), id=sync_id(store, target))), None)
+
+
+def new_health(store: AnyStore, target: str, lock_name: str) -> Health:
+    """Return the health of a sync that has never worked."""
+    return Health(
+        id=sync_id(store, target), org=store.org, store=store.name, folder=store.root_path, target=target, lock_name=lock_name
+    )
+
+
+def forget(tables: Tables, *syncs: Health) -> None:
+    """Delete the health and the held deletions of some syncs."""
+    tables.delete(IMAP_MAPPING, in_list("endpoint", (each.scope["endpoint"] for each in syncs)))
+
+
+def _append(tables: Tables, rows: Relation) -> None:
+    if not table_creation.has_optional(tables, IMAP_MAPPING):
+        table_creation.add_tables(tables, [IMAP_MAPPING])
+    tables.append(IMAP_MAPPING, Evaluator(tables.session).writable(rows))
+
+
+class PendingHealth:
+    """Collects the health of many syncs, from any thread, for one commit. A pass that follows a kill derives it again."""
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables, self.rows = tables, dict[str, dict[str, object]]()
+
+    def commit(self) -> None:
+        """Append the last row of each sync."""
+        rows, self.rows = self.rows, {}
+        if rows:
+            _append(self._tables, Relation.of(rows.values(), schema_of(IMAP_MAPPING)))
 
 
 class HealthRecorder:
@@ -33,8 +78,9 @@ class HealthRecorder:
         health: What was last read or written.
     """
 
-    def __init__(self, tables: Tables, health: Health, options: Options) -> None:
-        self._tables, self.health, self._options = tables, health, options
+    def __init__(self, tables: Tables, health: Health, options: Options, pending: PendingHealth | None = None) -> None:
+        """With `pending`, a row is only added to that, unless it accompanies other rows."""
+        self._tables, self.health, self._options, self._pending = tables, health, options, pending
 
     def next_time(self) -> datetime:
         """Return an `at` that follows those of all rows of this sync."""
@@ -49,12 +95,20 @@ class HealthRecorder:
         """Append the health in one commit with other rows of the mapping."""
         if self._options.dry_run:
             return
-        tables, stamp = self._tables, health.model_dump_json(exclude={"row_at"})
-        row = {"kind": str(MappingKind.HEALTH), "id": health.id, "uid": 0, "stamp": stamp, "deleted": False, "at": at}
-        rows = Relation.of([health.scope | row], schema_of(IMAP_MAPPING))
-        if not table_creation.has_optional(tables, IMAP_MAPPING):
-            table_creation.add_tables(tables, [IMAP_MAPPING])
-        tables.append(IMAP_MAPPING, rows.rows if others is None else Evaluator(tables.session).writable(rows.union(others)))
+        stamp = health.model_dump_json(exclude={"row_at"})
+        row = health.scope | {
+            "kind": str(MappingKind.HEALTH),
+            "id": health.id,
+            "uid": 0,
+            "stamp": stamp,
+            "deleted": False,
+            "at": at,
+        }
+        if self._pending and others is None:
+            self._pending.rows[health.id] = row
+        else:
+            own = Relation.of([row], schema_of(IMAP_MAPPING))
+            _append(self._tables, own if others is None else own.union(others))
         self.health = health.model_copy(update={"row_at": at})
 
     def record_pass(self, unkept: int, reasons: Mapping[str, str], **changes: object) -> None:

@@ -70,6 +70,11 @@ class Holds:
         self.unreadable: list[str] = []
 
     @property
+    def health(self) -> Health:
+        """The sync's health as it was last recorded."""
+        return self._recorder.health
+
+    @property
     def current(self) -> Mapping[str, Hold]:
         """The holds in the directions of this pass. Another job may be responsible for the other direction."""
         return {direction: each for direction, each in self._recorder.health.holds.items() if direction in self._directions}
@@ -96,10 +101,10 @@ class Holds:
         )
         return _reviewed(deletions, stored=self._stored.node, terms=Relation.of(terms, _TERMS).node)
 
-    def replace(self, held: Relation | None = None, unchecked: DataFrame | None = None) -> None:
+    def replace(self, held: Relation | None = None, unchecked: DataFrame | None = None, *, basis: str = "") -> None:
         """Record the `HELD` rows that remain after the pass, if any. Only the difference is written.
 
-        Each `deletion` of `unchecked` that was held stays so, with any verdict on it.
+        Each `deletion` of `unchecked` that was held stays so, with any verdict on it. For the `basis`, see `Hold`.
         """
         recorder, held = self._recorder, Relation.empty(struct(HELD)) if held is None else held.select(struct(HELD))
         if self._options.dry_run or (held.is_empty and not self.current):
@@ -118,7 +123,9 @@ class Holds:
         for row in self._evaluator.collect(results["totals"]).to_pylist():
             first, old = row["first_row_at"] or at, health.holds.get(row["direction"])
             since = min(old.since if old and old.first_row_at == first else first, now)
-            holds[row["direction"]] = Hold(count=row["count"], since=since, limit=self._options.limit, first_row_at=first)
+            holds[row["direction"]] = Hold(
+                count=row["count"], since=since, limit=self._options.limit, first_row_at=first, basis=basis
+            )
         if holds != health.holds or not results["rows"].is_empty:
             recorder.commit(health.model_copy(update={"holds": holds}), at, results["rows"])
 

@@ -36,6 +36,7 @@ class Options:
     is_requested: bool = False
     """Whether these are the options of one pass that an administrator has asked a watching sync for."""
     reseed: bool = False
+    verify: bool = False
 
     def __post_init__(self) -> None:
         for is_wrong, message in (
@@ -47,6 +48,10 @@ class Options:
             (self.watch and self.reseed and not self.is_requested, "A reseed makes one pass. Run it without --watch."),
             (self.reseed and self.reset, "--reset takes the folder's rows, and --reseed keeps the table's. Choose one."),
             (self.reseed and not self.pulls, "A reseed sends the table's rows. Use --direction pull or both."),
+            (
+                self.verify and (self.watch or self.reset or self.reseed),
+                "--verify only compares, and does so once. Omit --watch, --reset and --reseed.",
+            ),
             (not self.watch and not self.rounds, "Only a watching sync runs rounds. Add --watch, or omit --no-rounds."),
         ):
             if is_wrong:

@@ -51,9 +51,19 @@ def _last(snapshot: Snapshot, health: Health) -> AdminRequest | None:
     return next((AdminRequest(**row) for row in latest_rows(snapshot, SYNC_REQUESTS, "sync", sync=health.id)), None)
 
 
+def last_of_each(snapshot: Snapshot) -> dict[str, AdminRequest]:
+    """Return the last request to each sync, by the ID of the sync."""
+    return {row["sync"]: AdminRequest(**row) for row in latest_rows(snapshot, SYNC_REQUESTS, "sync")}
+
+
 def pending(snapshot: Snapshot, health: Health) -> AdminRequest | None:
+    """Return the last request to a sync, if it is `unanswered`."""
+    return unanswered(_last(snapshot, health), health) if health.holds or health.run else None
+
+
+def unanswered(last: AdminRequest | None, health: Health) -> AdminRequest | None:
     """Return the last request, unless it has been carried out. A reset lapses with the run to which it was addressed."""
-    if not (health.holds or health.run) or (last := _last(snapshot, health)) is None:
+    if last is None or not (health.holds or health.run):
         return None
     if last.listed_at:
         return last if any(each.first_row_at <= last.listed_at for each in health.holds.values()) else None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
-from typing import Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
@@ -16,14 +16,16 @@ from pfspark.replication.round_result import RoundResult
 from pfspark.replication.runner import Runner
 from pfspark.storage.tables import Tables
 
+if TYPE_CHECKING:
+    from pfspark.sync.table.listing import Folder
+
 Bodies: TypeAlias = Sequence[Mapping[str, Any]] | pa.Table
 
 
-class Store(Protocol):
-    """A store that accepts edits, and the folder that is synchronized. Each edit of a folder can raise RefusedError.
+class AnyStore(Protocol):
+    """A store that accepts edits, and the folder that is synchronized.
 
     Attributes:
-        root: The ID of that folder, or `@EDIT_ID` if it was pending when the sync started.
         root_path: The folder as the user specified it.
         root_name: Its name in edit IDs and in the mapping.
     """
@@ -32,7 +34,6 @@ class Store(Protocol):
     runner: Runner
     org: str
     name: str
-    root: str
     root_path: str
     root_name: str
 
@@ -44,6 +45,22 @@ class Store(Protocol):
 
     def version(self) -> object:
         """Return a value that changes with every round and edit."""
+
+    def warn_about_lost_posts(self, result: RoundResult) -> None:
+        """Log the posts that a round discarded with a deleted folder."""
+
+
+class Store(AnyStore, Protocol):
+    """A store with a folder that exists. Each edit of a folder can raise RefusedError.
+
+    Attributes:
+        root: The ID of that folder, or `@EDIT_ID` if it was pending when the sync started.
+    """
+
+    root: str
+
+    def is_rolled_back(self) -> bool:
+        """Return whether a peer knows rounds that the lake has lost, and no round has recovered from that yet."""
 
     def folder_names(self, folders: Collection[str]) -> dict[str, str]:
         """Return the name of each folder in edit IDs. It is the same before and after the folder gets an ID."""
@@ -72,5 +89,33 @@ class Store(Protocol):
     def move_folders(self, folders: Collection[str], name: str, parent: str | None, *, label: str) -> None:
         """Give folders a name and, unless it is None, a parent. `label` is their path in errors."""
 
-    def warn_about_lost_posts(self, result: RoundResult) -> None:
-        """Log the posts that a round discarded with a deleted folder."""
+
+class TableFolder(NamedTuple):
+    """The folder of one table of a schema.
+
+    Attributes:
+        folder: The same folder, or None if the store has no replica of it.
+        is_own: Whether this store has created it.
+        superseded: The IDs of later folders with the same path that this store has created before it knew this one.
+    """
+
+    store: Store
+    folder: Folder | None
+    is_own: bool
+    superseded: Sequence[str]
+
+
+class Site(AnyStore, Protocol):
+    """A store with the path of a schema's folder. Sites that start at the same time each create a folder of that path."""
+
+    def table_folders(self) -> dict[str, TableFolder]:
+        """Return the folder of each table by the table's name in lower case. Of several, all sites choose the oldest."""
+
+    def hierarchy_lag(self) -> str | None:
+        """Return a clause about why another site may have folders that this store does not know yet, or None."""
+
+    def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
+        """Create folders for tables, with a replica at every store, and give this store a replica of the `unreplicated` ones."""
+
+    def delete_folders(self, folders: Collection[str]) -> None:
+        """Delete the folders with these IDs."""

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import NoReturn, Protocol
 
 from pfspark.config.process import process_name
@@ -22,24 +23,25 @@ from pfspark.storage.snapshot import Snapshot
 from pfspark.storage.tables import Tables
 from pfspark.sync import activity, requests
 from pfspark.sync.exclusion import Renew, exclusive
-from pfspark.sync.health import HealthRecorder, message_of, storable
+from pfspark.sync.health import HealthRecorder, message_of, new_health, read_health, storable, sync_id
 from pfspark.sync.holds import REMEDY, Holds
 from pfspark.sync.options import Counts, Options, Reports
-from pfspark.sync.records import digest
 from pfspark.sync.requests import AdminRequest, Command
-from pfspark.sync.store import Store
+from pfspark.sync.store import AnyStore, Store
 from pfspark.sync.summaries import Deferred
 from pfspark.sync.sync_pass import COUNTS
-from pfspark.sync.watch import Outcome, Watched, watch
+from pfspark.sync.watch import Outcome, Passes, Watched, watch
 
 logger = logging.getLogger(__name__)
 
 
 class FinishedPass(Protocol):
-    """A pass that has run. `has_edits` is whether it has submitted any, and `warning` is that of `Health`."""
+    """A pass that has run. `has_edits` is whether it has submitted any."""
 
     has_edits: bool
-    warning: str | None
+
+    def health_changes(self) -> dict[str, object]:
+        """Return the fields of the sync's `Health` that the pass determines."""
 
     def result(self) -> Counts:
         """Return the counts as the API does."""
@@ -48,44 +50,34 @@ class FinishedPass(Protocol):
 RunPass = Callable[[Options, Reports, Renew, Holds, Deferred], FinishedPass]
 
 
-def _id(store: Store, target: str) -> str:
-    return digest(store.org, store.name, store.root_name, target)[:8]
-
-
-def _read(store: Store, target: str) -> Health | None:
-    return next(iter(sync_health.read(store.runner.last_snapshot(), id=_id(store, target))), None)
-
-
-def _new(store: Store, target: str, lock_name: str) -> Health:
-    return Health(
-        id=_id(store, target), org=store.org, store=store.name, folder=store.root_path, target=target, lock_name=lock_name
-    )
-
-
 def supervise(
     store: Store, name: str, target: Watched, run_pass: RunPass, options: Options, reports: Reports, *, defers_lease: bool = False
 ) -> Counts:
     """Make one pass over the target that has this `name`, or watch it."""
     scope = {"org": store.org, "store": store.name, "endpoint": target.lock_name}
     with nullcontext(lambda: None) if options.dry_run else exclusive(store.tables, scope, is_deferred=defers_lease) as renew:
-        health = _read(store, name) or _new(store, name, target.lock_name)
+        health = read_health(store, name) or new_health(store, name, target.lock_name)
         recorder = HealthRecorder(store.tables, health, options)
+        if health.parent and not (options.reset or options.reseed):  # it takes the table over from `replicate`
+            recorder.update(parent=None, lock_name=target.lock_name)
         if options.watch:
-            _watch(store, target, recorder, run_pass, options, reports, renew)
-        if health.row_at and not (
-            options.reset or options.reseed
-        ):  # a reset does not take the place of a watching sync that has died
+            keep_watching(
+                store, target, recorder, partial(RecordedPasses, store, recorder, run_pass, options), options, reports, renew
+            )
+        if health.row_at and not (options.reset or options.reseed):  # these do not take the place of a watch that has died
             recorder.update(folder=store.root_path, run=None, process=None)
-        passes = _RecordedPasses(store, recorder, run_pass, options, renew)
+        passes = RecordedPasses(store, recorder, run_pass, options, renew)
         passes.check_requests()
         counts = passes.run(reports, {}).counts
     reports.on_pass(counts)
     return counts
 
 
-def _watch(
-    store: Store, target: Watched, recorder: HealthRecorder, run_pass: RunPass, options: Options, reports: Reports, renew: Renew
-) -> NoReturn:
+def keep_watching(
+    store: AnyStore, target: Watched, recorder: HealthRecorder, make_passes: Callable[[Renew], Passes], options: Options,
+    reports: Reports, renew: Renew,
+) -> NoReturn:  # fmt: skip
+    """Record that a sync is watching, and watch. `make_passes` gets the function by which passes give signs of life."""
     with presence.announced(store.tables, recorder.health.id) as give_sign:
 
         def stay_alive() -> None:
@@ -93,7 +85,7 @@ def _watch(
             give_sign()
 
         stay_alive()
-        passes = _RecordedPasses(store, recorder, run_pass, options, stay_alive)
+        passes = make_passes(stay_alive)
         recorder.update(folder=store.root_path, run=uuid.uuid4().hex, process=process_name(), can_reseed=True)
         store.runner.exchange.reset()
         try:
@@ -104,27 +96,29 @@ def _watch(
             raise
 
 
-class _RecordedPasses:
-    """See `watch.Passes`."""
+class RecordedPasses:
+    """The `watch.Passes` of one sync, each of which is recorded in its health. The next one carries out the `request`."""
 
     def __init__(self, store: Store, recorder: HealthRecorder, run_pass: RunPass, options: Options, renew: Renew) -> None:
         self._store, self._recorder, self._run_pass, self._options, self._renew = store, recorder, run_pass, options, renew
-        self._request: AdminRequest | None = None
+        self.request: AdminRequest | None = None
         self._has_warned, health = False, recorder.health
         self._are_holds_unknown = health.row_at is None or any(each.error for each in health.passes.values())
 
     def check_requests(self) -> bool:
-        earlier, self._request = self._request, None
+        """Read the `request`, and return whether it is new."""
+        earlier, self.request = self.request, None
         try:
-            self._request = requests.pending(self._store.runner.last_snapshot(), self._recorder.health)
+            self.request = requests.pending(self._store.runner.last_snapshot(), self._recorder.health)
             self._has_warned = False
         except LakeError as error:  # passes can go on without requests
             logger.log(logging.INFO if self._has_warned else logging.WARNING, "The sync cannot receive requests. %s", error)
             self._has_warned = True
-        return self._request not in (None, earlier)
+        return self.request not in (None, earlier)
 
     def run(self, reports: Reports, deferred: Deferred) -> Outcome:
-        request, options, reset = self._request, self._options, None
+        """Make a pass, and another one if it has rejected deletions."""
+        request, options, reset = self.request, self._options, None
         if request and not options.dry_run:
             subject = f"a {request.command}" if request.is_reset else f"the request to {request.command} the held deletions"
             activity.logger.info("Carrying out %s.", subject)
@@ -143,7 +137,7 @@ class _RecordedPasses:
     def _run_once(self, options: Options, reports: Reports, deferred: Deferred, reset: str | None) -> tuple[Outcome, bool]:
         """Make and record a pass. Also return whether another must follow. `reset` is the ID of the request for it."""
         recorder, reasons = self._recorder, dict[str, str]()
-        holds = Holds(self._store, recorder, options, self._request, is_unknown=self._are_holds_unknown)
+        holds = Holds(self._store, recorder, options, self.request, is_unknown=self._are_holds_unknown)
 
         def left_out(path: str, reason: str) -> None:
             if not reason.endswith(REMEDY):
@@ -161,7 +155,7 @@ class _RecordedPasses:
         counts, self._are_holds_unknown = finished.result(), False
         totals = sum(map(Counter, counts.values()), Counter[str]())
         answer = {"reset": Reset(request=reset, totals={name: totals[name] for name in COUNTS})} if reset else {}
-        recorder.record_pass(totals["unkept"] - holds.count, reasons, warning=finished.warning, **answer)
+        recorder.record_pass(totals["unkept"] - holds.count, reasons, **finished.health_changes(), **answer)
         return Outcome(counts, finished.has_edits), holds.has_rejected and not options.dry_run
 
 
@@ -180,7 +174,7 @@ def delegate_reset(store: Store, name: str, options: Options, reports: Reports) 
     """
     if options.dry_run or not (options.reset or options.reseed):
         return None
-    snapshot, health = store.runner.last_snapshot(), _read(store, name)
+    snapshot, health = store.runner.last_snapshot(), read_health(store, name)
     if not (health and sync_health.is_watching(snapshot, health) and (options.reset or health.can_reseed)):
         return None
     subject, reset = "reseed" if options.reseed else "reset", Command.RESET if options.wait else Command.RESET_AT_ONCE
@@ -189,7 +183,7 @@ def delegate_reset(store: Store, name: str, options: Options, reports: Reports) 
     while True:
         time.sleep(store.runner.poll_interval_s())
         is_awaited = requests.pending(snapshot, health) == request and sync_health.is_watching(snapshot, health)
-        health = _read(store, name) or health
+        health = read_health(store, name) or health
         if health.reset and health.reset.request == request.id:
             break
         if not is_awaited:
@@ -226,12 +220,12 @@ def adopting(store: Store, name: str, lock_name: str, options: Options) -> Abstr
     def unlisted(snapshot: Snapshot) -> Iterator[Health]:
         scope = {"org": store.org, "store": store.name}
         for each in sync_health.read(snapshot, **scope):
-            if each.id == _id(store, name) or (each.lock_name, each.folder) == (lock_name, store.root_path):
+            if each.id == sync_id(store, name) or (each.lock_name, each.folder) == (lock_name, store.root_path):
                 return
         for row in sync_health.latest_rows(snapshot, IMAP_MAPPING, "id", folder=store.root_name, **scope):
             directory_or_account = row["mailbox" if row["kind"] == MappingKind.MARKER else "endpoint"]
             if directory_or_account == lock_name:
-                yield _new(store, name, lock_name)
+                yield new_health(store, name, lock_name)
                 return
 
     return _blocked_by_failure(store.tables, unlisted, options)

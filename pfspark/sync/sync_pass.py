@@ -67,7 +67,6 @@ class SyncPass:
         counts: The `COUNTS` by folder path.
         submitted: The number of item edits of this pass, by folder.
         has_edits: Whether this pass has submitted any edit.
-        warning: None. Only the pass over a table has one.
     """
 
     def __init__(
@@ -82,7 +81,6 @@ class SyncPass:
         self.skipped: dict[str, Pair] = {}
         self.counts = defaultdict[str, Counter[str]](Counter)
         self.submitted, self.has_edits = Counter[str](), False
-        self.warning: str | None = None
         self.holds, self._activity = holds, Activity()
         self._times: dict[str, datetime] = {}
 
@@ -125,6 +123,10 @@ class SyncPass:
                 if self.traits.has_names:
                     activity.add(event, self.label((*path, row["identity"])))
         activity.log(counts, self.traits.entry_noun)
+
+    def health_changes(self) -> dict[str, object]:
+        """Return nothing. Only the pass over a table determines further fields of the sync's `Health`."""
+        return {}
 
     def result(self) -> dict[str, dict[str, int]]:
         """Return the counts as the API does."""

@@ -16,7 +16,7 @@ from pfspark.storage.sidecars import locks
 from pfspark.sync import activity
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.options import Counts, Reports
-from pfspark.sync.store import Store
+from pfspark.sync.store import AnyStore
 from pfspark.sync.summaries import Deferred
 
 logger = logging.getLogger(__name__)
@@ -55,7 +55,7 @@ class Passes(Protocol):
         """Make a pass."""
 
 
-def watch(store: Store, target: Watched, passes: Passes, reports: Reports, renew: Renew, *, runs_rounds: bool) -> NoReturn:
+def watch(store: AnyStore, target: Watched, passes: Passes, reports: Reports, renew: Renew, *, runs_rounds: bool) -> NoReturn:
     """Run until interrupted. The writer lock is held only during rounds."""
     schedule, runner = _Schedule(store, target, passes, reports), store.runner
     rounds = Rounds(runner, store.warn_about_lost_posts)
@@ -85,8 +85,11 @@ class Rounds:
         self._runner, self._on_round = runner, on_round
         self._waiting_since, self._has_warned = math.inf, False
 
-    def run(self, *, flush: bool = False) -> int | None:
-        """Flush, or run a round if one is due. Return the number of rounds, or None if another writer has or takes the lake."""
+    def run(self, *, flush: bool = False, keeps_writer: bool = False) -> int | None:
+        """Flush, or run a round if one is due. Return the number of rounds, or None if another writer has or takes the lake.
+
+        Set `keeps_writer` if more rounds follow at once, because taking the writer role can cost a commit.
+        """
         count, began = 0, time.monotonic()
         try:
             for result in self._runner.flush() if flush else self._runner.poll():
@@ -96,7 +99,8 @@ class Rounds:
             self._postpone(error)
             return None
         finally:
-            self._runner.release_writer()
+            if not keeps_writer:
+                self._runner.release_writer()
         if self._has_warned:
             logger.warning("Rounds run again, after waiting %.0f seconds for another writer.", began - self._waiting_since)
         self._waiting_since, self._has_warned = math.inf, False
@@ -114,7 +118,7 @@ class Rounds:
 class _Schedule:
     """Decides when a pass runs, and reports each notice and failure once for as long as it lasts."""
 
-    def __init__(self, store: Store, target: Watched, passes: Passes, reports: Reports) -> None:
+    def __init__(self, store: AnyStore, target: Watched, passes: Passes, reports: Reports) -> None:
         self._store, self._target, self._passes, self._reports = store, target, passes, reports
         self._deferred: Deferred = {}
         self._notices: set[tuple[str, str]] = set()

@@ -32,3 +32,9 @@ def test_table_is_copied_and_updated(seen):
 @pytest.mark.parametrize("step", MAX_QUERIES)
 def test_changed_row_takes_few_queries(seen, step):
     assert 0 < seen["queries"][step] <= MAX_QUERIES[step], seen["queries"]
+
+
+def test_schema_is_replicated_and_an_unchanged_table_takes_one_query(seen):
+    assert seen["results"] == [{"events": {"rows_sent": 2}}, {"events": {"rows_written": 2}}, {}, {}]
+    assert seen["events"] == [["click", 1], ["click", 1]]
+    assert seen["queries"]["idle call"] - seen["queries"]["idle call without a table"] == 1, seen["queries"]

@@ -1,4 +1,4 @@
-"""Replicate a table between two hosts whose lakes are in a catalog, and print what was seen as JSON. `compute.py` runs this."""
+"""Replicate a table and a schema between two hosts whose lakes are in a catalog. `compute.py` runs this, and it prints JSON."""
 
 import json
 from uuid import uuid4
@@ -7,15 +7,16 @@ from pyspark.sql import SparkSession
 
 from pfspark import Lake
 
+FOLDER = "/sales/products"
 calls = globals()["calls"]
 spark, prefix, queries = SparkSession.builder.getOrCreate(), f"spark_catalog.hosts_{uuid4().hex}", {}
 lakes = {host: Lake.create(f"{prefix}_{host}", spark) for host in ("eu", "us")}
-tables = {host: f"{prefix}_{host}.products" for host in lakes}
+tables = {host: f"{prefix}_{host}_data.products" for host in lakes}
 organization = {
     "profile": "modern",
     "hosts": {host: {"lake": f"{prefix}_{host}"} for host in lakes},
     "stores": {host: {"site": host, "host": host} for host in lakes},
-    "folders": {"/products": {"replicas": [*lakes]}},
+    "folders": {"/sales": {"replicas": [*lakes]}, FOLDER: {"replicas": [*lakes]}},
 }
 
 
@@ -27,7 +28,7 @@ def counted(step, action):
 
 
 def sync(host):
-    counts = lakes[host].sync_table(tables[host], host, "/products", key="id", direction="both", delete=True)["/products"]
+    counts = lakes[host].sync_table(tables[host], host, FOLDER, key="id", direction="both", delete=True)[FOLDER]
     return {name: count for name, count in counts.items() if count}
 
 
@@ -38,7 +39,13 @@ def carry():
     return sent, counted("writing pass", lambda: sync("us"))
 
 
+def replicate(host, **options):
+    results = lakes[host].replicate(f"{prefix}_{host}_data", folder="/sales", **options)
+    return {name: found for name, each in results.items() if (found := {key: value for key, value in each.items() if value})}
+
+
 for host, lake in lakes.items():
+    spark.sql(f"CREATE SCHEMA {prefix}_{host}_data")
     lake.apply(organization, host=host)
     lake.run(flush=True)
 rows = "SELECT id, 'old' AS v, parse_json('[1]') AS details FROM range(0, 3, 1, 1)"
@@ -47,4 +54,13 @@ counts = [*carry()]
 spark.sql(f"UPDATE {tables['eu']} SET v = 'new' WHERE id = 1")
 counts += *carry(), counted("idle pass", lambda: sync("us"))
 copied = sorted(spark.table(tables["us"]).selectExpr("id", "v", "to_json(details)").collect())
-print(json.dumps({"counts": counts, "rows": copied, "queries": queries}))
+
+spark.sql(
+    f"CREATE TABLE {prefix}_us_data.events USING delta PARTITIONED BY (day) AS SELECT 'click' AS kind, 1 AS day FROM range(2)"
+)
+spark.sql(f"CREATE VIEW {prefix}_us_data.recent AS SELECT * FROM {tables['us']}")
+results = [replicate("us"), replicate("eu")]
+events = spark.table(f"{prefix}_eu_data.events").collect()
+results.append(counted("idle call", lambda: replicate("eu")))
+results.append(counted("idle call without a table", lambda: replicate("eu", exclude="events")))
+print(json.dumps({"counts": counts, "rows": copied, "results": results, "events": events, "queries": queries}))

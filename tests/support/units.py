@@ -16,6 +16,7 @@ from tests.support.processes import ROOT, SPARK_HOME
 
 ACCOUNT = 4000
 LAKE, SHARE, STATE, BACKUP = "srv/pfspark/lake", "srv/share", "var/lib/pfspark", "var/backups/pfspark"
+TABLES = "srv/tables"
 
 
 def settings(name):
@@ -41,7 +42,7 @@ def as_account(unit):
 def install(root):
     """Create the directories of the guide below `root`."""
     root.chmod(0o755)
-    for name in (LAKE, SHARE, STATE, BACKUP, f"{STATE}/.ssh", "home", "opt/spark", "opt/jars", "tmp"):
+    for name in (LAKE, SHARE, TABLES, STATE, BACKUP, f"{STATE}/.ssh", "home", "opt/spark", "opt/jars", "tmp"):
         (root / name).mkdir(parents=True)
         os.chown(root / name, ACCOUNT, ACCOUNT)
     for jar in installation.delta_jars(installation.find_java().path):

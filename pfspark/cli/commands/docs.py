@@ -22,7 +22,7 @@ from pfspark.model.units import did_you_mean
 CONTRIBUTOR_TOPICS = ("architecture", "testing", "benchmarks")
 TOPIC_GROUPS = {
     "Start": ("concepts", "tutorial"),
-    "Tables and DataFrames": ("table-sync", "dataframes"),
+    "Tables and DataFrames": ("replicate", "table-sync", "dataframes"),
     "Deploy": ("spark-submit", "databricks", "deployment", "hosts", "two-sites"),
     "Inspect": ("time-travel", "sql", "troubleshooting", "scenarios", "event-logs"),
     "Files": ("directories", "synchronization", "permissions", "large-files", "documents"),

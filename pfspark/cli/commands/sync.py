@@ -14,8 +14,9 @@ import typer
 from pfspark.cli import options, service
 from pfspark.cli.commands.folders import PANEL
 from pfspark.cli.output import progress, screen
-from pfspark.errors import UsageError
+from pfspark.errors import UsageError, ViolationError
 from pfspark.model.constants import MAX_SYNC_DELETIONS
+from pfspark.model.units import counted
 
 commands = typer.Typer()
 _CHANGES = ("pulled", "pushed", "deleted", "expunged")
@@ -29,6 +30,8 @@ def sync(
     store: options.Store, folder: options.Folder,
     kind: Annotated[str | None, typer.Option("--as", help="`table` if TARGET is a Delta table.", metavar="table")] = None,
     key: Annotated[list[str] | None, typer.Option(help="Key column of the table. Repeatable.", metavar="COLUMN")] = None,
+    no_key: Annotated[bool, typer.Option("--no-key", help="The table has no key. Equal rows stay distinct.")] = False,
+    verify: Annotated[bool, typer.Option("--verify", help="Only compare every row of the table with the folder.")] = False,
     full: Annotated[bool, typer.Option("--full", help="Compare all rows of the table, without its change feed.")] = False,
     direction: Annotated[str, typer.Option(help="`pull` from the target, `push` to it, or `both`.")] = "pull",
     exclude: Annotated[list[str] | None, typer.Option(help="Leave out matching subtrees. Repeatable.", metavar="GLOB")] = None,
@@ -51,14 +54,17 @@ def sync(
     """Synchronize a folder tree with a directory or the mailboxes of an IMAP server, or a folder with a Delta table.
 
     For IMAP, set PFSPARK_IMAP_PASSWORD, or PFSPARK_IMAP_TOKEN for OAuth2. Runs no rounds without --watch. Exits with code 1 if
-    anything is left out. If the same sync is running with --watch, --reset and --reseed ask it for that pass.
+    anything is left out, and with code 3 if --verify finds a difference. If the same sync is running with --watch, --reset and
+    --reseed ask it for that pass.
     """
     from pfspark.storage import backlog, locations
     from pfspark.sync import activity
     from pfspark.sync.imap.endpoint import Endpoint
 
     is_logged = watch and not json and not sys.stdout.isatty()
-    has_table_options = bool(key or full or reseed or policy_exempt)
+    has_table_options = bool(key or no_key or verify or full or reseed or policy_exempt)
+    if key and no_key:
+        raise UsageError("Cannot combine --key with --no-key. Omit one of them.")
     is_table = _is_table(kind, has_table_options=has_table_options, has_other_options=bool(exclude or ca_file or delete_folders))
     is_directory = target.startswith(("/", "./", "../")) or os.path.isdir(target)
     is_url = not (is_table or is_directory) and ("://" in target or "@" in target)  # which no message may repeat
@@ -82,7 +88,14 @@ def sync(
             method: Callable[..., dict[str, dict[str, int]]]
             if is_table:
                 locations.require_persistent_table(opened._context.tables.spark, target)
-                method = partial(opened.sync_table, key=key, full=full, reseed=reseed, policy_exempt=policy_exempt)
+                method = partial(
+                    opened.sync_table,
+                    key=False if no_key else key,
+                    full=full,
+                    reseed=reseed,
+                    policy_exempt=policy_exempt,
+                    verify=verify,
+                )
             elif is_url:
                 method = partial(opened.sync_imap, exclude=exclude or (), ca_file=ca_file, delete_folders=delete_folders)
             else:
@@ -100,6 +113,8 @@ def sync(
             synchronize()
         return
     show(folders := synchronize())
+    if differing := sum(counts.get("differing", 0) for counts in folders.values()):
+        raise ViolationError(f"The table differs from the folder for {counted(differing, 'key')}.")
     if any(counts["unkept"] for counts in folders.values()):
         raise typer.Exit(1)
 
@@ -108,7 +123,7 @@ def _is_table(kind: str | None, *, has_table_options: bool, has_other_options: b
     if kind not in (None, "table"):
         raise UsageError(f"Invalid value {kind!r} for --as. Use `table`, or omit it for a directory or a mailbox.")
     if kind is None and has_table_options:
-        raise UsageError("--key, --full, --reseed and --policy-exempt are for a Delta table. Add --as table.")
+        raise UsageError("--key, --no-key, --full, --verify, --reseed and --policy-exempt are for a Delta table. Add --as table.")
     if kind and has_other_options:
         raise UsageError("--exclude, --ca-file and --delete-folders do not apply to a table, which is replicated whole.")
     return kind is not None

@@ -26,13 +26,15 @@ from pfspark.spark.runtime.external_session import external_session_variable
 
 SPARK_COMMANDS = frozenset({
     "audit", "backup", "cat", "delete", "diff", "drain", "export", "gaps", "items", "maintain", "metrics", "modify", "publish",
-    "referrals", "report", "resolve", "restore", "round", "sql", "state", "status", "sync", "syncs", "trace", "undelete",
-    "whatif", "why",
+    "referrals", "replicate", "report", "resolve", "restore", "round", "sql", "state", "status", "sync", "syncs", "trace",
+    "undelete", "whatif", "why",
 })  # fmt: skip
 """The commands that usually need Spark."""
 SPARK_SUBCOMMANDS = frozenset({("folder", "list"), ("folder", "show"), ("log", "edits"), ("log", "events"), ("replica", "list")})
 """The subcommands that need Spark."""
-WRITING_ARGS = frozenset({"backup", "maintain", "publish", "restore", "round", "run", "sync", "syncs", "undelete", "--repair"})
+WRITING_ARGS = frozenset(
+    {"backup", "maintain", "publish", "replicate", "restore", "round", "run", "sync", "syncs", "undelete", "--repair"}
+)
 """The commands and flags that write tables through Spark."""
 TIME_TRAVEL_COMMANDS = frozenset({"folder", "log", "show", "store"})
 """The commands that need Spark when `--as-of` is passed."""

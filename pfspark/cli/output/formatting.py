@@ -108,7 +108,19 @@ def _host(record: JsonRecord) -> Sequence[Part]:
 def _sync_status(record: JsonRecord) -> Sequence[Part]:
     problems = " ".join([*(each["says"] for each in record["problems"]), *filter(None, [record.get("warning")])])
     state = (problems, "yellow") if problems else ("watching" if record["watching"] else "last pass complete", "green")
-    return record["sync"], record["store"], record["folder"], record["target"], state
+    return record["sync"], record["store"], record["folder"], record["target"], (f"{_table_facts(record)}{state[0]}", state[1])
+
+
+def _table_facts(record: JsonRecord) -> str:
+    """Return what precedes the state of a table's or a schema's sync."""
+    from pfspark.query.syncs.table_status import describe_lag
+
+    facts = [f"last pass {short_time(record['last_pass'])}"] if record.get("last_pass") else []
+    facts += [
+        counted(record[key], noun) for key, noun in (("rows", "row"), ("conflicts", "conflict")) if record.get(key) is not None
+    ]
+    facts += [f"lag {describe_lag(record)}"] if record.get("lag_s") is not None else []
+    return f"{', '.join(facts)}; " if facts else ""
 
 
 def _held_deletion(record: JsonRecord) -> Sequence[Part]:

@@ -73,6 +73,9 @@ def read(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> O
 def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) -> OrganizationSpec:
     config = grammar.Organization.read(dict(document))
     declared = {name: _columns(settings) for name, settings in parse_stores(config.stores, grammar.DeclaredStore).items()}
+    hosts = parse_hosts(config.hosts)
+    if not declared and all(site == name in hosts for name, site in stores.items()):  # each host is a site with one store
+        declared = {name: {"site": name, "host": name} for name in hosts}
     sites = {**stores, **{name: settings["site"] for name, settings in declared.items() if "site" in settings}}
     context = grammar.ParseContext(stores=sorted({**stores, **declared}))
     links = parse_links(config.links, sorted(set(sites.values())))
@@ -85,7 +88,7 @@ def _parse(document: Mapping[str, Any], file: str, stores: Mapping[str, str]) ->
         start=config.start,
         suspended=config.suspended,
         stores=declared,
-        hosts=parse_hosts(config.hosts),
+        hosts=hosts,
         links={(link.from_site, link.to_site): {"cost": link.cost, "delay_s": int(link.delay.total_seconds())} for link in links},
         folders={path: _folder(path, entries[path], context) for path in sorted(entries, key=_depth)},
         ignored_keys=tuple(

@@ -78,7 +78,8 @@ def _open(context: LakeContext, org: str | None, store: str, folder: str) -> Sto
             raise
         if StoreView(RelatedFolders(context.current(), org, store).of_folders([root]), store).path(root) is None:
             raise UsageError(f"Folder {folder} is deleted at {store}. Choose another folder.")
-    return _LakeStore(context, org, store, root, folder)
+    root_name = stable_names(context, org, [root])[root]
+    return LakeStore(context, org, store, root, folder, root_name, partial(context.runner.is_rolled_back, org))
 
 
 def _await_change(context: LakeContext, version: object, *, runs_rounds: bool) -> None:
@@ -92,11 +93,12 @@ def _await_change(context: LakeContext, version: object, *, runs_rounds: bool) -
                 time.sleep(runner.poll_interval_s())
 
 
-class _LakeStore:
-    def __init__(self, context: LakeContext, org: str, name: str, root: str, root_path: str) -> None:
+class LakeAccess:
+    """See `sync.store.AnyStore`."""
+
+    def __init__(self, context: LakeContext, org: str, name: str, root_path: str, root_name: str) -> None:
         self._context, self.tables, self.runner = context, context.tables, context.runner
-        self.org, self.name, self.root, self.root_path = org, name, root, root_path
-        self.root_name = self.folder_names([root])[root]
+        self.org, self.name, self.root_path, self.root_name = org, name, root_path, root_name
 
     def new_pass(self) -> AbstractContextManager[None]:
         return reusing_checks()
@@ -106,6 +108,29 @@ class _LakeStore:
 
     def version(self) -> object:
         return self._context.version()
+
+    def warn_about_lost_posts(self, result: RoundResult) -> None:
+        warn_about_lost_posts(self._context, result)
+
+
+class LakeStore(LakeAccess):
+    """See `sync.store.Store`."""
+
+    def __init__(
+        self,
+        context: LakeContext,
+        org: str,
+        name: str,
+        root: str,
+        root_path: str,
+        root_name: str,
+        is_rolled_back: Callable[[], bool],
+    ) -> None:
+        super().__init__(context, org, name, root_path, root_name)
+        self.root, self._is_rolled_back = root, is_rolled_back
+
+    def is_rolled_back(self) -> bool:
+        return self._is_rolled_back()
 
     def folder_names(self, folders: Collection[str]) -> dict[str, str]:
         return stable_names(self._context, self.org, folders)
@@ -149,6 +174,3 @@ class _LakeStore:
             rows.append({**row, "properties": properties})
             check_edit(context, rows[-1], label)  # one at a time, because a batch would refuse the shared path
         append_edits(context, rows)
-
-    def warn_about_lost_posts(self, result: RoundResult) -> None:
-        warn_about_lost_posts(self._context, result)

@@ -27,7 +27,7 @@ from pfspark.query.reader import SnapshotReader
 from pfspark.query.reporting import overview, traffic
 from pfspark.query.reporting.plots import picture as picture  # re-exported for compatibility
 from pfspark.query.state import hosts, peer_status, store_state
-from pfspark.query.syncs import sync_health
+from pfspark.query.syncs import sync_health, table_status
 from pfspark.replication.state import ReplicationState, organizations
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.execution.evaluator import Evaluator
@@ -139,10 +139,14 @@ def _totals(reader: SnapshotReader, local: ReplicationState, org: str, gaps: Dat
 
 
 def _problems(reader: SnapshotReader, org: str) -> ReportData:
-    """Return the problems of syncs, the last audit, and the causes of missing changes."""
+    """Return the problems of syncs, the replicated tables, the last audit, and the causes of missing changes."""
     why = lake_queries.why_records(reader, lake_queries.why(reader, org))
     return {
         "sync_problems": [*map(sync_health.describe, sync_health.problems(reader.snapshot, org))],
+        "tables": [
+            table_status.published(each) | {"last_pass": each["last_pass"], "lag": table_status.describe_lag(each)}
+            for each in table_status.tables(reader.snapshot, reader.replication, org)
+        ],
         "audit": last_audit(reader.snapshot),
         "causes": list(counted(why))[:MAX_CAUSES],
     }

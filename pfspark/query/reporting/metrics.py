@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from datetime import timedelta
+from collections.abc import Collection, Iterator, Mapping
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from pfspark.errors import UsageError
@@ -12,8 +12,8 @@ from pfspark.model.units import time_before
 from pfspark.query.reader import SnapshotReader
 from pfspark.query.reporting import overview
 from pfspark.query.state import store_state
-from pfspark.query.syncs import sync_health
-from pfspark.replication.state import times
+from pfspark.query.syncs import sync_health, table_status
+from pfspark.replication.state import ReplicationState, times
 from pfspark.storage.snapshot import Snapshot
 
 if TYPE_CHECKING:
@@ -53,6 +53,14 @@ SYNC_GAUGES: Mapping[str, tuple[str, str]] = {
 }
 """The help text and the key of the problem's record for each gauge that exists while a sync has a problem."""
 SYNC_LABELS = ("org", "store", "sync", "target", "problem")
+TABLE_GAUGES: Mapping[str, tuple[str, str]] = {
+    "table_last_pass_seconds": ("Unix time of the table's last pass with work, or of the last sign of life.", "last_pass"),
+    "table_rows": ("Number of rows in the table after that pass.", "rows"),
+    "table_conflicts": ("Number of losing versions after that pass.", "conflicts"),
+    "table_lag_seconds": ("Age of the oldest change that the lake has or misses and the table lacks, or 0.", "lag_s"),
+}
+"""The help text and the key of the `sync_status` record for each gauge of a replicated table. Unknown values are absent."""
+TABLE_LABELS = SYNC_LABELS[:-1]
 
 
 def gauge_values(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], float]]:
@@ -79,7 +87,7 @@ def gauge_values(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str
 
 def samples(reader: SnapshotReader) -> Iterator[JsonRecord]:
     """Yield the value of each gauge as a JSON record."""
-    for name, labels, value in (*gauge_values(reader), *_syncs(reader.snapshot, reader.at)):
+    for name, labels, value in (*gauge_values(reader), *_syncs(reader.snapshot, reader.replication, reader.at)):
         yield {
             "kind": "metric",
             "name": f"pfspark_{name}",
@@ -118,23 +126,30 @@ def _peers(reader: SnapshotReader) -> Iterator[tuple[str, Mapping[str, str], flo
                     yield name, {"org": org, "peer": peer["host"]}, int(values[key])
 
 
-def _syncs(snapshot: Snapshot, orgs: Iterable[str]) -> Iterator[tuple[str, Mapping[str, str], float]]:
+def _syncs(snapshot: Snapshot, state: ReplicationState, orgs: Collection[str]) -> Iterator[tuple[str, Mapping[str, str], float]]:
     for problem in (each | {"org": org} for org in orgs for each in sync_health.problems(snapshot, org)):
         for name, (_, key) in SYNC_GAUGES.items():
             if problem[key] is not None:
                 yield name, {label: problem[label] for label in SYNC_LABELS}, int(problem[key])
+    for table in (each for org in orgs for each in table_status.tables(snapshot, state, org)):
+        values = table | {"last_pass": table["last_pass"] and datetime.fromisoformat(table["last_pass"]).timestamp()}
+        for name, (_, key) in TABLE_GAUGES.items():
+            if values[key] is not None:
+                yield name, {label: table[label] for label in TABLE_LABELS}, values[key]
 
 
 class _SyncCollector:
-    """Reads the `SYNC_GAUGES` for each scrape, because a sync that fails causes no round, and therefore no update."""
+    """Reads the gauges of syncs for each scrape, because a pass that writes or fails causes no round, and therefore no update."""
 
-    source: tuple[Snapshot, list[str]] | None = None
+    source: tuple[Snapshot, ReplicationState, list[str]] | None = None
 
     def collect(self) -> Iterator[Metric]:
         from prometheus_client.core import GaugeMetricFamily
 
         families = {
-            name: GaugeMetricFamily(f"pfspark_{name}", text, labels=SYNC_LABELS) for name, (text, _) in SYNC_GAUGES.items()
+            name: GaugeMetricFamily(f"pfspark_{name}", text, labels=labels)
+            for gauges, labels in ((SYNC_GAUGES, SYNC_LABELS), (TABLE_GAUGES, TABLE_LABELS))
+            for name, (text, _) in gauges.items()
         }
         for name, labels, value in _syncs(*self.source) if self.source else ():
             families[name].add_metric([*labels.values()], value)
@@ -168,7 +183,7 @@ class Metrics:
         """Set the gauges to the reader's values, and remove the series that no longer exist."""
         from prometheus_client import Gauge
 
-        self._syncs.source = reader.snapshot, [*reader.at]
+        self._syncs.source = reader.snapshot, reader.replication.copy(), [*reader.at]
         values = [*gauge_values(reader)]  # reading the peers can be slow, and scrapes continue meanwhile
         for name, (help_text, _) in PEER_GAUGES.items():
             if reader.hosts and name not in self._gauges:

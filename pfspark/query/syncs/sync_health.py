@@ -27,6 +27,8 @@ from pfspark.storage.snapshot import Snapshot
 
 MAX_SILENCE = timedelta(minutes=15)
 """How long a sync counts as running after its last sign of life."""
+SIGN_OF_LIFE = timedelta(hours=1)
+"""How often `replicate` records that it has run, if nothing else has changed."""
 
 
 class Problem(StrEnum):
@@ -44,12 +46,14 @@ class Hold(BaseModel, frozen=True):
     Attributes:
         limit: The `max_delete` under which they were held.
         first_row_at: The `at` of their oldest row, which can be ahead of the system time.
+        basis: A digest of what was compared to find them, if a pass need not repeat that while it stays the same.
     """
 
     count: int
     since: datetime
     limit: int
     first_row_at: datetime
+    basis: str = ""
 
 
 class Reset(BaseModel, frozen=True):
@@ -77,11 +81,53 @@ class LastPass(BaseModel, frozen=True):
     skip_reason: str = ""
 
 
+class TableFacts(BaseModel, frozen=True):
+    """What the passes over a table have found.
+
+    Attributes:
+        pair: The ID of its records.
+        folder: The ID of its folder, or `@EDIT_ID`.
+        passed_at: The time of the last pass that had work.
+        arrived: A digest of the change sets of other stores that the last pass has seen.
+        round: The round up to which the table has the lake's changes, or None if the sync does not write it.
+        behind_since: The time of the oldest change up to that round which it lacks all the same.
+        checksum: That of its rows, when they were verified at `verified_at`.
+        is_dropped: Whether the user was told that another site has dropped it.
+    """
+
+    pair: str
+    folder: str
+    passed_at: datetime | None = None
+    rows: int | None = None
+    conflicts: int | None = None
+    arrived: str = ""
+    round: int | None = None
+    behind_since: datetime | None = None
+    checksum: str | None = None
+    verified_at: datetime | None = None
+    is_dropped: bool = False
+
+
+class Call(BaseModel, frozen=True):
+    """A call of `replicate`, as its sign of life.
+
+    Attributes:
+        round: The lake's round at its start, or 0 if it only sends.
+        left_out: The IDs of the syncs of those tables that it has not brought up to date.
+        ignored: The names that it has skipped because they are not Delta tables.
+    """
+
+    at: datetime
+    round: int
+    left_out: list[str] = []
+    ignored: list[str] = []
+
+
 class Health(BaseModel, frozen=True):
     """A sync as its last pass left it.
 
     Attributes:
-        target: The directory, mailbox or table.
+        target: The directory, mailbox, table or schema.
         lock_name: The name under which it keeps other syncs out.
         run: Identifies its last run, if that was watching.
         process: The `HOST:PROCESS` of that run.
@@ -89,6 +135,9 @@ class Health(BaseModel, frozen=True):
         holds: The held deletions by direction.
         warning: A risk of the target's storage.
         can_reseed: Whether its last run understands a request for a reseed. Otherwise it would take that for a reset.
+        table: The facts of a table.
+        parent: The ID of the sync of the schema that makes a table's passes. The lock and the run are then the schema's.
+        call: The last sign of life of a schema's sync.
         row_at: The `at` of its row, which increases even if the system clock is set back.
     """
 
@@ -105,7 +154,17 @@ class Health(BaseModel, frozen=True):
     reset: Reset | None = None
     warning: str | None = None
     can_reseed: bool = False
+    table: TableFacts | None = None
+    parent: str | None = None
+    call: Call | None = None
     row_at: datetime | None = None
+
+    def as_part_of(self, parent: Health | None) -> Health:
+        """Return the health of a table with the run of its schema, or without any if that was forgotten."""
+        shared = (
+            parent.model_dump(include={"lock_name", "run", "process", "can_reseed"}) if parent else {"run": None, "process": None}
+        )
+        return self.model_copy(update=shared)
 
     @property
     def held(self) -> int:
@@ -122,7 +181,7 @@ def latest_rows(snapshot: Snapshot, table: str, key: str, **values: str) -> list
     """Return the latest row for each of a few keys, among the rows that have these values. A local lake needs no Spark."""
 
     def query(source: Snapshot) -> pa.Table:
-        relation = source.relation(table, where=values)
+        relation = source.relation(table, where=values, cache=not values)
         if relation.rows is not None:
             return relation.rows
         latest = F.max_by(F.struct(*relation.columns.names), "at").alias("latest")
@@ -138,15 +197,21 @@ def latest_rows(snapshot: Snapshot, table: str, key: str, **values: str) -> list
 def read(snapshot: Snapshot, **values: str) -> list[Health]:
     """Return the syncs, or those with an `id`, `org` or `store`."""
     rows = latest_rows(snapshot, IMAP_MAPPING, "id", kind=MappingKind.HEALTH, **values)
-    found = (Health.model_validate_json(row["stamp"]).model_copy(update={"row_at": row["at"]}) for row in rows)
-    return sorted(found, key=lambda each: (each.org, each.store, each.folder, each.target))
+    found = {row["id"]: Health.model_validate_json(row["stamp"]).model_copy(update={"row_at": row["at"]}) for row in rows}
+    parents = found | {
+        one.id: one for each in found.values() if each.parent and "id" in values for one in read(snapshot, id=each.parent)
+    }
+    syncs = (each.as_part_of(parents.get(each.parent)) if each.parent else each for each in found.values())
+    return sorted(syncs, key=lambda each: (each.org, each.store, each.folder, each.target))
 
 
 def stopped_since(snapshot: Snapshot, health: Health) -> datetime | None:
     """Return the last sign of life of a watching sync that has ended or hangs, and None for any other sync."""
     if health.process is None:
         return None
-    exists, seen_at = presence.probe(snapshot.tables, health.id) or _by_lease(snapshot, health.lock_name, health.process)
+    exists, seen_at = presence.probe(snapshot.tables, health.parent or health.id) or _by_lease(
+        snapshot, health.lock_name, health.process
+    )
     return None if exists and seen_at and datetime.now(UTC) - seen_at < MAX_SILENCE else seen_at or health.row_at
 
 
@@ -163,16 +228,18 @@ def _by_lease(snapshot: Snapshot, lock_name: str, process: str) -> Presence:
     return Presence(exists, max(signs, default=None))
 
 
+def record(snapshot: Snapshot, health: Health) -> JsonRecord:
+    """Return the keys that the `sync_status` record of every sync has."""
+    return {
+        "kind": "sync_status", "org": health.org, "sync": health.id, "store": health.store, "folder": health.folder,
+        "target": health.target, "watching": health.run is not None, "problems": [*_problems(snapshot, health)],
+        **({"warning": health.warning} if health.warning else {}),
+    }  # fmt: skip
+
+
 def records(snapshot: Snapshot, org: str) -> list[JsonRecord]:
-    """Return a `sync_status` record for each sync of an organization."""
-    return [
-        {
-            "kind": "sync_status", "org": org, "sync": each.id, "store": each.store, "folder": each.folder, "target": each.target,
-            "watching": each.run is not None, "problems": [*_problems(snapshot, each)],
-            **({"warning": each.warning} if each.warning else {}),
-        }
-        for each in read(snapshot, org=org)
-    ]  # fmt: skip
+    """Return the `record` of each sync of an organization."""
+    return [record(snapshot, each) for each in read(snapshot, org=org)]
 
 
 def problems(snapshot: Snapshot, org: str) -> list[JsonRecord]:
@@ -189,7 +256,7 @@ def problems(snapshot: Snapshot, org: str) -> list[JsonRecord]:
 
 def _problems(snapshot: Snapshot, health: Health) -> Iterator[JsonRecord]:
     """Yield a record for each kind of `Problem` that one sync has."""
-    if since := stopped_since(snapshot, health):
+    if health.parent is None and (since := stopped_since(snapshot, health)):
         remedy = f"Start it again. If it was retired, run `pfspark syncs forget {health.id}`."
         yield _problem(Problem.STOPPED, 1, since, f"Process {health.process} has ended or does not respond. {remedy}")
     passes = health.passes.values()
@@ -211,6 +278,11 @@ def _problem(problem: Problem, count: int, since: datetime | None, details: str)
         "age_s": None if age is None else int(age.total_seconds()),
         "says": details if age is None else f"{problem} for {show_span(age)}: {details}",
     }  # fmt: skip
+
+
+def without_age(problem: Mapping[str, Any]) -> str:
+    """Return the explanation of a problem, which stays the same for as long as it lasts."""
+    return f"{problem['problem']}: {problem['says'].partition(': ')[2]}"
 
 
 def describe(problem: Mapping[str, Any]) -> str:

@@ -178,7 +178,7 @@ def add_tables(tables: TableIO, names: Iterable[str]) -> None:
         torn_commits.discard(tables.local_dir, wanted)
     # The round writer creates the other tables. Without the lock, one process could clear a table that another is creating.
     is_shared = not OPTIONAL_TABLES.keys().isdisjoint(wanted)
-    with append_lock(tables.local_dir) if tables.local_dir and is_shared else contextlib.nullcontext():
+    with tables.creation_lock, append_lock(tables.local_dir) if tables.local_dir and is_shared else contextlib.nullcontext():
         missing = [name for name in wanted if not _already_exists(tables, name)]
         properties = retention(tables)
         for name in missing:

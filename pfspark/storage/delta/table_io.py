@@ -10,6 +10,7 @@ import contextlib
 import logging
 import os
 import sys
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -138,6 +139,8 @@ class TableIO(WithAliases):
         require_pyspark()
         self._spark = spark if callable(spark) else prepare_session(spark)
         self._updated_tables: set[str] = set()
+        self._thread_locks: dict[str, threading.RLock] = {}
+        self.creation_lock = threading.RLock()
         self._appends = Counter[str]()
         self._history = HistoryReader(self.name)
         self._last_commits: dict[str, Commit] = {}
@@ -562,7 +565,8 @@ class TableIO(WithAliases):
             LakeError: If the rows cannot be written, in which case none are committed.
         """
         if isinstance(rows, DataFrame):
-            self._add_missing_properties(name)
+            with self.creation_lock:
+                self._add_missing_properties(name)
         with self._append_lock(name), self._cleanup_on_failure(name):
             self.write_count += 1
             precondition()
@@ -850,12 +854,14 @@ class TableIO(WithAliases):
         """Return the missing or corrupt log files of a local table. See `damage.damaged_log_files`."""
         return [] if self.local_dir is None else damage.damaged_log_files(delta_log.Log.tail(self.local_dir / name))
 
-    def _append_lock(self, name: str) -> contextlib.AbstractContextManager[None]:
+    def _append_lock(self, name: str) -> contextlib.AbstractContextManager[object]:
         """Serialize writes to user tables in a local directory, where Delta can lose one of two concurrent commits.
 
-        Round tables need no lock here because they have a single writer.
+        Elsewhere, only the threads of this process wait for each other. Round tables have a single writer, and need no lock.
         """
-        return contextlib.nullcontext() if self.local_dir is None or name in ROUND_TABLES else append_lock(self.local_dir)
+        if name in ROUND_TABLES:
+            return contextlib.nullcontext()
+        return self._thread_locks.setdefault(name, threading.RLock()) if self.local_dir is None else append_lock(self.local_dir)
 
     @contextlib.contextmanager
     def _cleanup_on_failure(self, name: str) -> Iterator[None]:

@@ -13,7 +13,7 @@ from pyspark.sql.types import StructType
 
 from pfspark.content.body_transfer import LOCATIONS, added_between, content_of
 from pfspark.errors import LakeError
-from pfspark.model.constants import ROW_BATCH, Action
+from pfspark.model.constants import BATCH_NAME_PREFIX, ROW_BATCH, Action
 from pfspark.rules import change_sets, row_versions
 from pfspark.rules.dataframe_ops import union_all
 from pfspark.spark.data.conversion import struct
@@ -88,11 +88,12 @@ class BatchReader:
 
     def _decode_alike(self, manifests: Sequence[Manifest], has_values: bool) -> DataFrame:
         lookup, stored = self.listing.lookup, manifests[0].table_schema
-        spark, identity = lookup.evaluator.spark, RowIdentity(stored, self.listing.key)
+        spark, identity = lookup.evaluator.spark, RowIdentity(stored, manifests[0].key)
         batches = lookup.where(self.listing.batches, "id", "writer", "hash", id=[each.id for each in manifests]).frame(spark)
         wanted = batches.distinct().select(F.col("writer").alias("origin"), "hash")
         bodies = self.bodies.frame(spark).join(F.broadcast(wanted), "hash")
-        decoded = encoding.decode(bodies, stored, [*(range(len(stored)) if has_values else identity.key_fields)])
+        positions = [*(range(len(stored)) if has_values else identity.key_fields)]
+        decoded = encoding.decode(bodies, stored, positions, stores_keys=not identity.key_fields)
         versions = f"{identity.key} AS key", *row_versions.FIELDS, "predecessors"
         return decoded.selectExpr(*versions, *(in_columns(stored, self.schema) if has_values else ()))
 
@@ -132,14 +133,14 @@ def posts(versions: DataFrame, manifest: Manifest) -> DataFrame:
         batches = versions.sparkSession.range(1).select(F.lit(b"").alias("body"), F.lit(0).alias("versions"))
     else:
         gathered = versions.repartition(1) if manifest.versions < ROWS_PER_TASK else versions
-        batches = encoding.encode(gathered, manifest.table_schema)
+        batches = encoding.encode(gathered, manifest.table_schema, stores_keys=not manifest.key)
     count = F.col("versions").cast("string")
     properties = F.create_map(
         F.lit(ROW_BATCH), F.lit(manifest.model_dump_json(exclude_none=True)), F.lit(change_sets.VERSION_COUNT), count
     )
     return batches.select(
         "body",
-        F.lit(f"rows {manifest.id}").alias("name"),
+        F.lit(BATCH_NAME_PREFIX + manifest.id).alias("name"),
         properties.alias("properties"),
         F.lit(str(Action.POST)).alias("action"),
     )

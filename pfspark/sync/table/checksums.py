@@ -16,6 +16,9 @@ class Checksum(BaseModel, frozen=True):
     rows: int = 0
     hashes: int = 0
 
+    def __str__(self) -> str:
+        return f"{self.rows}:{self.hashes % 2**64:016x}"
+
     def __add__(self, other: Checksum) -> Checksum:
         return Checksum(rows=self.rows + other.rows, hashes=self.hashes + other.hashes)
 

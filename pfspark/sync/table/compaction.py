@@ -109,7 +109,7 @@ def _replace(
     reader = open_batches(listing, complete, schema)
     versions = materialized(evaluator, reader.versions().node, reader.count)
     is_filtered = is_bulk(state.tally.keys) and not versions.is_empty
-    keys = key_filter(evaluator, RowIdentity(schema, listing.key), versions) if is_filtered else KeyFilter()
+    keys = key_filter(evaluator, RowIdentity(schema, state.key), versions) if is_filtered else KeyFilter()
     relevant = records.current(keys.of_records(records.of_state(state)), versions)
     survivors = evaluator.run(row_versions.survivors(versions.node, records=relevant.node))
     if if_mostly_superseded and 2 * survivors.estimated_rows >= reader.count:
@@ -120,12 +120,18 @@ def _replace(
         "versions": survivors.estimated_rows,
         "columns": schema.jsonValue(),
         "approved": sorted({numbers for each in manifests for numbers in each.approved})[-MAX_APPROVALS:],
+        "layout": next((each.layout for each in reversed(manifests) if each.layout), None),
         "is_mixed": any(each.is_mixed or len(each.table_schema) < len(schema) for each in complete),
     }
     manifest = Manifest.model_validate(manifests[-1].model_dump() | update)
     kept = reader.with_values().join(for_join(evaluator.spark, survivors), [*row_versions.IDENTITY], "left_semi")
-    store.submit_rows(batches.posts(kept, manifest).unionByName(_deletions(listing, manifests), allowMissingColumns=True))
+    post_instead(store, listing, kept, manifest, manifests)
     return True
+
+
+def post_instead(store: Store, listing: Listing, versions: DataFrame, manifest: Manifest, replaced: Sequence[Manifest]) -> None:
+    """Post a change set and delete the batches of others, in one commit."""
+    store.submit_rows(batches.posts(versions, manifest).unionByName(_deletions(listing, replaced), allowMissingColumns=True))
 
 
 def obsolete_sets(listing: Listing, writer: str) -> list[Manifest]:

@@ -18,6 +18,7 @@ from pfspark.sync.table.write_errors import refused_row
 CONSTRAINT_PREFIX = "delta.constraints."
 _NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
 _MAX_FILE_NAME = 255
+_SHOWN_COLUMNS = 3
 
 
 def check_constraints(table: UserTable, writes: DataFrame, schema: T.StructType, key: Sequence[str]) -> None:
@@ -46,10 +47,11 @@ def _first_violation(conditions: Mapping[str, str], writes: DataFrame, schema: T
         return None
     rows = writes.where("not is_removal").select(*columns.value_names(schema)).toDF(*schema.names)
     violated = F.coalesce(*(F.when(~F.expr(each).eqNullSafe(True), F.lit(name)) for name, each in conditions.items()))
-    key_names = (each.name for each in schema if each.name.lower() in key)
+    key_names = (each.name for each in schema if each.name.lower() in key) if key else schema.names[:_SHOWN_COLUMNS]
     example = F.to_json(F.struct(*(F.expr(column(name)).alias(name) for name in key_names)))
     found = rows.select(violated.alias("violated"), example.alias("example")).where("violated is not null").limit(1).collect()
-    return next((f"the row with the key {row['example']} violates {row['violated']}" for row in found), None)
+    subject = "the row with the key" if key else "a row that starts with"
+    return next((f"{subject} {row['example']} violates {row['violated']}" for row in found), None)
 
 
 def _constraints(table: UserTable) -> Iterator[tuple[str, str]]:

@@ -1,6 +1,7 @@
 """The body of a batch: an Arrow IPC stream, compressed with Zstandard.
 
-Its columns are the `VERSION_COLUMNS` and the table's `value_names`. A deletion has only its key columns. Python never converts a
+Its columns are the `VERSION_COLUMNS` and the table's `value_names`. A deletion has only its key columns. If the table has
+none, the `key` of each version follows as a last column. Python never converts a
 value, so each arrives exactly. The functions that the executors run are closures that need only PyArrow, and not pfspark.
 """
 
@@ -29,16 +30,18 @@ WITH_KEYS = "body binary, keys array<string>, hashes array<bigint>"
 DAMAGED = "A batch of rows does not match its hash"
 
 
-def batch_schema(schema: T.StructType) -> T.StructType:
+def batch_schema(schema: T.StructType, *, stores_keys: bool = False) -> T.StructType:
     """Return the columns of a batch, given those of its table."""
     values = (T.StructField(name, each.dataType) for name, each in zip(value_names(schema), schema, strict=True))
-    return T.StructType([*struct(VERSION_COLUMNS), *values])
+    return T.StructType([*struct(VERSION_COLUMNS), *values, *(struct("key string") if stores_keys else ())])
 
 
-def encode(versions: DataFrame, schema: T.StructType, *, with_keys: bool = False) -> DataFrame:
-    """Return the `body` of each batch, with the number of its `versions`, or else with the `keys` and `hashes` of these."""
+def encode(versions: DataFrame, schema: T.StructType, *, stores_keys: bool, lists_keys: bool = False) -> DataFrame:
+    """Return the `body` of each batch, with the number of its `versions`.
+
+    With `lists_keys`, which requires `stores_keys`, it has the `keys` and `hashes` of these instead of their number.
+    """
     limit, decoded_limit, repaired = BATCH_BYTES, DECODED_BYTES, arrow_offsets.repairer()
-    stored = batch_schema(schema).names
 
     def pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         for batch in batches:
@@ -53,15 +56,15 @@ def encode(versions: DataFrame, schema: T.StructType, *, with_keys: bool = False
         options, remaining = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False), pieces(batches)
         for first in remaining:
             sink, count, size, keyed = pa.BufferOutputStream(), 0, 0, []
-            with pa.ipc.new_stream(sink, first.select(stored).schema, options=options) as stream:
+            with pa.ipc.new_stream(sink, first.schema, options=options) as stream:
                 for piece in itertools.chain([first], remaining):
-                    stream.write_batch(piece.select(stored))
+                    stream.write_batch(piece)
                     count, size = count + piece.num_rows, size + piece.nbytes
-                    keyed += [piece.select(["key", "hash"])] if with_keys else []
+                    keyed += [piece.select(["key", "hash"])] if lists_keys else []
                     if sink.tell() >= limit or size >= decoded_limit:
                         break
             body = pa.array([sink.getvalue().to_pybytes()])
-            if with_keys:
+            if lists_keys:
                 lists = (
                     pa.ListArray.from_arrays([0, count], each.combine_chunks()) for each in pa.Table.from_batches(keyed).columns
                 )
@@ -71,17 +74,17 @@ def encode(versions: DataFrame, schema: T.StructType, *, with_keys: bool = False
 
     # Spark measures its Arrow batch after each row, which takes quadratic time in a run of null arrays.
     filled = versions.withColumns({name: or_empty(F.col(name)) for name in ("predecessors", "lacks")})
-    result = struct(WITH_KEYS if with_keys else "body binary, versions bigint")
-    return filled.select(*stored, *(["key"] if with_keys else [])).mapInArrow(write, result)
+    result = struct(WITH_KEYS if lists_keys else "body binary, versions bigint")
+    return filled.select(*batch_schema(schema, stores_keys=stores_keys).names).mapInArrow(write, result)
 
 
-def decode(bodies: DataFrame, schema: T.StructType, values: list[int]) -> DataFrame:
-    """Return the `origin` and the `VERSION_COLUMNS` of the versions in some bodies, and the table's columns at some positions.
+def decode(bodies: DataFrame, schema: T.StructType, values: list[int], *, stores_keys: bool) -> DataFrame:
+    """Return the `origin`, the `VERSION_COLUMNS`, some of the table's columns and any stored `key` of the versions in bodies.
 
     `bodies` has `origin`, `hash` and `body`. Reading the result fails with `DAMAGED` if a body does not match its hash.
     """
-    stored, offset, problem = batch_schema(schema), len(struct(VERSION_COLUMNS)), DAMAGED
-    included = [*range(offset), *(offset + index for index in sorted(values))]
+    stored, offset, problem = batch_schema(schema, stores_keys=stores_keys), len(struct(VERSION_COLUMNS)), DAMAGED
+    included = [*range(offset), *(offset + index for index in sorted(values)), *range(offset + len(schema), len(stored))]
 
     result = T.StructType([*(stored[index] for index in included), T.StructField("origin", T.StringType())])
     common = arrow_schema(result)

@@ -17,6 +17,7 @@ class Generation(BaseModel, frozen=True):
         micros: The system time of the reseed, which decides between concurrent ones.
         founder: The writer whose first change set has all rows of the reseeding table.
         seen: For the writers of earlier generations, the number up to which the reseeding table had their versions.
+        is_dropped: Whether it has no rows because the table was dropped. The other sites then leave their tables alone.
     """
 
     id: str
@@ -24,6 +25,7 @@ class Generation(BaseModel, frozen=True):
     micros: int
     founder: str
     seen: dict[str, int] = {}
+    is_dropped: bool = False
 
 
 def order_of(generation: Generation | None) -> tuple[int, int, str]:

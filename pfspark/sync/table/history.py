@@ -19,6 +19,7 @@ from pfspark.storage.delta.quoting import literal
 MARKER_PREFIX = "pfspark-sync-"
 _MARKER = rf"({MARKER_PREFIX}[0-9a-f]+-\d+(?:-g[0-9a-f]+)?)"
 _KEEP_ROWS = {*MAINTENANCE_OPERATIONS, "ADD COLUMNS"}
+_ONLY_WRITE_ROWS = {"WRITE", "MERGE", "UPDATE", "DELETE", "TRUNCATE", "STREAMING UPDATE"}
 _BYPASS_FEED = ("REPLACE", "RENAME", "DROP COLUMNS", "CLONE")
 """Parts of the names of operations that can change values which the change feed does not list."""
 _PARAMETERS = ("mode", "outputMode", "columns", "oldColumnPath", "version")
@@ -50,6 +51,7 @@ class LoggedCommit(NamedTuple):
         parameters: A few of its `operationParameters`.
         changed_rows: About how many rows it has inserted, updated or deleted, if its metrics say so.
         copied_rows: How many other rows it has written again, if its metrics say so.
+        merged_rows: How many rows it has inserted, if it is a MERGE whose metrics say so.
     """
 
     commit: Commit
@@ -58,6 +60,7 @@ class LoggedCommit(NamedTuple):
     parameters: Mapping[str, str]
     changed_rows: int | None = None
     copied_rows: int | None = None
+    merged_rows: int | None = None
 
     @property
     def changes_rows(self) -> bool:
@@ -68,14 +71,20 @@ class LoggedCommit(NamedTuple):
     def only_adds_rows(self) -> bool:
         """Whether it has left all earlier rows as they were."""
         is_append = "Append" in (self.parameters.get("mode"), self.parameters.get("outputMode"))
-        return (
-            not self.changes_rows or self.commit.version == 0 or (self.operation in ("WRITE", "STREAMING UPDATE") and is_append)
-        )
+        if self.operation in ("WRITE", "STREAMING UPDATE") and is_append:
+            return True
+        only_inserts = self.merged_rows is not None and self.merged_rows == self.changed_rows
+        return only_inserts or not self.changes_rows or self.commit.version == 0
 
     @property
     def keeps_metadata(self) -> bool:
         """Whether it has certainly left the table's columns and properties as they were."""
         return self.operation in ("OPTIMIZE", "VACUUM START", "VACUUM END")
+
+    @property
+    def may_change_layout(self) -> bool:
+        """Whether it is another statement than those that usually change only rows or files."""
+        return not (self.keeps_metadata or self.operation in _ONLY_WRITE_ROWS)
 
     @property
     def bypasses_feed(self) -> bool:
@@ -155,6 +164,7 @@ def read_history(spark: SparkSession, table: str, count: int = _RECENT_COMMITS) 
             parameters={name: value for name in _PARAMETERS if (value := row[f"{name}_parameter"])},
             changed_rows=row["changed_rows"],
             copied_rows=row["copied_rows"],
+            merged_rows=row["merged_rows"],
         )
         for row in sorted(rows, key=lambda row: -row["version"])
     ]
@@ -177,6 +187,7 @@ def _summarized(history: DataFrame) -> DataFrame:
         f"regexp_extract({marked}, {literal(_MARKER)}, 1) AS marker",
         f"coalesce({', '.join(changed)}) AS changed_rows",
         f"{metric('numTargetRowsCopied')} AS copied_rows",
+        f"coalesce({metric('numTargetRowsInserted')}, {metric('num_target_rows_inserted')}) AS merged_rows",
         *(f"try_element_at(operationParameters, '{name}') AS {name}_parameter" for name in _PARAMETERS),
     )
 

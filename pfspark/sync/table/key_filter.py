@@ -89,6 +89,5 @@ def _ranges(*keys: DataFrame, decoded: tuple[str, ...], literals: tuple[str, ...
 
     # As text, 9999 and 10000 are far apart. So keys that start differently get different ranges.
     texts = grouped(["key"], "left(key, 2)").agg(F.array(F.min("key")).alias("lows"), F.array(F.max("key")).alias("highs"))
-    values = grouped(names).agg(bounds("min").alias("lows"), bounds("max").alias("highs"))
-    parts = (each.select(F.lit(each is texts).alias("is_text"), "lows", "highs") for each in (texts, values))
-    return union_all(*parts)
+    values = [grouped(names).agg(bounds("min").alias("lows"), bounds("max").alias("highs"))] if names else []
+    return union_all(*(each.select(F.lit(each is texts).alias("is_text"), "lows", "highs") for each in (texts, *values)))

@@ -29,7 +29,8 @@ from pfspark.spark.graph.pushdown import any_of
 from pfspark.sync.records import digest
 from pfspark.sync.table import columns, generations
 from pfspark.sync.table.generations import Generation
-from pfspark.sync.table.manifests import RESEED, HeldDeletions, Manifest
+from pfspark.sync.table.layouts import Layout
+from pfspark.sync.table.manifests import RESEED, HeldDeletions, Manifest, describe_key
 
 Settled = Sequence[tuple[str, int, int]]
 """The origin and the first and last change number of each of the `change_sets.settled_ranges` of a folder."""
@@ -128,15 +129,19 @@ class Listing:
         return [each.manifest for each in self.sets if each.is_complete]
 
     @property
-    def key(self) -> tuple[str, ...]:
-        """The folder's key columns, or none if it has no table yet. Raises RefusedError if its writers disagree."""
+    def key(self) -> tuple[str, ...] | None:
+        """The folder's key columns, or None if it has no table yet. Raises RefusedError if its writers disagree."""
         keys = {each.manifest.key: each.manifest.store for each in self.sets}
         if len(keys) > 1:
-            found = " and ".join(f"({', '.join(key)}) from {store}" for key, store in keys.items())
-            raise RefusedError(
-                f"Folder {self.folder.path} has rows with the keys {found}. At the site with the right key, {RESEED}."
-            )
-        return next(iter(keys), ())
+            found = " and ".join(f"{describe_key(key)} from {store}" for key, store in keys.items())
+            raise RefusedError(f"Folder {self.folder.path} has rows with {found}. At the site with the right key, {RESEED}.")
+        return next(iter(keys), None)
+
+    @property
+    def layout(self) -> Layout | None:
+        """The layout for a new copy. If several tables began to fill the folder at once, all sites choose the same one's."""
+        announced = [each for each in self.complete if each.layout]
+        return max(announced, key=lambda each: (each.writer, each.number)).layout if announced else None
 
     def schema(self, manifests: Iterable[Manifest]) -> StructType:
         """Return the columns of some change sets, combined. Raise RefusedError if that is impossible."""
@@ -163,9 +168,19 @@ def open_folder(lookup: Lookup, org: str, store: str, folder: str, path: str) ->
         raise RefusedError(f"Folder {path} is deleted or unknown at {store}. Choose another folder.")
     if not view.folders[folder].is_open:
         raise RefusedError(f"Store {store} has no replica of folder {path}. Add one with `pfspark replica add`, and run a round.")
-    lives = lookup.table("replicas", "life", org=org, store=store, folder=folder)["life"].to_pylist()
-    incarnation = max(lives, default=1)  # a folder whose creation is pending will have the first
-    return Folder(org, store, folder, path, frozenset(view.folders[folder].listed), incarnation)
+    [opened] = open_folders(lookup, org, view, {folder: path})
+    return opened
+
+
+def open_folders(lookup: Lookup, org: str, view: StoreView, paths: Mapping[str, str]) -> list[Folder]:
+    """Return some folders of which a store has a replica, given the path of each by its ID."""
+    incarnations = defaultdict[str, int](lambda: 1)  # a folder whose creation is pending will have the first
+    for row in lookup.records("replicas", "folder", "life", org=org, store=view.store, folder=[*paths]):
+        incarnations[row["folder"]] = max(row["life"], incarnations[row["folder"]])
+    return [
+        Folder(org, view.store, each, path, frozenset(view.folders[each].listed), incarnations[each])
+        for each, path in paths.items()
+    ]
 
 
 def list_change_sets(lookup: Lookup, position: Position) -> Listing:

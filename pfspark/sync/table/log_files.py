@@ -30,17 +30,20 @@ _METADATA = "struct<schemaString:string>"
 
 def column_metadata(table: UserTable) -> dict[str, Mapping[str, Any]]:
     """Return the metadata of each column by its name. Spark hides that of generated and identity columns from a DataFrame."""
-    reader = table.spark.read.options(**STRICT_READ)
-    sources: list[Callable[[], DataFrame]] = [
-        lambda: reader.schema(f"metaData {_METADATA}").json(path_in_log(table, "[0-9]*.json")),
-        lambda: reader.schema(f"metaData {_METADATA}").parquet(path_in_log(table, "[0-9]*.checkpoint*.parquet")),
+    if (schema := logged_schema(table)) is None:
+        return {each.name: each.metadata for each in table.declared_schema}
+    return {each["name"]: each.get("metadata") or {} for each in schema["fields"]}
+
+
+def logged_schema(table: UserTable) -> dict[str, Any] | None:
+    """Return the table's schema as its log has it, in JSON, or None if the log cannot be read."""
+    reader = table.spark.read.options(**STRICT_READ).schema(f"metaData {_METADATA}")
+    sources: list[Callable[[], str | None]] = [
+        lambda: _schema_in_checksum_file(table),
+        lambda: _latest_schema(reader.json(path_in_log(table, "[0-9]*.json")), table.commit.version),
+        lambda: _latest_schema(reader.parquet(path_in_log(table, "[0-9]*.checkpoint*.parquet")), table.commit.version),
     ]
-    if schema := attempt(table, lambda: _schema_in_checksum_file(table)):
-        return _by_name(schema)
-    for source in sources:
-        if schema := attempt(table, lambda: _latest_schema(source(), table.commit.version)):  # noqa: B023
-            return _by_name(schema)
-    return {each.name: each.metadata for each in table.declared_schema}
+    return next((json.loads(schema) for each in sources if (schema := attempt(table, each))), None)
 
 
 def _schema_in_checksum_file(table: UserTable) -> str | None:
@@ -55,10 +58,6 @@ def _latest_schema(actions: DataFrame, version: int) -> str | None:
     )
     [row] = to_records(rows.agg(F.max_by("schemaString", "version").alias("schema")))
     return str(row["schema"]) if row["schema"] else None
-
-
-def _by_name(schema: str) -> dict[str, Mapping[str, Any]]:
-    return {each["name"]: each.get("metadata") or {} for each in json.loads(schema)["fields"]}
 
 
 def version_of_file() -> Column:

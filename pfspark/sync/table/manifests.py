@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any, Literal
 
@@ -13,6 +13,7 @@ from pfspark.rules import change_sets
 from pfspark.sync.table import columns, generations
 from pfspark.sync.table.generations import Generation
 from pfspark.sync.table.history import Commit
+from pfspark.sync.table.layouts import Layout
 
 RESEED = "run the sync once with --reseed, which replaces the rows and columns of the other sites with those of this table"
 
@@ -29,10 +30,10 @@ class Manifest(BaseModel, frozen=True):
     """The description of a change set. See `rules.change_sets`.
 
     Attributes:
-        format: 2 if it has a `generation`. A reader refuses a folder with a format that it does not know.
+        format: 2 if it has a `generation` or no `key`. A reader refuses a folder with a format that it does not know.
         writer: A label such as `PFS1~8046121`: the store, and a random number.
         versions: How many versions its batches have.
-        key: The names of the key columns, in lower case and sorted.
+        key: The names of the key columns, in lower case and sorted. A table without a key has none.
         columns: The portable schema of its batches, as JSON.
         source: Identifies the writer's table, so that a sync that has lost its records finds its writer again.
         commit: The version of that table at which the change set ends.
@@ -40,6 +41,7 @@ class Manifest(BaseModel, frozen=True):
         approved: The ranges of numbers, each without its first, whose deletions an administrator has approved.
         generation: The reseed to which it belongs.
         held: What its sync holds back, if that has ever held deletions.
+        layout: What a new copy of the table gets besides its columns, if that is news.
     """
 
     format: Literal[1, 2] = 1
@@ -56,6 +58,7 @@ class Manifest(BaseModel, frozen=True):
     approved: tuple[tuple[int, int], ...] = ()
     generation: Generation | None = None
     held: HeldDeletions | None = None
+    layout: Layout | None = None
 
     @field_validator("columns")
     @classmethod
@@ -76,3 +79,8 @@ class Manifest(BaseModel, frozen=True):
     def follows(self, cursors: Mapping[str, int]) -> bool:
         """Return whether the change set ends above its writer's cursor."""
         return self.number > cursors.get(self.writer, change_sets.START)
+
+
+def describe_key(key: Sequence[str]) -> str:
+    """Return a phrase such as `the key (region, id)` or `no key`."""
+    return f"the key ({', '.join(key)})" if key else "no key"

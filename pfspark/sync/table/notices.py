@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
+from pfspark.query.syncs.sync_health import TableFacts
 from pfspark.sync.options import Counts, Reports
 from pfspark.sync.sync_pass import COUNTS
 
@@ -19,18 +20,25 @@ class PassLog:
         counts: The `COUNTS`, in rows.
         has_edits: Whether the pass has submitted any edit.
         warning: A risk of the table's storage, for `pfspark syncs list`.
+        facts: The table's other facts for that list. They start as those of the last pass.
+        is_gone: Whether the table's replication has ended, and no table is left here.
     """
 
-    def __init__(self, path: str, reports: Reports) -> None:
+    def __init__(self, path: str, reports: Reports, facts: TableFacts | None) -> None:
         self._path, self.reports = path, reports
         self.counts, self.has_edits = Counter[str](), False
         self.warning: str | None = None
+        self.facts, self.is_gone = facts, False
 
     def report(self, notices: Iterable[Notice]) -> None:
-        """Pass notices to the caller, and count their rows as left out."""
+        """Report each notice to the caller, and add its rows to those that were left out (`unkept`)."""
         for reason, amount in notices:
             self.counts["unkept"] += amount
             self.reports.left_out(self._path, reason)
+
+    def health_changes(self) -> dict[str, object]:
+        """Return the fields of the sync's `Health` that the pass determines."""
+        return {"warning": self.warning, "table": self.facts}
 
     def result(self) -> Counts:
         """Return the counts as the API does."""

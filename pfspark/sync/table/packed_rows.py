@@ -31,7 +31,6 @@ class PackedRows:
 
     batches: Relation
     schema: StructType
-    identity: RowIdentity
 
     def hashes(self) -> DataFrame:
         """Return a graph node with the `row_decisions.ROWS`."""
@@ -40,8 +39,8 @@ class PackedRows:
     def values(self, spark: SparkSession) -> DataFrame:
         """Return the `key`, the `hash` and the `value_names` of each row."""
         bodies = self.batches.frame(spark).selectExpr("'' AS origin", "sha2(body, 256) AS hash", "body")
-        rows = encoding.decode(bodies, self.schema, [*range(len(self.schema))])
-        return rows.selectExpr(f"{self.identity.key} AS key", "hash", *columns.value_names(self.schema))
+        rows = encoding.decode(bodies, self.schema, [*range(len(self.schema))], stores_keys=True)
+        return rows.select("key", "hash", *columns.value_names(self.schema))
 
 
 def pack(
@@ -51,10 +50,9 @@ def pack(
     unused = {each.name: F.lit(None).cast(each.dataType) for each in struct(encoding.VERSION_COLUMNS)}
     hashed = rows.withColumns(unused | {"hash": F.expr(identity.hash)})
     is_few = count <= FEW_ROWS
-    batches = lazy(
-        encoding.encode(hashed.repartition(1) if is_few else hashed, schema, with_keys=True), encoding.WITH_KEYS, rows_read
-    )
-    return PackedRows(evaluator.run_few(batches.node, FEW_BATCHES) if is_few else evaluator.run(batches.node), schema, identity)
+    encoded = encoding.encode(hashed.repartition(1) if is_few else hashed, schema, stores_keys=True, lists_keys=True)
+    batches = lazy(encoded, encoding.WITH_KEYS, rows_read).node
+    return PackedRows(evaluator.run_few(batches, FEW_BATCHES) if is_few else evaluator.run(batches), schema)
 
 
 @rule(ROWS, inline=True)

@@ -62,6 +62,7 @@ class Tally(BaseModel, frozen=True):
         waiting_rows: The waiting keys whose record has a `hash`.
         table_rows: The rows that the table has, including those that wait to be sent. A release that did not count them has
             not sorted its records either.
+        conflicts: The losing versions, unless a release has not counted them.
     """
 
     keys: int = 0
@@ -73,6 +74,7 @@ class Tally(BaseModel, frozen=True):
     recent: int = 0
     waiting_rows: int = 0
     table_rows: int | None = None
+    conflicts: int | None = None
 
 
 class TablePosition(BaseModel, frozen=True):
@@ -177,6 +179,7 @@ class State(TablePosition, FolderPosition, PassSummary, frozen=True):
         is_intended: Whether the pass was about to write the table.
         intention: That write, unless a release that did not check its writes has left the state.
         confirms: The step of the intended state that this one confirms. It counts only while that step's rows exist.
+        is_in_doubt: Whether a later pass may have written the table, although its records were discarded.
     """
 
     step: int = 0
@@ -185,6 +188,7 @@ class State(TablePosition, FolderPosition, PassSummary, frozen=True):
     is_intended: bool = False
     intention: Intention | None = None
     confirms: int | None = None
+    is_in_doubt: bool = False
     tally: Tally = Tally()
 
     def with_only(self, records: int, tally: Tally, base_step: int) -> State:
@@ -225,10 +229,11 @@ class Records:
         return read_records(self.tables, self.evaluator, self.pair).states[:1] != self.states[:1]
 
     def of_state(self, state: State | None) -> Relation:
-        """Return the rows from which `row_decisions.current_records` selects. Without a state, there are none."""
+        """Return the pair's records from a state's `first_step` to its `step`, including superseded ones."""
         if state is None or not state.tally.keys:
             return Relation.empty(schema_of(TABLE_RECORDS))
         in_steps = self.stored.where(lambda column: (column("step") >= state.first_step) & (column("step") <= state.step))
+        # The comparison leaves out the rows of states, whose key is null.
         return in_steps.where(lambda column: (column("pair") == self.pair) & (column("key") >= row_decisions.NULL_KEY))
 
     def current(self, stored: Relation, *keys: Relation) -> Relation:
@@ -249,6 +254,11 @@ class Records:
     def discard(self, intended: State) -> None:
         """Delete the rows of a pass that did not write the table."""
         self._delete(f"step = {intended.step}")
+
+    def remove_all(self) -> None:
+        """Delete all rows of the pair."""
+        if self.states:
+            self._delete("true")
 
     def _delete(self, condition: str) -> None:
         self.tables.delete(TABLE_RECORDS, f"pair = {literal(self.pair)} AND {condition}")

@@ -9,12 +9,18 @@ from pyspark.sql.types import StructType
 from pfspark.errors import RefusedError, UsageError
 from pfspark.sync.table import columns
 from pfspark.sync.table.history import LoggedCommit, Match
-from pfspark.sync.table.manifests import RESEED
+from pfspark.sync.table.manifests import RESEED, describe_key
 from pfspark.sync.table.records import State
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.undo import restore_statements
 from pfspark.sync.table.user_table import UserTable
+
+RECREATED = "was dropped and created again"
+
+
+class RebuiltError(RefusedError):
+    """The table was created again or has changed its columns, so only a reseed can replicate it."""
 
 
 def require_table(request: Request, table: UserTable | None) -> UserTable:
@@ -30,11 +36,16 @@ def require_table(request: Request, table: UserTable | None) -> UserTable:
 def require_same_table(request: Request, table: UserTable, state: State) -> None:
     """Refuse a table other than the one that the records describe. Its rows would look like edits and deletions."""
     if problem := replacement_of(table, state):
-        raise RefusedError(
-            f"Table {request.name.shown} {problem}. Nothing was changed. Run the sync once with one of two options. --reseed "
-            "keeps this table's rows, and discards those of the other sites. --reset takes the folder's rows: it overwrites each "
-            "differing row here and lists it as a conflict, and sends the rows that only this table has."
-        )
+        raise other_table_error(request, problem)
+
+
+def other_table_error(request: Request, problem: str) -> RefusedError:
+    """Return the refusal of a table that has taken the place of the replicated one. `problem` is a `replacement_of`."""
+    return (RebuiltError if problem == RECREATED else RefusedError)(
+        f"Table {request.name.shown} {problem}. Nothing was changed. Run the sync once with one of two options. --reseed keeps "
+        "this table's rows, and discards those of the other sites. --reset takes the folder's rows: it overwrites each "
+        "differing row here and lists it as a conflict, and sends the rows that only this table has."
+    )
 
 
 def replacement_of(table: UserTable, state: State) -> str | None:
@@ -42,7 +53,7 @@ def replacement_of(table: UserTable, state: State) -> str | None:
     assert state.commit is not None
     match = table.history.match(state.commit)
     if table.detail.id != state.table_id and match is not Match.SAME:  # CREATE OR REPLACE keeps the history, but not the ID
-        return "was dropped and created again"
+        return RECREATED
     if table.commit.version < state.commit.version:
         return f"is at version {table.commit.version}, but was at version {state.commit.version}, so its files were replaced"
     if match is Match.OTHER:
@@ -54,7 +65,7 @@ def require_all_columns(table: UserTable, state: State, commits: Sequence[Logged
     """Refuse a table that can no longer hold the values that it had. `commits` are the new ones, newest first."""
     assert state.commit is not None
     if problem := lost_column(table, state, commits):
-        raise RefusedError(
+        raise RebuiltError(
             f"The columns of table {table.name.shown} have changed in a way that cannot be replicated: {problem}. Nothing was "
             f"changed. To undo that and all later changes, run `{restore_statements(table, state.commit)}`. To keep it, {RESEED}."
         )
@@ -77,10 +88,10 @@ def _is_rolled_back(table: UserTable, state: State, commits: Iterable[LoggedComm
     That undoes their values like those of any other edit, and the next push brings the columns back.
     """
     assert state.commit is not None
-    last = next((each for each in commits if each.operation == "RESTORE" or each.bypasses_feed), None)
-    if last is None or last.operation != "RESTORE" or columns.lacking(state.table_schema, table.schema):
+    rewrite = next((each for each in commits if each.operation == "RESTORE" or each.bypasses_feed), None)
+    if rewrite is None or rewrite.operation != "RESTORE" or columns.lacking(state.table_schema, table.schema):
         return False
-    return int(last.parameters.get("version", 0)) < state.commit.version
+    return int(rewrite.parameters.get("version", 0)) < state.commit.version
 
 
 def _dropped_and_added(schema: StructType, commits: Iterable[LoggedCommit]) -> str | None:
@@ -94,19 +105,24 @@ def _dropped_and_added(schema: StructType, commits: Iterable[LoggedCommit]) -> s
     return None
 
 
-def agreed_key(request: Request, recorded: tuple[str, ...]) -> tuple[str, ...]:
+def agreed_key(request: Request, recorded: tuple[str, ...] | None) -> tuple[str, ...]:
     """Return the key columns, which the first pass of a folder must name."""
-    if recorded and request.key and recorded != request.key:
+    if recorded is None:
+        if request.key is None:
+            raise UsageError(
+                f"Folder {request.store.root_path} has no table at {request.store.name} yet, so its key is unknown. Name the key "
+                "columns with --key, declare with --no-key that it has none, or run rounds until the rows of another site have "
+                "arrived."
+            )
+        return request.key
+    if request.key not in (None, recorded):
+        assert request.key is not None
+        wanted = describe_key(request.key).removeprefix("the key ") if request.key else "none"
         raise RefusedError(
-            f"Folder {request.store.root_path} has the key ({', '.join(recorded)}), not ({', '.join(request.key)}). Nothing was "
-            f"changed. Omit the key. To change it, {RESEED}."
+            f"Folder {request.store.root_path} has {describe_key(recorded)}, not {wanted}. Nothing was changed. Omit the key. To "
+            f"change it, {RESEED}."
         )
-    if not (recorded or request.key):
-        raise UsageError(
-            f"Folder {request.store.root_path} has no table at {request.store.name} yet, so its key is unknown. Name the key "
-            "columns with --key, or run rounds until the rows of another site have arrived."
-        )
-    return recorded or request.key
+    return recorded
 
 
 def combined_schema(request: Request, folder: StructType, table: UserTable, key: tuple[str, ...], *, is_new: bool) -> StructType:

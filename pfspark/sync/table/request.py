@@ -8,7 +8,7 @@ from pfspark.sync.options import Options
 from pfspark.sync.records import digest
 from pfspark.sync.store import Store
 from pfspark.sync.table.generations import Generation
-from pfspark.sync.table.history import MARKER_PREFIX
+from pfspark.sync.table.history import MARKER_PREFIX, Commit
 from pfspark.sync.table.user_table import TableName
 
 
@@ -17,19 +17,21 @@ class Request:
     """The arguments of `Lake.sync_table`.
 
     Attributes:
-        key: The key columns in lower case and sorted, or none if the user has omitted them.
+        key: The key columns in lower case and sorted, none for a table without a key, or None if the user has omitted them.
         is_full: Whether all rows are compared.
         is_policy_exempt: Whether the user has declared that no row filter or column mask applies to this session.
         only_appends: Whether an earlier attempt of the pass has found that Delta aborts every MERGE.
+        unedited_copy: A commit at which the table had only the rows of a folder that this one has superseded.
     """
 
     store: Store
     name: TableName
-    key: tuple[str, ...]
+    key: tuple[str, ...] | None
     options: Options
     is_full: bool = False
     is_policy_exempt: bool = False
     only_appends: bool = False
+    unedited_copy: Commit | None = None
 
     @property
     def pair(self) -> str:

@@ -27,7 +27,8 @@ class RowIdentity:
     """The expressions for one portable schema. They read its `value_names`, unless other `values` are given.
 
     Attributes:
-        key_fields: The key columns by position in the schema, in the order of their names.
+        key_fields: The key columns by position in the schema, in the order of their names. Without any, the key is not
+            computed but stored, in the column `key`. See `rules.row_instances`.
     """
 
     def __init__(self, schema: T.StructType, key: Iterable[str], values: Sequence[str] = ()) -> None:
@@ -48,6 +49,8 @@ class RowIdentity:
     @property
     def key(self) -> str:
         """The key columns as ASCII text, or `NULL_KEY`."""
+        if not self.key_fields:
+            return "key"
         parts = (f"'{_SEPARATOR}', {_as_text(self._values[index], each.dataType)}" for index, each in self.key_fields.items())
         return f"coalesce(concat({', '.join(parts)}), '{NULL_KEY}')"
 
@@ -59,6 +62,8 @@ class RowIdentity:
     @property
     def name(self) -> str:
         """The key as text for people, such as `region=EU, id=7`, computed from the column `key`."""
+        if not self.key_fields:
+            return f"concat('a row with the hash ', element_at(split(key, '{_SEPARATOR}'), -2))"
         named = zip(self.key_fields.values(), self.decoded_key().values(), strict=True)
         parts = (f"concat({literal(each.name + '=')}, make_valid_utf8(CAST({value} AS STRING)))" for each, value in named)
         return f"concat_ws(', ', {', '.join(parts)})"

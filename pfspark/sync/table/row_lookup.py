@@ -76,7 +76,7 @@ def _located_rows(
         for row in evaluator.collect(_one_per_file(locations.node)).to_pylist()
     ]
     positions = F.broadcast(locations.frame(table.spark).select("path", "row_index"))
-    rows = data_files.read_files(table, files).join(positions, ["path", "row_index"], "left_semi")
+    rows = data_files.read_files(table, files, table.schema).join(positions, ["path", "row_index"], "left_semi")
     return rows.select(*columns.value_names(table.schema))
 
 

@@ -18,6 +18,12 @@ def lazy(frame: DataFrame, columns: str, estimated_rows: int) -> Relation:
     return Relation(lambda _spark: frame, schema=struct(columns), estimated_rows=estimated_rows)
 
 
+def planned(evaluator: Evaluator, output: DataFrame, estimated_rows: int) -> Relation:
+    """Return a graph node as a lazy plan that reads about this many rows."""
+    plan = evaluator.plan(output)
+    return Relation(plan.frame, schema=plan.columns, scratch=plan.scratch, estimated_rows=estimated_rows)
+
+
 def is_bulk(rows: int) -> bool:
     """Return whether reading this many rows costs more than a query that avoids it."""
     return rows >= BULK_ROWS

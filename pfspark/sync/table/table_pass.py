@@ -21,7 +21,9 @@ from pfspark.sync.clock import ClockWarnings
 from pfspark.sync.exclusion import Renew
 from pfspark.sync.holds import Holds
 from pfspark.sync.options import Options
-from pfspark.sync.table import compaction, constraints, policies
+from pfspark.sync.table import compaction, constraints, facts, policies
+from pfspark.sync.table.creation import create_empty
+from pfspark.sync.table.layouts import Layout
 from pfspark.sync.table.notices import PassLog
 from pfspark.sync.table.packed_rows import PackedRows
 from pfspark.sync.table.records import State
@@ -32,17 +34,17 @@ from pfspark.sync.table.steps.deletion_limit import Held, limit_deletions
 from pfspark.sync.table.steps.inputs import read_inputs
 from pfspark.sync.table.steps.next_state import next_state
 from pfspark.sync.table.steps.observation import Observation, observe
-from pfspark.sync.table.steps.obstacles import find_obstacle, find_rollback
+from pfspark.sync.table.steps.obstacles import find_drop, find_obstacle, find_rollback
 from pfspark.sync.table.steps.plan import Plan, has_work, make_plan
 from pfspark.sync.table.steps.replacement import Verdict, review_replacement
 from pfspark.sync.table.steps.reporting import folder_notices, returned_rows, row_notices
-from pfspark.sync.table.steps.reseeding import enter_generation
+from pfspark.sync.table.steps.reseeding import enter_generation, is_unedited_copy
 from pfspark.sync.table.steps.scope import Scope, choose_keys
 from pfspark.sync.table.steps.sending import send
 from pfspark.sync.table.steps.situation import classify
 from pfspark.sync.table.steps.values import compose_rows, rows_to_write
 from pfspark.sync.table.steps.write_limits import leave_out_changes, leave_out_unfit_rows
-from pfspark.sync.table.steps.writing import confirm_interrupted_write, require_current, write
+from pfspark.sync.table.steps.writing import confirm_interrupted_write, discard_abandoned_write, require_current, write
 from pfspark.sync.table.write_errors import TableBusyError, TableChangedError
 
 logger = logging.getLogger(__name__)
@@ -68,7 +70,7 @@ class Next(Enum):
 
     NOTHING = auto()
     ANOTHER_ATTEMPT = auto()
-    """The attempt has confirmed the write of an interrupted pass, and has yet to make its own."""
+    """The attempt has confirmed the write of an interrupted pass, or created an empty table, and has yet to write."""
     FOLLOW_UP = auto()
     """The attempt has made a write that was not as intended. Another one looks at its result."""
     RESEED = auto()
@@ -115,6 +117,10 @@ def _attempt(observed: Observation, supervisor: Supervisor) -> Next:
         supervisor.renew()
         confirm_interrupted_write(observed)
         return Next.ANOTHER_ATTEMPT
+    log.facts = log.facts or facts.first_facts(request, observed.listing.folder)
+    if drop := find_drop(observed):
+        log.report([drop])
+        return Next.NOTHING
     observed = enter_generation(observed)
     classified = classify(observed)
     log.warning = storage_warning(observed)
@@ -131,18 +137,23 @@ def _follow(plan: Plan, supervisor: Supervisor) -> Next:
     if not has_work(plan, supervisor.holds):
         log.counts["known"] = observed.state.known if observed.state else 0
         log.report([*folder_notices(plan), *(observed.state.notices if observed.state else ())])
+        log.facts = facts.facts_after(plan, observed.state, log.facts) if observed.state and log.facts else log.facts
         return Next.NOTHING
     supervisor.renew()
     if observed.written_table and not observed.request.is_policy_exempt:
         policies.require_no_policies(observed.request.store.tables.spark, observed.request.name)
-    if plan.situation is Situation.REPLACEMENT:
+    if plan.situation is Situation.REPLACEMENT and not is_unedited_copy(observed):
         review = review_replacement(plan, supervisor.holds)
         if review.verdict is Verdict.RESEED:
             return Next.RESEED
         if review.verdict is Verdict.HOLD:
-            supervisor.holds.replace(review.rows)
             log.report([review.notice])
             return Next.NOTHING
+    layout = observed.listing.layout
+    if observed.written_table is None and layout and layout != Layout() and not observed.request.options.dry_run:
+        omitted = create_empty(observed.request.store.tables.spark, observed.request.name, plan.columns.schema, layout)
+        log.report((f"the table was created without {each}", 1) for each in omitted)
+        return Next.ANOTHER_ATTEMPT
     return _synchronize_rows(plan, supervisor)
 
 
@@ -163,13 +174,14 @@ def _synchronize_rows(plan: Plan, supervisor: Supervisor) -> Next:
     state, returned = next_state(decisions, held, [*row_notices(decisions, held)]), [*returned_rows(decisions)]
     if observed.request.options.dry_run:
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
-    is_complete = observed.request.options.dry_run or _carry_out(decisions, composed, held, state, supervisor)
+    confirmed = state if observed.request.options.dry_run else _carry_out(decisions, composed, held, state, supervisor)
     log.counts.update(pushed=totals.written, expunged=totals.removed)
     log.report(returned)
-    if not is_complete:
+    if confirmed is None:
         return Next.FOLLOW_UP
     log.counts["known"] = decisions.known_rows
     log.report([*folder_notices(plan), *state.notices])
+    log.facts = log.facts and facts.facts_after(plan, confirmed, log.facts)
     return Next.NOTHING
 
 
@@ -183,13 +195,14 @@ def _compare(plan: Plan) -> Decisions:
     return decisions
 
 
-def _carry_out(decisions: Decisions, composed: PackedRows | None, held: Held, state: State, supervisor: Supervisor) -> bool:
-    """Send, write, confirm and compact. Return whether the write was as intended."""
+def _carry_out(
+    decisions: Decisions, composed: PackedRows | None, held: Held, state: State, supervisor: Supervisor
+) -> State | None:
+    """Send, write, confirm and compact. Return the state that then counts, or None if the write was not as intended."""
     plan, observed, totals, log = decisions.plan, decisions.plan.observed, decisions.totals, supervisor.log
     supervisor.renew()
     require_current(observed, has_read_rows=not decisions.inputs.rows.is_empty or decisions.totals.sent > 0)
-    if abandoned := observed.progress.abandoned:
-        observed.records.discard(abandoned)
+    discard_abandoned_write(plan)
     if send(decisions, held, log.reports):
         log.has_edits = True
         log.counts.update(pulled=totals.sent_rows, deleted=totals.sent_deletions)
@@ -198,7 +211,7 @@ def _carry_out(decisions: Decisions, composed: PackedRows | None, held: Held, st
     due, state = compaction.schedule(observed.request, observed.listing, state, totals.sent)
     supervisor.renew()
     if (confirmed := write(decisions, composed, state, log.reports)) is None:
-        return False
+        return None
     supervisor.renew()
     if plan.obsolete_sets:
         compaction.delete_sets(observed.request.store, observed.listing, plan.obsolete_sets)
@@ -206,4 +219,4 @@ def _carry_out(decisions: Decisions, composed: PackedRows | None, held: Held, st
     log.has_edits |= compaction.compact(observed.request, observed.records, confirmed, due)
     observed.records.remove_obsolete(confirmed)
     supervisor.holds.replace(held.rows)
-    return True
+    return confirmed

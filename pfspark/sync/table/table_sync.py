@@ -24,16 +24,21 @@ from pfspark.sync.table.notices import PassLog
 from pfspark.sync.table.request import Request
 from pfspark.sync.table.steps.observation import observe
 from pfspark.sync.table.table_pass import Supervisor, run_pass
+from pfspark.sync.table.verification import record_verification, verify
 
 logger = logging.getLogger(__name__)
 
 
-def key_names(key: str | Iterable[str] | None) -> tuple[str, ...]:
-    """Return the `Request.key` for one column or several. Raise UsageError if a column is named twice."""
+def key_names(key: str | Iterable[str] | bool | None) -> tuple[str, ...] | None:
+    """Return the `Request.key` for one column, several or False. Raise UsageError if a column is named twice."""
+    if key is True:
+        raise UsageError("The key is True. Name its columns, or use False for a table without a key.")
+    if key is False:
+        return ()
     names = sorted(each.lower() for each in ([key] if isinstance(key, str) else key or ()))
     if len({*names}) < len(names):
         raise UsageError(f"The key ({', '.join(names)}) has a column twice. Name each column once.")
-    return tuple(names)
+    return tuple(names) or None
 
 
 def synchronize(request: Request, reports: Reports) -> Counts:
@@ -42,7 +47,7 @@ def synchronize(request: Request, reports: Reports) -> Counts:
     unused_lookups = [] if request.options.watch else [store.current()]  # opening the store has just checked the lake
 
     def make_pass(options: Options, reports: Reports, renew: Renew, holds: Holds, _deferred: Deferred) -> PassLog:
-        log = PassLog(store.root_path, reports)
+        log = PassLog(store.root_path, reports, holds.health.table)
         try:
             with reporting_failures(f"Table {name.shown} cannot be synchronized"):
                 with_options = replace(request, options=options)
@@ -54,6 +59,19 @@ def synchronize(request: Request, reports: Reports) -> Counts:
         return log
 
     return supervise(store, name.sql, _WatchedTable(request), make_pass, request.options, reports, defers_lease=True)
+
+
+def verify_table(request: Request, reports: Reports) -> Counts:
+    """Verify a table, which needs no lock. Return the counts of `Lake.sync_table`."""
+    with reporting_failures(f"Table {request.name.shown} cannot be verified"):
+        verification = verify(observe(request, request.store.current()))
+    record_verification(request, verification)
+    log = PassLog(request.store.root_path, reports, None)
+    log.report([(verification.problem, verification.differing)] if verification.problem else [])
+    log.counts["known"] = max(0, verification.checksum.rows - verification.differing)
+    counts = {path: each | {"differing": verification.differing} for path, each in log.result().items()}
+    reports.on_pass(counts)
+    return counts
 
 
 @contextmanager

@@ -6,17 +6,19 @@ of the folder's schema. Each commit carries a *marker*, by which the sync finds 
 
 from __future__ import annotations
 
+import dataclasses
 import logging
+import threading
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 
-from pyspark.sql import DataFrame, SparkSession
+from pyspark.sql import DataFrame, SparkSession, Window
 from pyspark.sql import functions as F
 from pyspark.sql import types as T
 
 from pfspark.errors import RefusedError
+from pfspark.rules import row_instances
 from pfspark.spark import connect
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.tuning import without_char_padding
@@ -27,10 +29,13 @@ from pfspark.sync.table import checksums, columns, constraints, schema_changes
 from pfspark.sync.table.checksums import Checksum
 from pfspark.sync.table.key_filter import KeyFilter
 from pfspark.sync.table.row_identity import RowIdentity
+from pfspark.sync.table.sizing import hinted
 from pfspark.sync.table.user_table import CHANGE_FEED, COLUMN_MAPPING, CREATED_BY, TableName, UserTable, as_read, as_values
 from pfspark.sync.table.write_errors import TableBusyError, TableChangedError, is_race, is_refusal, refused_row
 
 logger = logging.getLogger(__name__)
+_changing_padding = threading.Lock()
+"""Keeps overlapping passes from restoring the setting out of order."""
 
 MERGE_ATTEMPTS = 3
 ROWS_PER_FILE = 250_000
@@ -41,21 +46,29 @@ _UNRESOLVED_CHAR = "DELTA_MERGE_RESOLVED_ATTRIBUTE_MISSING_FROM_INPUT"
 _ALWAYS_GENERATED = "DELTA_IDENTITY_COLUMNS_EXPLICIT_INSERT_NOT_SUPPORTED"
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class Writes:
-    """The `rows` to write in the `value_names` of a portable `schema`, their commit's `marker`, and a filter for the `keys`."""
+    """The changes of one commit.
+
+    Attributes:
+        rows: The writes, in the `value_names` of the portable `schema`.
+        count: Their number.
+        key: The names of the key columns.
+        keys: A filter that accepts their keys.
+    """
 
     rows: DataFrame
+    count: int
     schema: T.StructType
     key: Sequence[str]
     marker: str
-    keys: KeyFilter = KeyFilter()
+    keys: KeyFilter
 
     def in_key_order(self) -> Writes:
         """Return the writes with each partition sorted by the key columns, so that a file has a narrow range of them."""
         names = columns.value_names(self.schema)
-        ordered = self.rows.sortWithinPartitions(*(names[index] for index in RowIdentity(self.schema, self.key).key_fields))
-        return Writes(ordered, self.schema, self.key, self.marker, self.keys)
+        order = [names[index] for index in RowIdentity(self.schema, self.key).key_fields]
+        return dataclasses.replace(self, rows=self.rows.sortWithinPartitions(*order)) if order else self
 
     def named(self, schema: T.StructType) -> DataFrame:
         """Return only the values, under the names and in the types of a portable schema that holds them."""
@@ -90,10 +103,12 @@ def append(table: UserTable, writes: Writes) -> None:
         TableChangedError: If the table has got one of the keys.
         RefusedError: If it refuses a row.
     """
-    if not _present_rows(table, writes).isEmpty():
+    latest = _latest_rows(table)
+    if writes.key and not (latest if table.is_unwritten else _present_rows(table, writes)).isEmpty():
         raise TableChangedError
+    options = {"userMetadata": writes.marker, "maxRecordsPerFile": str(ROWS_PER_FILE)}
     with _explaining_failures(table, writes):
-        writes.named(table.schema).writeTo(table.name.sql).option("userMetadata", writes.marker).append()
+        writes.in_key_order().named(table.schema).writeTo(table.name.sql).options(**options).append()
 
 
 def replace(table: UserTable, writes: Writes, expected: Checksum) -> None:
@@ -157,7 +172,8 @@ def merge(table: UserTable, writes: Writes) -> None:
         RefusedError: If the table refuses a row.
     """
     _latest_rows(table)  # the check would not cover a new column
-    source, view = _merge_source(table, writes), f"pfspark_writes_{uuid.uuid4().hex}"
+    source = _merge_source(table, writes) if writes.key else _merge_source_without_key(table, writes)
+    view = f"pfspark_writes_{uuid.uuid4().hex}"
     source.createOrReplaceTempView(view)
     try:
         with _explaining_failures(table, writes):
@@ -189,6 +205,29 @@ def _merge_source(table: UserTable, writes: Writes) -> DataFrame:
     return removals.unionByName(rows.where("NOT is_removal").withColumns(inserted))
 
 
+def _merge_source_without_key(table: UserTable, writes: Writes) -> DataFrame:
+    """Return the `_merge_source` for a table without a key. A removal `is_short` if the table has too few rows with its hash.
+
+    A statement cannot tell equal rows apart. So it removes all of them, and inserts again those that are to stay. It counts them
+    itself, and thus keeps any that a user has added since the pass read the table.
+    """
+    names, no_hash = columns.value_names(table.schema), F.lit(None).cast("bigint").alias("expected")
+    removals = (
+        writes.rows.where("expected IS NOT NULL").groupBy(F.col("expected").alias("hash")).agg(F.count("*").alias("removed"))
+    )
+    present = _present_rows(table, writes).withColumn("is_present", F.lit(True))
+    counted = row_instances.with_positions(removals.join(present, "hash", "left")).withColumn(
+        "is_short", F.count("is_present").over(Window.partitionBy("hash")) < F.col("removed")
+    )
+    roles = F.array_compact(F.array(F.expr("IF(position = 1, true, NULL)"), F.expr("IF(position > removed, false, NULL)")))
+    replaced = counted.withColumn("is_removal", F.explode(roles)).select(
+        F.expr("IF(is_removal, hash, NULL) AS expected"), "is_removal", "is_short", *names
+    )
+    values = map(F.expr, columns.converted_values(writes.schema, table.schema))
+    inserted = writes.rows.where("NOT is_removal").select(no_hash, "is_removal", F.lit(False).alias("is_short"), *values)
+    return replaced.unionByName(inserted).withColumn("may_match", F.col("is_removal"))
+
+
 def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Sequence[str]) -> str:
     """Return a MERGE whose error message is the marker, which thereby enters the table's history.
 
@@ -203,8 +242,9 @@ def _merge_statement(table: UserTable, writes: Writes, view: str, narrowing: Seq
     in_bounds = writes.keys.condition(table.key_columns(writes.key, targets))
     # Delta evaluates the conditions of all clauses for every joined row, whether it has matched or not. A test for null cannot
     # tell these apart, because Spark removes it if the column is never null before the join.
-    has_changed = f"{same_key} AND NOT (source.expected <=> {identity.hash})"
-    updated = [] if table.has_identity_column else [index for index in range(len(sources)) if index not in identity.key_fields]
+    has_changed = f"{same_key} AND NOT (source.expected <=> {identity.hash})" if writes.key else "source.is_short"
+    has_updates = writes.key and not table.has_identity_column
+    updated = [index for index in range(len(sources)) if has_updates and index not in identity.key_fields]
     assignments = ", ".join(f"{targets[index]} = {sources[index]}" for index in updated)
     inserted = [f"IF(source.expected IS NULL, {sources[0]}, {failure})", *sources[1:]]
     return f"""
@@ -220,6 +260,8 @@ def _same_key(table: UserTable, identity: RowIdentity, targets: Sequence[str], s
     It compares the key columns themselves, by which Delta can skip files. For floats and collated strings, SQL takes different
     values for equal, so it compares the encoded keys instead.
     """
+    if not identity.key_fields:
+        return f"{identity.hash} = source.expected"
     if not all(columns.is_compared_exactly(table.declared_schema[each.name]) for each in identity.key_fields.values()):
         return f"{identity.key} = source.key"
     return " AND ".join(f"{targets[index]} = {sources[index]}" for index in identity.key_fields)
@@ -249,7 +291,7 @@ def _run_merge(spark: SparkSession, statement: str) -> None:
         if _UNRESOLVED_CHAR not in error_text(error):
             raise
         logger.info("Repeating the MERGE without the padding of CHAR columns: %s", short_cause(error))
-        with without_char_padding(spark):
+        with _changing_padding, without_char_padding(spark):
             spark.sql(statement)
 
 
@@ -262,10 +304,13 @@ def _latest_rows(table: UserTable, condition: str = "true") -> DataFrame:
 
 
 def _present_rows(table: UserTable, writes: Writes) -> DataFrame:
-    """Return the rows that the table now has for the written keys."""
+    """Return the rows that the table now has for the written keys. Without a key, these are all that have a removed `hash`."""
     rows = _latest_rows(table, writes.keys.condition(table.key_columns(writes.key, [*map(column, table.schema.names)])))
-    keyed = rebound(rows, writes.rows.sparkSession).withColumn("key", F.expr(RowIdentity(table.schema, writes.key).key))
-    return keyed.join(writes.rows.select("key"), "key", "left_semi")
+    rows, identity = rebound(rows, writes.rows.sparkSession), RowIdentity(table.schema, writes.key)
+    if not writes.key:
+        removed = writes.rows.selectExpr("expected AS hash")
+        return rows.withColumn("hash", F.expr(identity.hash)).join(hinted(removed, writes.count), "hash", "left_semi")
+    return rows.withColumn("key", F.expr(identity.key)).join(hinted(writes.rows.select("key"), writes.count), "key", "left_semi")
 
 
 @contextmanager

@@ -34,6 +34,10 @@ BYTES_PER_ROW = 50
 """A guess by which a table's size selects the session for its queries."""
 
 
+class NotDeltaError(UsageError):
+    """The name is that of a view, or of data in another format."""
+
+
 @dataclass(frozen=True)
 class TableName:
     """A table as the user has named it (`shown`), and in `sql`. `path` is None if it is in a catalog."""
@@ -43,7 +47,7 @@ class TableName:
     path: str | None
 
     def require_no_files(self, spark: SparkSession) -> None:
-        """Raise UsageError if the path of a missing table has files. In a table created there, VACUUM would delete them."""
+        """Raise NotDeltaError if the path of a missing table has files. In a table created there, VACUUM would delete them."""
         if self.path is None:
             return
         try:
@@ -73,6 +77,7 @@ class Detail(BaseModel, frozen=True):
     features: list[str]
     partition_columns: list[str]
     clustering_columns: list[str]
+    comment: str | None = None
 
 
 class Known(NamedTuple):
@@ -139,6 +144,13 @@ class UserTable:
         """Whether the table has, or has had, an identity column."""
         return "identityColumns" in self.detail.features
 
+    @property
+    def is_unwritten(self) -> bool:
+        """Whether it was created without rows, and has never had any."""
+        commits = self.history.commits
+        has_only_creation = all(each.operation == "CREATE TABLE" or not each.changes_rows for each in commits)
+        return commits[-1].commit.version == 0 and has_only_creation and not self.detail.files
+
     def with_history_of(self, commit: Commit) -> UserTable:
         """Return the table with a `history` that is long enough to `match` a commit."""
         table = self.with_history_from(commit.version - 1)
@@ -156,13 +168,13 @@ class UserTable:
         return connect.statement(self.spark, f"SELECT * FROM {self.name.sql} VERSION AS OF {version}")
 
     @cached_property
-    def _latest(self) -> DataFrame:
+    def _snapshot(self) -> DataFrame:
         return self._at(self.commit.version)
 
     @property
     def declared_schema(self) -> StructType:
         """The columns with their local constraints."""
-        return self._latest.schema
+        return self._snapshot.schema
 
     @cached_property
     def schema(self) -> StructType:
@@ -171,21 +183,27 @@ class UserTable:
 
     def declared_rows(self) -> DataFrame:
         """Return the rows in the table's own columns."""
-        return self._latest
+        return self._snapshot
 
     def rows(self) -> DataFrame:
         """Return the rows in the `value_names` of `schema`."""
-        return as_values(self._latest, self.declared_schema)
+        return as_values(self._snapshot, self.declared_schema)
 
-    def hashed_rows(self, key: Sequence[str], version: int | None = None, condition: str = "true") -> DataFrame:
-        """Return the `key` and the `hash` of the rows that meet an SQL condition, by default as of `commit`."""
-        rows = self._latest if version is None else self._at(version)
+    def hashed_rows(self, key: Sequence[str], version: int | None = None) -> DataFrame:
+        """Return the `key` and the `hash` of the rows in a version, by default that of `commit`."""
+        rows = self._snapshot if version is None else self._at(version)
         identity = RowIdentity(columns.portable(rows.schema), key)
-        return as_values(rows.where(condition), rows.schema).selectExpr(f"{identity.key} AS key", f"{identity.hash} AS hash")
+        return as_values(rows, rows.schema).selectExpr(f"{identity.key} AS key", f"{identity.hash} AS hash")
+
+    def hashes(self, version: int | None = None, condition: str = "true") -> DataFrame:
+        """Return the `hash` of the rows that meet an SQL condition in a version, by default that of `commit`."""
+        rows = self._snapshot if version is None else self._at(version)
+        row_hash = RowIdentity(columns.portable(rows.schema), ()).hash
+        return as_values(rows.where(condition), rows.schema).selectExpr(f"{row_hash} AS hash")
 
     def count_rows(self) -> int:
         """Return the number of rows. Delta answers that from its log, if its files have statistics."""
-        return self._latest.count()
+        return self._snapshot.count()
 
     def is_unreplaced(self) -> bool:
         """Return whether the name still stands for this table. Otherwise a query of its version may have read another one."""
@@ -232,6 +250,7 @@ def read_table(spark: SparkSession, name: TableName, known: Known | None = None)
         features=row.get("tableFeatures") or [],
         partition_columns=row["partitionColumns"] or [],
         clustering_columns=row.get("clusteringColumns") or [],
+        comment=row["description"],
     )
     return UserTable(spark, name, detail, history)
 
@@ -241,7 +260,7 @@ def _detail_rows(detail: DataFrame) -> list[dict[str, Any]]:
 
 
 def open_table(spark: SparkSession, name: TableName, known: Known | None = None) -> UserTable | None:
-    """Return the table, or None if it does not exist. Raise UsageError if it is not a Delta table."""
+    """Return the table, or None if it does not exist. Raise NotDeltaError if it is not a Delta table."""
     return _unless_missing(name, lambda: read_table(spark, name, known))
 
 
@@ -252,7 +271,7 @@ def _unless_missing(name: TableName, read: Callable[[], UserTable]) -> UserTable
     except PySparkException as error:
         condition = error.getCondition() or ""
         if condition.startswith(_VIEW):
-            raise UsageError(
+            raise NotDeltaError(
                 f"{name.shown} is a view, and only a Delta table can be synchronized. Synchronize the tables that it reads, and "
                 "create the view at each site."
             ) from error
@@ -280,5 +299,5 @@ def as_read(value: str, declared: StructField) -> str:
     return columns.converted(value, DataType.fromDDL(with_lengths), columns.portable(StructType([declared]))[0].dataType)
 
 
-def _not_delta(name: TableName) -> UsageError:
-    return UsageError(f"{name.shown} is not a Delta table. Convert it with `CONVERT TO DELTA`, or copy its rows into one.")
+def _not_delta(name: TableName) -> NotDeltaError:
+    return NotDeltaError(f"{name.shown} is not a Delta table. Convert it with `CONVERT TO DELTA`, or copy its rows into one.")

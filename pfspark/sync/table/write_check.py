@@ -24,12 +24,15 @@ def is_as_intended(
     """Return whether a commit has added and removed exactly the intended rows. The filter `keys` must accept their keys."""
     version, added, removed = write.commit.version, intention.added, intention.removed
     if removed is None:
-        return _checksums(evaluator, [table.hashed_rows((), version)], added.rows) == [added]
+        return _checksums(evaluator, [table.hashes(version)], added.rows) == [added]
     if log_files.attempt(table, lambda: _files_match(evaluator, table, write, added, removed)):
         return True
+    if write.operation == "WRITE" and table.has_feed and not removed.rows:  # the feed of an append is the files that it has added
+        feed = table.change_feed(version - 1).where(f"_commit_version = {version}")
+        return _checksums(evaluator, [feed.selectExpr(f"{RowIdentity(table.schema, ()).hash} AS hash")], added.rows) == [added]
     # A write that has copied other rows may have altered any of them.
     condition = "true" if write.copied_rows else keys.condition(table.key_columns(key, [*map(column, table.schema.names)]))
-    versions = [table.hashed_rows((), each, condition) for each in (version, version - 1)]
+    versions = [table.hashes(each, condition) for each in (version, version - 1)]
     after, before = _checksums(evaluator, versions, table.estimated_rows + added.rows)
     return after - before == added - removed
 
@@ -45,7 +48,7 @@ def _files_match(evaluator: Evaluator, table: UserTable, write: LoggedCommit, ad
         sides, expected = [changes.added, changes.removed], added - removed
     row_hash, rows = f"{RowIdentity(table.schema, ()).hash} AS hash", added.rows + removed.rows + (write.copied_rows or 0)
     nothing = table.spark.range(0).toDF("hash")
-    hashed = [data_files.read_files(table, files).selectExpr(row_hash) if files else nothing for files in sides]
+    hashed = [data_files.read_files(table, files, changes.stored).selectExpr(row_hash) if files else nothing for files in sides]
     new, *old = _checksums(evaluator, hashed, rows)
     return new - sum(old, Checksum()) == expected
 

@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from pfspark.rules import row_checks, row_decisions
+from pfspark.rules import row_checks, row_decisions, row_instances
 from pfspark.rules.row_decisions import ROWS, Wait
+from pfspark.rules.row_instances import HASHES
+from pfspark.rules.row_versions import VERSIONS
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
@@ -17,6 +19,7 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table.history import Commit, LoggedCommit
 from pfspark.sync.table.key_filter import KeyFilter
+from pfspark.sync.table.keyless import NewKeys
 from pfspark.sync.table.records import Records, State, Tally, next_step, read_records
 from pfspark.sync.table.sizing import lazy
 from pfspark.sync.table.user_table import UserTable
@@ -88,19 +91,27 @@ def _altered_records(
 
 def _compare_versions(table: UserTable, records: Records, intended: State, write: LoggedCommit) -> Relation:
     def rows_at(version: int | None) -> DataFrame:
+        names = ROWS if intended.key else HASHES
         if version is None:
-            return Relation.empty(struct(ROWS)).node
-        return lazy(table.hashed_rows(intended.key, version), ROWS, max(table.estimated_rows, intended.tally.rows)).node
+            return Relation.empty(struct(names)).node
+        rows = table.hashed_rows(intended.key, version) if intended.key else table.hashes(version)
+        return lazy(rows, names, max(table.estimated_rows, intended.tally.rows)).node
 
     stored = read_records(records.tables, records.evaluator, records.pair).of_state(intended)
-    altered = row_checks.altered_records(
-        row_decisions.current_records(stored.node),
-        updated=stored.where(lambda column: column("step") == intended.step).node,
-        base=rows_at(intended.commit.version if intended.commit else None),
-        before=rows_at(write.commit.version - 1 if intended.commit else None),
-        after=rows_at(write.commit.version),
-    )
-    return records.evaluator.run(altered)
+    current = row_decisions.current_records(stored.node)
+    base = rows_at(intended.commit.version if intended.commit else None)
+    before, after = rows_at(write.commit.version - 1 if intended.commit else None), rows_at(write.commit.version)
+    if not intended.key:
+        after = row_instances.with_keys(
+            row_instances.without_concurrent_edits(after, before=before, base=base),
+            records=current,
+            versions=Relation.empty(struct(VERSIONS)).node,
+            prefix=NewKeys(intended.writer, intended.step).node,
+            pairs=False,
+        )
+        base = before = row_instances.recorded_rows(current)
+    updated = stored.where(lambda column: column("step") == intended.step).node
+    return records.evaluator.run(row_checks.altered_records(current, updated=updated, base=base, before=before, after=after))
 
 
 def _tally(records: Records, intended: State, altered: Relation) -> Tally:

@@ -68,14 +68,14 @@ def decide(plan: Plan, inputs: Inputs, mode: Mode | None = None) -> Decisions:
     """Return the decisions. The `mode` defaults to what the options of the pass allow."""
     evaluator = plan.observed.lookup.evaluator
     mode = replace(mode or _initial_mode(plan, inputs), shape=_shape(inputs))
-    decided = _decided(inputs, mode)
+    decided = _decision_graph(inputs, mode)
     # In a first copy, the decisions are a projection of the one side that has rows. That costs less than storing them.
     rows = evaluator.run(decided) if mode.shape is Shape.GENERAL else evaluator.plan(decided)
     [counts] = evaluator.collect(evaluator.run_few(row_totals.totals(rows.node))).to_pylist() or [{}]
     totals = Totals(**{name: int(count) for name, count in counts.items()})
     if mode.shape is Shape.ONE_SIDED and not totals.invalid_rows:
         mode = replace(mode, shape=Shape.ONE_SIDED_AND_UNIQUE)
-        rows = evaluator.plan(_decided(inputs, mode))
+        rows = evaluator.plan(_decision_graph(inputs, mode))
     return Decisions(plan, inputs, mode, rows, totals)
 
 
@@ -111,14 +111,16 @@ def _has_mixed_columns(plan: Plan) -> bool:
 
 
 def _shape(inputs: Inputs) -> Shape:
-    """Return `ONE_SIDED` for a first copy that is too large to have been materialized."""
+    """Return a one-sided shape for a first copy that is too large to have been materialized."""
     has_only_rows = inputs.incoming.is_empty and inputs.scope.changed.is_empty
     is_one_sided = inputs.records.is_empty and (inputs.rows.is_empty or has_only_rows) and inputs.reader.are_keys_unique
     is_one_sided = is_one_sided and inputs.refused.is_empty
-    return Shape.ONE_SIDED if is_one_sided and None in (inputs.rows.count, inputs.incoming.count) else Shape.GENERAL
+    if not (is_one_sided and None in (inputs.rows.count, inputs.incoming.count)):
+        return Shape.GENERAL
+    return Shape.ONE_SIDED_AND_UNIQUE if inputs.multiset else Shape.ONE_SIDED
 
 
-def _decided(inputs: Inputs, mode: Mode) -> DataFrame:
+def _decision_graph(inputs: Inputs, mode: Mode) -> DataFrame:
     return row_decisions.decide(
         inputs.rows.node,
         changed=inputs.scope.changed.node,

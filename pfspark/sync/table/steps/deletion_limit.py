@@ -83,7 +83,9 @@ def _decide_without_deletions(decisions: Decisions, direction: Wait, approved: R
     """Decide again, so that only the `approved` deletions of one direction go ahead, and the `rejected` ones are undone."""
     inputs = replace(decisions.inputs, approved=decisions.inputs.approved.union(approved))
     if not rejected.is_empty:
-        inputs = replace(inputs, records=decisions.evaluator.run(_without_rejected(inputs.records.node, rejected=rejected.node)))
+        inputs = replace(
+            inputs, records=decisions.evaluator.run(_undo_rejected_deletions(inputs.records.node, rejected=rejected.node))
+        )
     mode = decisions.mode
     limited = replace(mode, sends=Allowed.ROWS) if direction is Wait.PULL else replace(mode, writes=Allowed.ROWS)
     return decide(decisions.plan, inputs, limited)
@@ -94,6 +96,8 @@ def _excess(decisions: Decisions, direction: Wait, count: int) -> str | None:
     state, limit, totals = decisions.plan.observed.state, decisions.plan.observed.request.options.limit, decisions.totals
     rows, where = (totals.rows_before, "at the other sites") if direction is Wait.PULL else (totals.rows_in_table, "here")
     size = decisions.untouched_rows + rows
+    if not decisions.plan.columns.key:  # an update is a deletion and an insertion
+        count -= totals.sent_rows if direction is Wait.PULL else totals.written
     if count > limit and (2 * count > size or (state and direction in state.held)):
         return f"the limit is {limit:,}, and the pass would delete {count:,} of {counted(size, 'row')} {where}"
     return None
@@ -133,14 +137,15 @@ def _with_verdict(reviewed: DataFrame, *, verdict: Command | None) -> DataFrame:
 
 
 @rule(amends="records", needs=("records", "rejected"))
-def _without_rejected(records: DataFrame, *, rejected: DataFrame) -> DataFrame:
-    """Forget that the table has had these rows.
+def _undo_rejected_deletions(records: DataFrame, *, rejected: DataFrame) -> DataFrame:
+    """Clear the recorded hash of these keys, as if the table had never had their rows.
 
-    An absent row is then written again. A present one is an insertion, which supersedes the deletion that was to remove it.
+    A row that a user has deleted here is then written again. One that another site has deleted is sent as an insertion, which
+    supersedes that deletion.
     """
     rows = records.join(rejected.select("key", "direction"), "key", "left")
-    kept = {
+    cleared = {
         "hash": F.when(F.col("direction").isNull(), F.col("hash")),
         "seen": F.when(~F.col("direction").eqNullSafe(Wait.PUSH), F.col("seen")),
     }
-    return rows.withColumns(kept).select(*records.columns)
+    return rows.withColumns(cleared).select(*records.columns)

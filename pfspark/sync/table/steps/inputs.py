@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 from pyspark.sql import DataFrame
 
-from pfspark.rules import row_decisions, row_versions
+from pfspark.rules import row_decisions, row_instances, row_versions
 from pfspark.rules.row_decisions import CHANGED, REFUSED, ROWS, SETTINGS, TARGETS, Situation, Wait
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
@@ -17,12 +17,13 @@ from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table.batches import BatchReader, open_batches
 from pfspark.sync.table.key_filter import KeyFilter, key_filter
+from pfspark.sync.table.keyless import Multiset, pack_appended, read_multiset
 from pfspark.sync.table.packed_rows import PackedRows
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.row_lookup import look_up_rows
-from pfspark.sync.table.sizing import is_bulk, lazy, materialized, reusable
+from pfspark.sync.table.sizing import is_bulk, lazy, materialized, planned, reusable
 from pfspark.sync.table.steps.plan import Plan
-from pfspark.sync.table.steps.scope import Scope
+from pfspark.sync.table.steps.scope import Scope, unless_unreadable
 from pfspark.sync.table.steps.situation import NUMBERS_PER_COMMIT
 
 logger = logging.getLogger(__name__)
@@ -38,16 +39,20 @@ class Inputs:
         reader: The incoming change sets.
         keys: A filter that accepts every key in scope, and every incoming one.
         packed: The table's rows in scope with their values, unless all rows are compared or there are none.
+        multiset: All rows of a table without a key, if they are compared.
+        has_synchronized_rows: Whether the records were completed from the table's rows after a pass that they lacked.
     """
 
     scope: Scope
     reader: BatchReader
     keys: KeyFilter
     packed: PackedRows | None
+    multiset: Multiset | None
     settings: Relation
     rows: Relation
     incoming: Relation
     records: Relation
+    has_synchronized_rows: bool
     targets: Relation = Relation.empty(struct(TARGETS))
     approved: Relation = Relation.empty(struct("key string"))
     refused: Relation = Relation.empty(struct(REFUSED))
@@ -55,24 +60,50 @@ class Inputs:
 
 def read_inputs(plan: Plan, scope: Scope) -> Inputs:
     """Return the inputs. Few rows are materialized, and many are left to be computed as the decisions read them."""
-    observed, evaluator = plan.observed, plan.observed.lookup.evaluator
+    observed, evaluator, table = plan.observed, plan.observed.lookup.evaluator, plan.observed.table
     reader, settings = open_batches(observed.listing, plan.incoming, plan.columns.schema), _settings(plan)
-    stored, versions, keys, packed = observed.records.of_state(observed.state), reader.versions(), KeyFilter(), None
+    scope, packed = _with_appended_rows(plan, scope, settings)
+    stored, versions, keys = observed.records.of_state(observed.state), reader.versions(), KeyFilter()
     has_proof = plan.unrecorded_write is not None or any(each.writer == plan.writer.label for each in plan.incoming)
     narrows = not (scope.is_full or stored.is_empty)
     versions = materialized(evaluator, versions.node, reader.count) if narrows or has_proof else reusable(evaluator, versions)
     if narrows:
         keys = _key_filter(plan, scope.changed, versions)
         records = observed.records.current(keys.of_records(stored), scope.changed, versions)
-        scope = _with_unsent_edits(plan, scope, records)
+        if (unsent := _with_unsent_edits(plan, scope, records)) is None:
+            return read_inputs(plan, Scope(Relation.empty(struct(CHANGED)), is_full=True))
+        scope = unsent
     else:
         records = evaluator.view(row_decisions.current_records(stored.node))
+    synchronized = _rows_after_unrecorded_pass(plan, versions, records)
     if has_proof:
-        records = evaluator.run(row_decisions.with_proven(records.node, proven=_proven_versions(plan, versions, settings)))
-    if observed.table and not (scope.is_full or scope.changed.is_empty):
-        packed = look_up_rows(evaluator, observed.table, plan.columns.key, scope.changed, keys)
+        proven = _proven_versions(plan, versions, synchronized, settings)
+        records = evaluator.run(row_decisions.with_proven(records.node, proven=proven))
+    if table and plan.columns.key and not (scope.is_full or scope.changed.is_empty):
+        packed = look_up_rows(evaluator, table, plan.columns.key, scope.changed, keys)
     incoming = evaluator.view(row_versions.by_key(versions.node, are_keys_unique=reader.are_keys_unique))
-    return Inputs(scope, reader, keys, packed, settings, _table_rows(plan, scope, packed), incoming, records)
+    multiset = None
+    if packed:
+        rows = evaluator.run(packed.hashes())
+    elif table is None or table.is_unwritten or not scope.is_full:
+        rows = Relation.empty(struct(ROWS))
+    elif plan.columns.key:
+        rows = reusable(evaluator, lazy(table.hashed_rows(plan.columns.key), ROWS, table.estimated_rows))
+    else:
+        multiset = read_multiset(evaluator, table, plan.new_keys)
+        keyed = multiset.keyed_hashes(records.node, versions.node, pairs=_may_have_unrecorded_rows(plan, synchronized))
+        rows = reusable(evaluator, planned(evaluator, keyed, max(table.estimated_rows, observed.tally.keys)))
+    return Inputs(scope, reader, keys, packed, multiset, settings, rows, incoming, records, synchronized is not None)
+
+
+def _with_appended_rows(plan: Plan, scope: Scope, settings: Relation) -> tuple[Scope, PackedRows | None]:
+    """Read the rows that were appended to a table without a key, and add their keys to the scope."""
+    table, evaluator, appended = plan.observed.table, plan.observed.lookup.evaluator, scope.appended
+    if table is None or appended is None:
+        return scope, None
+    if (packed := unless_unreadable(table, lambda: pack_appended(evaluator, table, appended, plan.new_keys))) is None:
+        return Scope(scope.changed, is_full=True), None
+    return replace(scope, changed=evaluator.run(row_instances.as_insertions(packed.hashes(), settings=settings.node))), packed
 
 
 def _key_filter(plan: Plan, changed: Relation, versions: Relation) -> KeyFilter:
@@ -83,11 +114,15 @@ def _key_filter(plan: Plan, changed: Relation, versions: Relation) -> KeyFilter:
     return key_filter(observed.lookup.evaluator, RowIdentity(plan.columns.schema, plan.columns.key), changed, versions)
 
 
-def _with_unsent_edits(plan: Plan, scope: Scope, records: Relation) -> Scope:
-    """Add the incoming keys whose rows differ from their records, because an earlier pass has left an edit unsent."""
+def _with_unsent_edits(plan: Plan, scope: Scope, records: Relation) -> Scope | None:
+    """Add the incoming keys whose rows differ from their records, because an earlier pass has left an edit unsent.
+
+    Return None if there are such keys in a table that has no key columns by which to look them up.
+    """
     if scope.has_waiting_keys or not (plan.incoming and plan.observed.tally.waiting.get(Wait.PULL)):
         return scope
-    return replace(scope, changed=plan.observed.lookup.evaluator.run(_with_waiting(scope.changed.node, records=records.node)))
+    changed = plan.observed.lookup.evaluator.run(_with_waiting(scope.changed.node, records=records.node))
+    return replace(scope, changed=changed) if plan.columns.key or changed.count == scope.changed.count else None
 
 
 def _settings(plan: Plan) -> Relation:
@@ -104,31 +139,59 @@ def _settings(plan: Plan) -> Relation:
     return Relation.of([settings], SETTINGS)
 
 
-def _table_rows(plan: Plan, scope: Scope, packed: PackedRows | None) -> Relation:
-    """Return the key and the hash of each row in scope."""
-    table, evaluator = plan.observed.table, plan.observed.lookup.evaluator
-    if packed:
-        return evaluator.run(packed.hashes())
-    if table is None or not scope.is_full:
-        return Relation.empty(struct(ROWS))
-    return reusable(evaluator, lazy(table.hashed_rows(plan.columns.key), ROWS, table.estimated_rows))
+def _may_have_unrecorded_rows(plan: Plan, synchronized: Relation | None) -> bool:
+    """Return whether the table can have rows of other sites that neither the records nor its `synchronized` rows show.
+
+    Otherwise a row that is not recorded is a user's insertion, even if another site has inserted an equal one.
+    """
+    if not plan.situation.is_recovery:
+        return plan.situation is not Situation.ROUTINE
+    state = plan.observed.state
+    has_all_writes = state and plan.observed.has_all_commits and not (state.is_in_doubt or plan.unrecorded_write)
+    return synchronized is None and not has_all_writes
 
 
-def _proven_versions(plan: Plan, versions: Relation, settings: Relation) -> DataFrame:
+def _version_after_unrecorded_pass(plan: Plan) -> int | None:
+    """Return the table's version after the last pass that has left a trace outside the records, if these lack that pass.
+
+    That trace is its write. In a table without a key, a later change set also counts: rows are told apart only by their number,
+    so they must be counted at a version that has all the instances which the table has sent.
+    """
+    table, written = plan.observed.table, plan.unrecorded_write.commit.version if plan.unrecorded_write else None
+    if table is None or plan.columns.key or (plan.observed.state and written is None):
+        return written
+    versions = [each.commit.version for each in plan.writer.change_sets] + ([] if written is None else [written])
+    return max(versions) if versions and table.history.at(max(versions)) else None  # a shorter history could hide a later write
+
+
+def _rows_after_unrecorded_pass(plan: Plan, versions: Relation, records: Relation) -> Relation | None:
+    """Return the `ROWS` at the `_version_after_unrecorded_pass`, or None if there is none or it cannot be read."""
+    table, evaluator, version = plan.observed.table, plan.observed.lookup.evaluator, _version_after_unrecorded_pass(plan)
+    if table is None or version is None:
+        return None
+    try:
+        with suppress_error_logs():
+            if plan.columns.key:
+                return evaluator.run(lazy(table.hashed_rows(plan.columns.key, version), ROWS, table.estimated_rows).node)
+            multiset = read_multiset(evaluator, table, plan.new_keys, version)
+            return evaluator.run(multiset.keyed_hashes(records.node, versions.node, pairs=True))
+    except SPARK_ERRORS as error:
+        if is_process_failure(error):
+            raise
+        logger.info("Pairing rows by content, because the table cannot be read as the last pass left it: %s", short_cause(error))
+        return None
+
+
+def _proven_versions(plan: Plan, versions: Relation, synchronized: Relation | None, settings: Relation) -> DataFrame:
     """Return those of the incoming `versions` that the table has had, although the records do not show it."""
-    written, numbers = Relation.empty(struct(ROWS)), []
-    if (table := plan.observed.table) and (write := plan.unrecorded_write):
-        try:
-            with suppress_error_logs():
-                hashed = table.hashed_rows(plan.columns.key, write.commit.version)
-                written = plan.observed.lookup.evaluator.run(lazy(hashed, ROWS, table.estimated_rows).node)
-            numbers = [{"written_cn": write.commit.version * NUMBERS_PER_COMMIT}]
-        except SPARK_ERRORS as error:
-            if is_process_failure(error):
-                raise
-            logger.info("Pairing rows by content, because the sync's last write cannot be read: %s", short_cause(error))
-    written_cn = Relation.of(numbers, "written_cn bigint")
-    return row_decisions.proven_versions(versions.node, written=written.node, settings=settings.node, written_cn=written_cn.node)
+    version = None if synchronized is None else _version_after_unrecorded_pass(plan)
+    numbers = [] if version is None else [{"written_cn": version * NUMBERS_PER_COMMIT}]
+    return row_decisions.proven_versions(
+        versions.node,
+        written=(Relation.empty(struct(ROWS)) if synchronized is None else synchronized).node,
+        settings=settings.node,
+        written_cn=Relation.of(numbers, "written_cn bigint").node,
+    )
 
 
 @rule(CHANGED, drives=("changed", "records"))

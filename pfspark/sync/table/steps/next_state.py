@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from pfspark.rules import row_decisions, row_totals
 from pfspark.rules.row_decisions import Wait
 from pfspark.sync.table.notices import Notice
 from pfspark.sync.table.records import BASE_RECORDS, State, Tally, next_step
@@ -70,8 +71,17 @@ def _tally(decisions: Decisions) -> Tally:
         waiting_rows=decisions.untouched_waiting_rows + totals.waiting_rows,
         table_rows=decisions.implied_rows + totals.written - totals.overwritten - totals.removed,
         unchecked=before.unchecked + totals.sent + decisions.inputs.reader.count,
+        conflicts=_conflicts_before(decisions) + totals.new_conflicts,
         waiting={
             Wait.PULL: before.waiting.get(Wait.PULL, 0) - totals.waited_for_pull + totals.wait_for_pull,
             Wait.PUSH: before.waiting.get(Wait.PUSH, 0) - totals.waited_for_push + totals.wait_for_push,
         },
     )
+
+
+def _conflicts_before(decisions: Decisions) -> int:
+    observed, evaluator = decisions.plan.observed, decisions.evaluator
+    if observed.tally.conflicts is not None or not observed.tally.keys:
+        return observed.tally.conflicts or 0
+    records = row_decisions.current_records(observed.records.of_state(observed.state).node)
+    return int(evaluator.collect(evaluator.run_few(row_totals.count_conflicts(records)))["conflicts"][0].as_py())

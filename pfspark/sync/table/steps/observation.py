@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from pfspark.query.lookup import Lookup
+from pfspark.rules.change_sets import START
 from pfspark.spark.execution.evaluator import Evaluator
 from pfspark.spark.runtime.requirements import settings_for_table, validate_session
 from pfspark.sync.records import digest
@@ -124,10 +125,10 @@ def _list_folder(request: Request, lookup: Lookup, state: State | None) -> Listi
 
 def is_behind(listing: Listing, state: State | None) -> bool:
     """Return whether a listing lacks change sets that the records include. They are lost, unless it is older than these."""
-    last = {(each.manifest.writer, each.manifest.number) for each in listing.all_sets}
-    return state is not None and any(
-        not any(writer == listed and number >= cursor for listed, number in last) for writer, cursor in state.cursors.items()
-    )
+    if state is None or state.generation != listing.generation:
+        return False
+    last = {each.manifest.writer: each.manifest.number for each in sorted(listing.sets, key=lambda each: each.manifest.number)}
+    return any(last.get(writer, START) < cursor for writer, cursor in state.cursors.items())
 
 
 def observe_table(request: Request, records: Records) -> tuple[UserTable | None, Progress]:

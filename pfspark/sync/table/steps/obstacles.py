@@ -39,10 +39,22 @@ def find_obstacle(observed: Observation, situation: Situation) -> Notice | None:
     return None
 
 
+def find_drop(observed: Observation) -> Notice | None:
+    """Return a notice if the folder has no table because a site has dropped it, unless the pass is to start it again."""
+    generation = observed.listing.generation
+    if generation is None or not generation.is_dropped or observed.request.options.reseed:
+        return None
+    return (
+        f"{generations.store_of(generation.founder)} has dropped the table, so it is no longer replicated, and can be dropped "
+        "here. To replicate it again, use --reseed",
+        1,
+    )
+
+
 def find_rollback(observed: Observation, versions: int) -> Notice | None:
     """Return a notice if this many new versions must not be sent, because the lake has lost rounds that a peer knows."""
     store, options = observed.request.store, observed.request.options
-    if versions and options.wait and store.runner.is_rolled_back(store.org):
+    if versions and options.wait and store.is_rolled_back():
         return waiting_notice("the lake was rolled back, and no round has recovered it yet", options, "row"), versions
     return None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 from pyspark.sql.types import StructType
 
@@ -13,6 +14,8 @@ from pfspark.sync.records import digest
 from pfspark.sync.table import columns, compaction, refusals, schema_changes
 from pfspark.sync.table.columns import Difference
 from pfspark.sync.table.history import LoggedCommit
+from pfspark.sync.table.keyless import NewKeys
+from pfspark.sync.table.layouts import Layout, read_layout
 from pfspark.sync.table.manifests import Manifest
 from pfspark.sync.table.schema_changes import Prerequisite
 from pfspark.sync.table.steps.observation import Observation
@@ -99,6 +102,24 @@ class Plan:
         return self.observed.request.options.pulls and (self.columns.are_new_to_folder or self.situation is Situation.RESEND)
 
     @property
+    def new_keys(self) -> NewKeys:
+        """Names the rows that users have inserted, if the table has no key."""
+        return NewKeys(self.writer.label, self.writer.number)
+
+    @cached_property
+    def new_layout(self) -> Layout | None:
+        """The table's layout, if it has filled the folder first and the folder lacks that layout. This may read its log."""
+        observed = self.observed
+        if not (observed.table and observed.request.options.pulls):
+            return None
+        if announced := [each.layout for each in self.writer.change_sets if each.layout]:
+            is_due = any(each.may_change_layout for each in observed.new_commits)
+        else:
+            is_due = len(observed.listing.sets) == len(self.writer.change_sets)
+        layout = read_layout(observed.table) if is_due else None
+        return None if [layout] == announced[-1:] else layout
+
+    @property
     def obsolete_sets(self) -> list[Manifest]:
         """The change sets of earlier generations that the pass deletes."""
         return compaction.obsolete_sets(self.observed.listing, self.writer.label) if self.observed.request.options.pulls else []
@@ -141,7 +162,7 @@ def has_work(plan: Plan, holds: Holds) -> bool:
 
 def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     request, table, listing = observed.request, observed.table, observed.listing
-    key = refusals.agreed_key(request, listing.key or (observed.state.key if observed.state else ()))
+    key = refusals.agreed_key(request, observed.state.key if listing.key is None and observed.state else listing.key)
     schema = of_folder = listing.schema(listing.complete)
     if table:
         schema = refusals.combined_schema(request, of_folder, table, key, is_new=situation is Situation.FIRST)
@@ -149,7 +170,7 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
         return Columns(key, schema, are_new_to_folder=schema != of_folder)
     missing = [*columns.differences(table.schema, schema)] if table else []
     features = [*schema_changes.feature_prerequisites(observed.written_table, schema)]
-    is_own = bool(features) and _is_created_by_sync(observed.written_table)
+    is_own = bool(features) and is_created_by_sync(observed.written_table)
     return Columns(
         key,
         schema,
@@ -160,7 +181,7 @@ def _combine_columns(observed: Observation, situation: Situation) -> Columns:
     )
 
 
-def _is_created_by_sync(table: UserTable) -> bool:
+def is_created_by_sync(table: UserTable) -> bool:
     """Return whether a sync has chosen the table's properties. A table at a path may show that only in its first commit."""
     if CREATED_BY in table.detail.properties:
         return True

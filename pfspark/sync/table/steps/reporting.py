@@ -98,7 +98,12 @@ def returned_rows(decisions: Decisions) -> Iterator[Notice]:
     """
     plan, observed = decisions.plan, decisions.plan.observed
     inserted = decisions.totals.written - decisions.totals.overwritten
-    has_no_evidence = observed.state is None and plan.unrecorded_write is None and plan.situation is not Situation.RESET
+    # The table's rows after the last pass do not show a deletion that was being held back then.
+    _, announced = observed.listing.held_deletions.get(observed.request.pair, (None, None))
+    has_evidence = decisions.inputs.has_synchronized_rows and not (announced and announced.count)
+    has_no_evidence = (
+        observed.state is None and not has_evidence and plan.situation not in (Situation.RESET, Situation.REPLACEMENT)
+    )
     if not (inserted and has_no_evidence) or all(each.only_adds_rows for each in observed.new_commits):
         return
     examples = _examples(decisions.materialized(), f"action = '{RowAction.WRITE}' and current is null")
@@ -115,8 +120,10 @@ def returned_rows(decisions: Decisions) -> Iterator[Notice]:
 def _examples(decisions: Decisions, condition: str) -> str:
     """Return the first few keys whose decisions meet an SQL condition, as text."""
     identity = RowIdentity(decisions.plan.columns.schema, decisions.plan.columns.key)
-    values = (F.expr(f"make_valid_utf8(CAST({each} AS STRING))") for each in identity.decoded_key().values())
     first = decisions.evaluator.frame(decisions.rows).where(condition).orderBy("key").limit(EXAMPLES)
+    if not identity.key_fields:
+        return "; ".join(name for (name,) in first.selectExpr(identity.name).collect())
+    values = (F.expr(f"make_valid_utf8(CAST({each} AS STRING))") for each in identity.decoded_key().values())
     examples = []
     for key, copies, texts in first.select("key", "copies", F.array(*values)).collect():
         named = zip(identity.key_fields.values(), texts, strict=True)

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import TypeVar
 
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.rules import row_checks
-from pfspark.rules.row_decisions import CHANGED, Wait
+from pfspark.rules.row_decisions import CHANGED, Situation, Wait
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
-from pfspark.sync.table import data_files
+from pfspark.sync.table import columns, data_files
 from pfspark.sync.table.history import LoggedCommit
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.sizing import is_bulk, lazy, materialized
@@ -25,6 +26,8 @@ from pfspark.sync.table.steps.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.user_table import UserTable
 
 logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -35,15 +38,19 @@ class Scope:
         changed: The materialized `row_decisions.CHANGED` keys. If all rows are compared, they only supply the times of commits.
         is_full: Whether all rows are compared.
         has_waiting_keys: Whether it includes the keys that earlier passes could not send or write.
+        appended: For a table without a key, the rows that users have appended, unread. `changed` then still lacks their keys.
     """
 
     changed: Relation
     is_full: bool
     has_waiting_keys: bool = True
+    appended: Relation | None = None
 
 
 def choose_keys(plan: Plan) -> Scope:
     """Return the scope of a pass."""
+    if not plan.columns.key:
+        return _scope_without_key(plan)
     changed = _changed_keys(plan)
     if changed is None or plan.observed.request.is_full or plan.situation.is_recovery:
         return Scope(changed or Relation.empty(struct(CHANGED)), is_full=True)
@@ -54,34 +61,38 @@ def choose_keys(plan: Plan) -> Scope:
     return Scope(changed, is_full=False, has_waiting_keys=False)
 
 
-def _changed_keys(plan: Plan) -> Relation | None:
-    """Return the keys that users have changed, or None if only a comparison of all rows can tell, or is faster."""
+def _scope_without_key(plan: Plan) -> Scope:
+    """Return the appended rows, or else all. Only a count of all equal rows shows which instances a deletion has removed."""
     observed, table, commits = plan.observed, plan.observed.table, plan.observed.user_commits
-    if not (table and observed.has_all_commits):
-        return None
+    nothing, waits = Relation.empty(struct(CHANGED)), any(observed.tally.waiting.values())
+    is_routine = plan.situation is Situation.ROUTINE and observed.has_all_commits and not observed.request.is_full
+    # An interrupted pass may have sent some of the appended rows already.
+    has_sent_some = any(each.writer == plan.writer.label for each in plan.incoming)
+    if not (table and is_routine) or has_sent_some or (waits and _revisits_waiting_keys(plan)):
+        return Scope(nothing, is_full=True)
     if not commits:
-        return Relation.empty(struct(CHANGED))
-    size = observed.tally.rows + table.estimated_rows
-    count = sum(size if each.changed_rows is None else each.changed_rows for each in commits)
-    # The feed of a single commit has no times to offer either.
-    rewrites_most = len(commits) == 1 and is_bulk(rows := commits[0].changed_rows or 0) and 2 * rows > observed.tally.rows
-    if (rewrites_most and not commits[0].only_adds_rows) or any(each.bypasses_feed for each in commits):
-        return None
+        return Scope(nothing, is_full=False, has_waiting_keys=not waits)
+    if (
+        not all(each.only_adds_rows for each in commits)
+        or (feed := unless_unreadable(table, lambda: _changed_rows(plan, table, commits))) is None
+    ):
+        return Scope(nothing, is_full=True)
+    rows = feed.where("_change_type = 'insert'").select(*columns.value_names(table.schema))
+    appended = Relation(lambda _spark: rows, estimated_rows=_changed_count(plan, table))
+    return Scope(nothing, is_full=False, has_waiting_keys=not waits, appended=appended)
+
+
+def _changed_count(plan: Plan, table: UserTable) -> int:
+    """Return about how many rows users have changed."""
+    size = plan.observed.tally.rows + table.estimated_rows
+    return sum(size if each.changed_rows is None else each.changed_rows for each in plan.observed.user_commits)
+
+
+def unless_unreadable(table: UserTable, read: Callable[[], T]) -> T | None:
+    """Return the result of a function that reads the table's changes, or log why that has failed and return None."""
     try:
         with suppress_error_logs():
-            if (feed := changed_rows(plan, table, commits)) is None:
-                return None
-            identity = RowIdentity(table.schema, plan.columns.key)
-            events = feed.selectExpr(
-                f"{identity.key} AS key",
-                f"{identity.hash} AS hash",
-                "_change_type IN ('insert', 'update_postimage') AS is_insertion",
-                f"_commit_version * {NUMBERS_PER_COMMIT} AS commit_cn",
-                "_commit_timestamp AS commit_at",
-            )
-            return materialized(
-                observed.lookup.evaluator, row_checks.net_changes(lazy(events, row_checks.FEED, count).node), count
-            )
+            return read()
     except SPARK_ERRORS as error:
         if is_process_failure(error):
             raise
@@ -89,13 +100,41 @@ def _changed_keys(plan: Plan) -> Relation | None:
         return None
 
 
-def changed_rows(plan: Plan, table: UserTable, commits: Sequence[LoggedCommit]) -> DataFrame | None:
+def _changed_keys(plan: Plan) -> Relation | None:
+    """Return the keys that users have changed, or None if only a comparison of all rows can tell, or is faster."""
+    observed, table, commits = plan.observed, plan.observed.table, plan.observed.user_commits
+    if not (table and observed.has_all_commits):
+        return None
+    if not commits:
+        return Relation.empty(struct(CHANGED))
+    # The feed of a single commit has no times to offer either.
+    rewrites_most = len(commits) == 1 and is_bulk(rows := commits[0].changed_rows or 0) and 2 * rows > observed.tally.rows
+    if (rewrites_most and not commits[0].only_adds_rows) or any(each.bypasses_feed for each in commits):
+        return None
+    return unless_unreadable(table, lambda: _net_changes(plan, table))
+
+
+def _net_changes(plan: Plan, table: UserTable) -> Relation | None:
+    if (feed := _changed_rows(plan, table, plan.observed.user_commits)) is None:
+        return None
+    identity, count = RowIdentity(table.schema, plan.columns.key), _changed_count(plan, table)
+    events = feed.selectExpr(
+        f"{identity.key} AS key",
+        f"{identity.hash} AS hash",
+        "_change_type IN ('insert', 'update_postimage') AS is_insertion",
+        f"_commit_version * {NUMBERS_PER_COMMIT} AS commit_cn",
+        "_commit_timestamp AS commit_at",
+    )
+    return materialized(plan.observed.lookup.evaluator, row_checks.net_changes(lazy(events, row_checks.FEED, count).node), count)
+
+
+def _changed_rows(plan: Plan, table: UserTable, commits: Sequence[LoggedCommit]) -> DataFrame | None:
     """Return the change feed of the users' commits, or None if there is none. For appends, their files can stand in for it."""
     if not table.has_feed and all(each.only_adds_rows for each in commits):
         changes = data_files.changed_files(table, [each.commit.version for each in commits])
         if changes and changes.added and not (changes.removed or changes.has_deletion_vectors):
             times = F.create_map(*(F.lit(number) for each in commits for number in (each.commit.version, each.commit.micros)))
-            return data_files.read_files(table, changes.added).withColumns(
+            return data_files.read_files(table, changes.added, changes.stored).withColumns(
                 {
                     "_change_type": F.lit("insert"),
                     "_commit_version": F.col("version"),
@@ -131,4 +170,5 @@ def _with_waiting_keys(plan: Plan, changed: Relation) -> Relation:
 
 @rule(CHANGED, drives=("changed", "keys"))
 def _with_keys(changed: DataFrame, *, keys: DataFrame) -> DataFrame:
+    """Add keys to the `changed` ones, with nulls in the columns that come from the change feed."""
     return changed.join(keys.distinct(), "key", "full")

@@ -22,10 +22,10 @@ logger = logging.getLogger(__name__)
 
 
 def has_change_set(decisions: Decisions, held: Held) -> bool:
-    """Return whether the folder is to get new versions, new columns or a new number of held deletions."""
+    """Return whether the folder is to get new versions, new columns, a new layout or a new number of held deletions."""
     plan = decisions.plan
     has_news = decisions.totals.sent or plan.must_announce or _held_deletions(plan.observed, held) != _announced(plan.observed)
-    return plan.observed.table is not None and bool(has_news)
+    return plan.observed.table is not None and bool(has_news or plan.new_layout)
 
 
 def send(decisions: Decisions, held: Held, reports: Reports) -> bool:
@@ -36,7 +36,7 @@ def send(decisions: Decisions, held: Held, reports: Reports) -> bool:
     assert table is not None
     generation = plan.observed.listing.generation
     manifest = Manifest(
-        format=2 if generation else 1,
+        format=2 if generation or not plan.columns.key else 1,
         id=uuid.uuid4().hex,
         writer=writer.label,
         previous=writer.previous,
@@ -49,6 +49,7 @@ def send(decisions: Decisions, held: Held, reports: Reports) -> bool:
         approved=((writer.floor, writer.number),) if held.sends_approved else (),
         generation=generation,
         held=_held_deletions(plan.observed, held),
+        layout=plan.new_layout,
     )
     is_few = manifest.versions <= FEW_ROWS and (decisions.inputs.packed is not None or not is_bulk(table.estimated_rows))
     reports.progress(0, manifest.versions)

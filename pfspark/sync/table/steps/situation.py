@@ -1,4 +1,12 @@
-"""Classify the situation of a pass, and find out which versions the table has sent before."""
+"""Classify the situation of a pass, and find out which versions the table has sent before.
+
+A pass *recovers* if its records may lack something that the table has sent or received, as after a restore of the lake. It finds
+its writer again by the `Manifest.source`, and takes all change sets as incoming. The table is known to have had its own versions,
+and those that equal its rows just after the sync's last commit (`row_decisions.proven_versions`). The records are rebuilt from
+these. A row that still differs is paired with an equal version if there is one, and is otherwise sent so that it loses conflicts.
+
+A pass that was killed after it had sent needs no recovery. The next one finds that change set above its own cursor.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +82,7 @@ def _are_records_outdated(observed: Observation, writer: Writer) -> bool:
         return True
     if state is None:
         return bool(writer.change_sets)
-    is_write_in_doubt = abandoned is not None and not observed.has_all_commits
+    is_write_in_doubt = state.is_in_doubt or (abandoned is not None and not observed.has_all_commits)
     return is_write_in_doubt or state.incarnation != observed.incarnation or state.writer != writer.label
 
 

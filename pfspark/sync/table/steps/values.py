@@ -20,6 +20,7 @@ from pfspark.sync.table.packed_rows import PackedRows, pack
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.sizing import for_join, hinted
 from pfspark.sync.table.steps.decisions import Decisions, decide
+from pfspark.sync.table.user_table import UserTable
 
 
 def compose_rows(decisions: Decisions) -> tuple[Decisions, PackedRows | None]:
@@ -64,15 +65,24 @@ def outgoing_versions(decisions: Decisions) -> DataFrame:
     assert table is not None
     identity, spark = RowIdentity(table.schema, decisions.plan.columns.key), table.spark
     sent = row_decisions.sent_versions(decisions.rows.frame(spark), settings=decisions.inputs.settings.frame(spark))
-    packed = decisions.inputs.packed
-    rows = packed.values(spark).drop("hash") if packed else table.rows().withColumn("key", F.expr(identity.key))
-    if _sends_all_alike(decisions):  # this saves a shuffle of the whole table
-        versions = rows.crossJoin(F.broadcast(sent.drop("key", "hash").limit(1))).withColumn("hash", F.expr(identity.hash))
-    else:
-        versions = rows.join(hinted(sent.where("hash is not null"), totals.sent_rows), "key")
     deletions = sent.where("hash is null").selectExpr("*", *_key_values(table.schema, identity))
-    parts = [part for part, count in ((versions, totals.sent_rows), (deletions, totals.sent_deletions)) if count]
-    return union_all(*parts or [deletions]).withColumn("lacks", F.lit(None).cast("array<string>"))
+    parts = [_with_values(decisions, table, sent)] if totals.sent_rows else []
+    parts += [deletions] if totals.sent_deletions or not parts else []
+    return union_all(*parts).withColumn("lacks", F.lit(None).cast("array<string>"))
+
+
+def _with_values(decisions: Decisions, table: UserTable, sent: DataFrame) -> DataFrame:
+    """Return those of the `sent` versions that are not deletions, with the table's values."""
+    packed, multiset, count = decisions.inputs.packed, decisions.inputs.multiset, decisions.totals.sent_rows
+    identity, inserted = RowIdentity(table.schema, decisions.plan.columns.key), sent.where("hash is not null")
+    if packed:
+        return packed.values(table.spark).drop("hash").join(hinted(inserted, count), "key")
+    if multiset and not _sends_all_alike(decisions):
+        return multiset.values_of(inserted, count)
+    rows = multiset.as_new_instances() if multiset else table.rows().withColumn("key", F.expr(identity.key))
+    if _sends_all_alike(decisions):  # this saves a shuffle of the whole table
+        return rows.crossJoin(F.broadcast(sent.drop("key", "hash").limit(1))).withColumn("hash", F.expr(identity.hash))
+    return rows.join(hinted(inserted, count), "key")
 
 
 def _sends_all_alike(decisions: Decisions) -> bool:

@@ -43,8 +43,10 @@ def leave_out_unfit_rows(decisions: Decisions, composed: PackedRows | None) -> D
     writes = rows_to_write(decisions, composed)
     keys = writes.where(f"NOT is_removal AND ({is_unfit})").select("key")
     if (totals.overwritten or totals.removed) and (was_unfit := constraints.unfit_partition(table, table.schema)):
-        present = table.rows().where(was_unfit).selectExpr(f"{RowIdentity(table.schema, plan.columns.key).key} AS key")
-        keys = keys.union(present.join(writes.select("key"), "key", "left_semi"))
+        identity = RowIdentity(table.schema, plan.columns.key)
+        name, value = ("key", identity.key) if plan.columns.key else ("expected", identity.hash)
+        present = table.rows().where(was_unfit).selectExpr(f"{value} AS {name}")
+        keys = keys.union(writes.join(present, name, "left_semi").select("key"))
     unfit = lazy(keys.distinct().withColumn("refusal", F.lit(str(RowAction.UNFIT))), REFUSED, totals.keys)
     return readable_decisions(_decide_without(decisions, decisions.evaluator.run_few(unfit.node)))
 

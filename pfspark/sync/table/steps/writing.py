@@ -15,7 +15,7 @@ from pfspark.sync.table.records import Intention, State
 from pfspark.sync.table.steps.confirmation import confirm
 from pfspark.sync.table.steps.decisions import Decisions
 from pfspark.sync.table.steps.observation import Observation
-from pfspark.sync.table.steps.plan import Plan
+from pfspark.sync.table.steps.plan import Plan, is_created_by_sync
 from pfspark.sync.table.steps.values import rows_to_write
 from pfspark.sync.table.table_writes import Writes
 from pfspark.sync.table.user_table import UserTable, read_table
@@ -29,6 +29,16 @@ def require_current(observed: Observation, *, has_read_rows: bool = False) -> No
     table = observed.written_table
     if observed.records.is_outdated() or (table and has_read_rows and not table.is_unreplaced()):
         raise TableChangedError
+
+
+def discard_abandoned_write(plan: Plan) -> None:
+    """Delete the records of an interrupted pass whose write is not in the table's history, if there was one."""
+    observed = plan.observed
+    if (abandoned := observed.progress.abandoned) is None:
+        return
+    if observed.state and plan.situation.is_recovery:  # these records may be all that shows the need for a recovery
+        observed.records.append(observed.state.model_copy(update={"is_in_doubt": True}))
+    observed.records.discard(abandoned)
 
 
 def confirm_interrupted_write(observed: Observation) -> None:
@@ -62,11 +72,8 @@ def write(decisions: Decisions, composed: PackedRows | None, state: State, repor
     intended = state.model_copy(update={"is_intended": True, "marker": marker, "intention": intention})
     observed.records.append(intended, _updated_records(decisions))
     reports.progress(0, amount)
-    _write_rows(
-        plan,
-        table,
-        Writes(rows_to_write(decisions, composed), plan.columns.schema, plan.columns.key, marker, decisions.inputs.keys),
-    )
+    rows = rows_to_write(decisions, composed)
+    _write_rows(decisions, table, Writes(rows, amount, plan.columns.schema, plan.columns.key, marker, decisions.inputs.keys))
     reports.progress(amount, amount)
     written = table.with_latest_history() if table and observed.table else read_table(request.store.tables.spark, request.name)
     written = written.with_history_from(state.commit.version if state.commit else intention.after)
@@ -97,13 +104,14 @@ def _intention(decisions: Decisions, table: UserTable | None) -> Intention:
     )
 
 
-def _write_rows(plan: Plan, table: UserTable | None, writes: Writes) -> None:
+def _write_rows(decisions: Decisions, table: UserTable | None, writes: Writes) -> None:
+    plan, only_inserts = decisions.plan, not (decisions.totals.overwritten or decisions.totals.removed)
     if table is None:
         table_writes.create(plan.observed.request.name, writes)
     elif outdated := plan.observed.outdated_table:
-        [reviewed] = checksums(rebound(outdated.hashed_rows(()), writes.rows.sparkSession))
+        [reviewed] = checksums(rebound(outdated.hashes(), writes.rows.sparkSession))
         table_writes.replace(table, writes, expected=reviewed)
-    elif plan.only_appends:
+    elif plan.only_appends or (only_inserts and not writes.key) or (table.is_unwritten and is_created_by_sync(table)):
         table_writes.append(table, writes)
     else:
         table_writes.merge(table, writes)

@@ -1,0 +1,118 @@
+"""`pfspark replicate`: keep the Delta tables of a schema equal to those of the other sites."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
+from typing import Annotated, Any
+
+import typer
+
+from pfspark.cli import options, service
+from pfspark.cli.commands.folders import PANEL
+from pfspark.cli.output import progress, screen
+from pfspark.errors import UsageError, ViolationError
+from pfspark.model.constants import MAX_SYNC_DELETIONS
+from pfspark.model.units import counted
+
+commands = typer.Typer()
+_COUNTS = {"rows_sent": "sent", "rows_written": "written", "deletions_sent": "deletions sent", "rows_removed": "removed"}
+Results = Mapping[str, Mapping[str, Any]]
+
+
+@commands.command(rich_help_panel=PANEL)
+def replicate(
+    schema: Annotated[str, typer.Argument(help="Schema of a catalog, or a directory of Delta tables.", metavar="SCHEMA")],
+    key: Annotated[
+        list[str] | None, typer.Option(help="Key of a new table. Repeatable.", metavar="TABLE=COLUMN[,COLUMN]")
+    ] = None,
+    exclude: Annotated[list[str] | None, typer.Option(help="Leave out matching tables. Repeatable.", metavar="GLOB")] = None,
+    table: Annotated[list[str] | None, typer.Option(help="Only matching tables. Repeatable.", metavar="GLOB")] = None,
+    store: Annotated[str | None, typer.Option(help="Store.", show_default="the lake's only one")] = None,
+    folder: Annotated[str | None, typer.Option(help="Folder path.", show_default="/ and the schema's name")] = None,
+    direction: Annotated[str, typer.Option(help="`both`, `pull` to only send, or `push` to only write.")] = "both",
+    no_delete: Annotated[bool, typer.Option("--no-delete", help="Do not replicate deletions.")] = False,
+    max_delete: Annotated[
+        int | None,
+        typer.Option(help="Hold more deletions than this in a table.", metavar="N", show_default=str(MAX_SYNC_DELETIONS)),
+    ] = None,
+    verify: Annotated[bool, typer.Option("--verify", help="Only compare every row with the folder.")] = False,
+    reset: Annotated[bool, typer.Option("--reset", help="With --table, take the folder's rows.")] = False,
+    reseed: Annotated[bool, typer.Option("--reseed", help="With --table, replace the tables of the other sites.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the counts without changing anything.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", help="Keep replicating until interrupted.")] = False,
+    no_rounds: Annotated[bool, typer.Option("--no-rounds", help="Leave the rounds to a scheduler.")] = False,
+    no_wait: Annotated[bool, typer.Option("--no-wait", help="Make first passes before the store has caught up.")] = False,
+    policy_exempt: Annotated[bool, typer.Option("--policy-exempt", help="No row filter or mask applies to this user.")] = False,
+    lake: options.LakeName = None, org: options.Org = None, json: options.Json = False,
+) -> None:  # fmt: skip
+    """Receive from the other sites, replicate each Delta table of a schema, and send.
+
+    Exits with code 1 if a table has a problem, and with code 3 if --verify finds a difference.
+    """
+    from pfspark.storage import backlog
+    from pfspark.sync import activity
+
+    keys, is_logged = _parse_keys(key or ()), watch and not json and not sys.stdout.isatty()
+
+    def show(results: Results) -> None:
+        _show(results, json=json, title="Dry run: nothing was changed" if dry_run else "", is_watching=watch)
+
+    def run() -> Results:
+        with options.open_lake(lake, "replicating", input_bytes=backlog.schema_bytes(schema)) as opened:
+            from pfspark.sync.schema.discovery import require_persistent_schema
+
+            require_persistent_schema(opened._context.tables, schema)
+            return opened.replicate(
+                schema, keys=keys, exclude=exclude or (), tables=table or (), store=store, folder=folder, direction=direction,
+                delete=not no_delete, max_delete=max_delete, verify=verify, reset=reset, reseed=reseed, dry_run=dry_run,
+                watch=watch, rounds=not no_rounds, wait=not no_wait, policy_exempt=policy_exempt, org=org,
+                progress=progress.update, on_pass=show if watch and not is_logged else None,
+            )  # fmt: skip
+
+    if watch:
+        with service.logging_activity(activity.logger) if is_logged else nullcontext(), service.ending_on_sigterm():
+            service.wait_for_lake(options.require_lake(lake))
+            run()
+        return
+    show(results := run())
+    if differing := [name for name, each in results.items() if each.get("differing")]:
+        raise ViolationError(f"Found differences in {counted(len(differing), 'table')}: {', '.join(differing)}.")
+    if any(each["problem"] for each in results.values()):
+        raise typer.Exit(1)
+
+
+def _parse_keys(arguments: Sequence[str]) -> dict[str, list[str]]:
+    keys: dict[str, list[str]] = {}
+    for argument in arguments:
+        table, _, columns = argument.partition("=")
+        names = [each.strip() for each in columns.split(",")]
+        if not (table and all(names)):
+            raise UsageError(f"Invalid key {argument!r}. Use TABLE=COLUMN, or TABLE=COLUMN,COLUMN for several columns.")
+        keys.setdefault(table.lower(), []).extend(names)
+    return keys
+
+
+def _show(results: Results, *, json: bool, title: str, is_watching: bool) -> None:
+    """Print the tables that have changed, have a problem or were verified. A watch logs each problem once instead."""
+    shown = {
+        name: each
+        for name, each in results.items()
+        if any(each[count] for count in _COUNTS) or "checksum" in each or (each["problem"] and not is_watching)
+    }
+    if json:
+        for name, each in shown.items():
+            screen.print_json({"kind": "replicated_table", "table": name, **each})
+        return
+    if any("checksum" in each for each in shown.values()):
+        rows = [[name, each.get("checksum", ""), f"{each.get('differing', 0):,}"] for name, each in shown.items()]
+        screen.print_table(["table", "checksum", "differing keys"], rows, title)
+    elif shown:
+        rows = [[name, *(f"{each[count]:,}" for count in _COUNTS)] for name, each in shown.items()]
+        screen.print_table(["table", *_COUNTS.values()], rows, title)
+    for name, each in shown.items():
+        if each["problem"] and not is_watching:
+            screen.note((f"{name}: {each['problem']}", "yellow"))
+    if not is_watching and (unchanged := len(results) - len(shown)):
+        screen.note((f"{counted(unchanged, 'table')} unchanged", "dim"))

@@ -1,0 +1,121 @@
+"""The operations of the `Lake` API that `replicate` uses: a store, and the folders of a schema's tables."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from functools import cache, partial
+
+from pfspark import cntext
+from pfspark.errors import UsageError
+from pfspark.lake.context import LakeContext
+from pfspark.lake.editing.edits import start_batch, submit_batch
+from pfspark.lake.editing.sync_store import LakeAccess, LakeStore
+from pfspark.lake.importing.mail_history import stable_names
+from pfspark.lake.submission.bulk import writable_org
+from pfspark.model.constants import HIERARCHY, MAX_TIME, NAME, PARENT, REPLICA_PREFIX, ROOT, Action, Listing
+from pfspark.model.paths import escape_name, unescape_name
+from pfspark.query.folders import folder_refs
+from pfspark.query.folders.related_folders import RelatedFolders
+from pfspark.query.folders.store_view import StoreView
+from pfspark.query.lookup import Lookup
+from pfspark.query.state.readiness import Lag, lags
+from pfspark.sync.store import Site, TableFolder
+from pfspark.sync.table.listing import open_folders
+
+
+def open_site(context: LakeContext, org: str | None, store: str | None, folder: str) -> Site:
+    """Return a store that accepts edits, by default the lake's only one, with the path of a schema's folder.
+
+    Raises:
+        UsageError: If the store is unknown or must be named, or the folder is not a path.
+        RefusedError: If the store is retired or belongs to another host.
+    """
+    path = folder_refs.normalize(folder)
+    if not path.startswith("/") or path == "/":
+        raise UsageError(f"Invalid folder {folder!r}. Specify a path that is the same at all sites, such as /sales.")
+    with context.pinned():
+        if store is None:
+            store = _only_store(context, context.resolve_org(org))
+        return _LakeSite(context, writable_org(context, org, store), store, path, path)
+
+
+def _only_store(context: LakeContext, org: str) -> str:
+    hosts, active = context.hosts(org), folder_refs.stores_of(context.current(), org)
+    local = [each for each in active if hosts is None or each in hosts.stores_of(hosts.local)]
+    if len(local) != 1:
+        found = f"the stores {', '.join(local)}. Name one with --store" if local else "no store. Add one with `pfspark store add`"
+        raise UsageError(f"This lake has {found}.")
+    return local[0]
+
+
+class _LakeSite(LakeAccess):
+    def table_folders(self) -> dict[str, TableFolder]:
+        with self._context.pinned():
+            lookup = self.current()
+            view, by_name = self._subfolders(lookup)
+            chosen = {name: self._oldest_first(lookup, ids) for name, ids in by_name.items()}
+            paths = {ids[0]: f"{self.root_path}/{view.folders[ids[0]].name}" for ids in chosen.values()}
+            root_names = stable_names(self._context, self.org, [*paths]) if paths else {}
+        replicated = {each: path for each, path in paths.items() if view.folders[each].is_open}
+        opened = {each.id: each for each in open_folders(lookup, self.org, view, replicated)}
+        is_rolled_back = cache(partial(self.runner.is_rolled_back, self.org))  # the peers are read once for all tables
+        return {
+            name: TableFolder(
+                LakeStore(self._context, self.org, self.name, first, paths[first], root_names[first], is_rolled_back),
+                opened.get(first),
+                self._has_created(first),
+                [each for each in later if self._has_created(each) and len(view.descendants(each)) == 1],
+            )
+            for name, (first, *later) in chosen.items()
+        }
+
+    def _subfolders(self, lookup: Lookup) -> tuple[StoreView, dict[str, list[str]]]:
+        """Return the subfolders of all folders that have the schema's path, by the names of their tables."""
+        roots = folder_refs.folders_at_path(lookup, self.org, self.name, self.root_path)
+        view = StoreView(RelatedFolders(lookup, self.org, self.name).of_subtrees(roots) if roots else {}, self.name)
+        by_name = defaultdict[str, list[str]](list)
+        for each, folder in view.folders.items():
+            if folder.parent in roots and not folder.dead:
+                by_name[unescape_name(folder.name).lower()].append(each)
+        return view, by_name
+
+    def _oldest_first(self, lookup: Lookup, folders: Sequence[str]) -> list[str]:
+        """Order folders by the times of their creation, on which all sites agree."""
+        if len(folders) == 1:
+            return [*folders]
+        created = lookup.history(
+            "changes", "object", "made_at", org=self.org, folder=HIERARCHY, action=Action.CREATE_FOLDER, object=folders
+        )
+        times = {row["object"]: row["made_at"] for row in lookup.records(created)}
+        return sorted(folders, key=lambda each: (times.get(each, MAX_TIME), each))
+
+    def _has_created(self, folder: str) -> bool:
+        return folder.startswith("@") or cntext.split_label(folder.rpartition(":")[0])[0] == self.name
+
+    def hierarchy_lag(self) -> str | None:
+        lag = lags(self.current(), self.org, self.name, [HIERARCHY], self.runner.settled_stores).get(HIERARCHY)
+        hosts = self._context.hosts(self.org)
+        if lag is Lag.UNHEARD and hosts and not (hosts.rejoined or self.runner.has_peer_with_folders(self.org)):
+            return None  # the first site must not wait for those that have yet to start
+        return lag and lag.describe(self.name, "the hierarchy")
+
+    def add_folders(self, names: Collection[str], unreplicated: Collection[str]) -> None:
+        batch, parent = start_batch(self._context, self.org, self.name), ROOT
+        listed = {f"{REPLICA_PREFIX}{each}": str(Listing.LISTED) for each in folder_refs.stores_of(self.current(), self.org)}
+        for name in self.root_path.split("/")[1:] if names else ():
+            existing = self._oldest_first(self.current(), ids) if (ids := batch.view.live_named(parent, name)) else None
+            parent = (
+                existing[0] if existing else "@" + batch.add(Action.CREATE_FOLDER, None, {NAME: name, PARENT: parent, **listed})
+            )
+        for name in names:
+            batch.add(Action.CREATE_FOLDER, None, {NAME: escape_name(name), PARENT: parent, **listed})
+        for folder in unreplicated:
+            batch.add(Action.SET_FOLDER, folder, {f"{REPLICA_PREFIX}{self.name}": str(Listing.LISTED)})
+        submit_batch(self._context, batch, None)
+
+    def delete_folders(self, folders: Collection[str]) -> None:
+        batch = start_batch(self._context, self.org, self.name, [*folders])
+        for folder in folders:
+            batch.add(Action.DELETE_FOLDER, folder, {})
+        submit_batch(self._context, batch, None)

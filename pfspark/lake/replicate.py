@@ -1,0 +1,100 @@
+"""The `Lake` method that replicates a schema. `pfspark.sync.schema` does the work."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from pfspark.errors import UsageError
+from pfspark.lake.context import LakeContext
+from pfspark.model.paths import escape_name
+from pfspark.sync.options import Options, Reports, patterns
+
+
+class Replicate:
+    """The `replicate` method of `Lake`."""
+
+    _context: LakeContext
+
+    def replicate(
+        self,
+        schema: str | os.PathLike[str],
+        *,
+        keys: Mapping[str, str | Iterable[str] | bool] | None = None,
+        exclude: str | Iterable[str] = (),
+        tables: str | Iterable[str] = (),
+        store: str | None = None,
+        folder: str | None = None,
+        direction: str = "both",
+        delete: bool = True,
+        max_delete: int | None = None,
+        verify: bool = False,
+        reset: bool = False,
+        reseed: bool = False,
+        dry_run: bool = False,
+        watch: bool = False,
+        rounds: bool = True,
+        wait: bool = True,
+        policy_exempt: bool = False,
+        org: str | None = None,
+        progress: Callable[[int, int], object] | None = None,
+        on_pass: Callable[[dict[str, Any]], object] | None = None,
+    ) -> dict[str, Any]:
+        """Keep the Delta tables of a schema equal to those of the other sites: receive, make a pass over each table, and send.
+
+        Call it on a schedule at each site. See `pfspark docs replicate`.
+
+        Args:
+            schema: A schema of a catalog, or a directory whose subdirectories are Delta tables.
+            keys: The key column or columns of tables that are new to their folders, or False for none. Without an entry, the
+                table property `pfspark.key` applies, and then the catalog's primary key. Otherwise the table has no key.
+            exclude: Patterns for the tables to leave out, such as `tmp_*`.
+            tables: Patterns that limit the call to some tables.
+            store: Store at which the edits are made. Optional if the lake has only one.
+            folder: Path of the folder that has a subfolder for each table. Defaults to `/` and the last part of the schema's
+                name. It is created if necessary.
+            direction: `"pull"` only sends this site's changes, `"push"` only writes those of the others, and `"both"` does both.
+            delete: Whether deletions are replicated.
+            max_delete: Hold the deletions of a table that has more than this many, if they are also over half of its rows.
+                Defaults to 100.
+            verify: Instead of replicating, compare every row with the folder's versions. This repairs nothing.
+            reset: Give the selected `tables` the folder's rows, after they were dropped or replaced.
+            reseed: Make the selected `tables`, with their columns and keys, the content of their folders.
+            dry_run: Count without changing the lake or a table. This runs no rounds.
+            watch: Repeat the call until interrupted or a callback raises.
+            rounds: Whether to run the rounds that receive and send.
+            wait: Leave out a first pass until the store has caught up with its peers. With False, an old copy can bring back what
+                was deleted elsewhere.
+            policy_exempt: Declare that the session's user is exempt from the tables' row filters and column masks.
+            org: Organization name. Optional if the lake has only one.
+            progress: Called with the completed and total number of tables.
+            on_pass: Called with the result of each call.
+
+        Returns:
+            For each table's name in lower case, its `rows_sent`, `rows_written`, `deletions_sent`, `rows_removed` and `problem`,
+            which is None or a message. A verified table also has its `checksum` and the number of `differing` keys.
+
+        Raises:
+            UsageError: If a value is invalid, or the store is unknown or must be named.
+            OtherWriterError: If the same schema is being replicated in this lake.
+            RefusedError: If the store is retired or belongs to another host, or the organization cannot run.
+            LakeError: If the schema cannot be listed, or the lake cannot be read or written. The next call resumes.
+        """
+        from pfspark.lake.editing.sync_site import open_site
+        from pfspark.sync.schema.call import SchemaRequest
+        from pfspark.sync.schema.discovery import resolve_schema
+        from pfspark.sync.schema.schema_sync import replicate
+        from pfspark.sync.table.table_sync import key_names
+
+        options = Options(
+            direction, patterns(exclude), delete, False, max_delete, dry_run, reset, watch, rounds or not watch, wait,
+            reseed=reseed, verify=verify,
+        )  # fmt: skip
+        if (reset or reseed) and not patterns(tables):
+            raise UsageError("--reset and --reseed replace rows. Name the tables with --table.")
+        named = {name.lower(): key_names(key) for name, key in (keys or {}).items()}
+        resolved = resolve_schema(self._context.tables, schema)
+        site = open_site(self._context, org, store, f"/{escape_name(resolved.name)}" if folder is None else folder)
+        request = SchemaRequest(site, resolved, named, patterns(tables), options, policy_exempt)
+        return replicate(request, Reports.of(None, progress, None), on_pass or (lambda results: None), runs_rounds=rounds)

@@ -1,0 +1,110 @@
+"""Keys for the rows of a table that has none, so that `row_decisions` treats it like any other.
+
+Each inserted row is an *instance* with a key of its own, `PREFIX/HASH/POSITION`. The prefix names the writer and the pass, so
+equal rows stay distinct, and the keys of one append are neighbors in the records. A table does not store these keys. It only
+shows how many rows have each hash, and `with_keys` decides which instances those are.
+"""
+
+from __future__ import annotations
+
+from pyspark.sql import Column, DataFrame, Window
+from pyspark.sql import functions as F
+
+from pfspark.rules.row_decisions import CHANGED, ROWS, Wait, is_waiting
+from pfspark.spark.graph.dag import rule
+
+HASHES = "hash bigint"
+POSITIONS = "hash bigint, position int"
+PREFIX = "prefix string, writer string"
+"""One row with the start of new keys, and the writer that makes them."""
+
+
+def new_key(prefix: Column) -> Column:
+    """Return the key of a new instance, computed from the columns `hash` and `position`."""
+    return F.concat_ws("/", prefix, F.hex("hash"), "position")
+
+
+def hash_in_key() -> Column:
+    """Return the hash with which the instance in the column `key` was inserted."""
+    return F.conv(F.element_at(F.split("key", "/"), -2), 16, -10).cast("bigint")
+
+
+def with_positions(rows: DataFrame, *order: Column) -> DataFrame:
+    """Add each row's `position` among those with the same `hash`, from 1. Equal rows need no `order`."""
+    return rows.withColumn("position", F.row_number().over(Window.partitionBy("hash").orderBy(*order or [F.col("hash")])))
+
+
+def with_positions_in_place(rows: DataFrame, repeated: DataFrame | None) -> DataFrame:
+    """Return `with_positions`, given the `repeated_hashes` if there are any. The other rows are not shuffled."""
+    if repeated is None:
+        return rows.withColumn("position", F.lit(1))
+    single = rows.join(repeated, "hash", "left_anti").withColumn("position", F.lit(1))
+    return single.unionByName(with_positions(rows.join(repeated, "hash", "left_semi")))
+
+
+@rule(HASHES)
+def repeated_hashes(rows: DataFrame) -> DataFrame:
+    """Return the hashes that several rows have."""
+    return rows.groupBy("hash").count().where("count > 1").select("hash")
+
+
+def _is_in_table() -> Column:
+    """Return whether the table had a record's instance at the last pass. An edit that waits to be sent inverts the record."""
+    return F.col("hash").isNotNull() != is_waiting(Wait.PULL)
+
+
+@rule(ROWS, inline=True)
+def with_keys(rows: DataFrame, *, records: DataFrame, versions: DataFrame, prefix: DataFrame, pairs: bool) -> DataFrame:
+    """Return the instances that the table has, given the `POSITIONS` of its rows. A row that matches no known one is new.
+
+    The instances that it had come first, and of these the ones that no site has deleted. All sites thus take the same instance
+    for deleted, so a row that two of them delete is deleted once.
+
+    Args:
+        rows: The `POSITIONS` of all rows.
+        records: All current records.
+        versions: The incoming `row_versions.VERSIONS`.
+        prefix: The `PREFIX`.
+        pairs: Whether a row can also be an instance that the table is not known to have had, as in a first pass.
+    """
+    arrived = versions.groupBy("key").agg(
+        F.bool_or(F.isnull("hash")).alias("is_deleted"), F.collect_set("origin").alias("origins")
+    )
+    known = records.join(arrived, "key", "full").crossJoin(F.broadcast(prefix))
+    if not pairs:
+        known = known.where(F.col("hash").isNotNull() | is_waiting(Wait.PULL))
+    has_deletion = F.expr("is_deleted is true or (winner is not null and winner.hash is null)")
+    ranked = known.select(
+        "key",
+        F.coalesce("hash", hash_in_key()).alias("hash"),
+        F.struct(~_is_in_table(), F.isnull("hash"), has_deletion, F.expr("array_contains(origins, writer) is not true")).alias(
+            "rank"
+        ),
+    )
+    candidates = with_positions(ranked, F.col("rank"), F.desc("key"))
+    matched = rows.join(candidates, ["hash", "position"], "left").crossJoin(F.broadcast(prefix))
+    return matched.select(F.coalesce("key", new_key(F.col("prefix"))).alias("key"), "hash")
+
+
+@rule(CHANGED)
+def as_insertions(rows: DataFrame, *, settings: DataFrame) -> DataFrame:
+    """Return the `ROWS` of new instances as changed keys."""
+    return rows.crossJoin(F.broadcast(settings)).select(
+        "key",
+        F.col("number").alias("commit_cn"),
+        F.col("latest_at").alias("commit_at"),
+        F.lit(None).cast("bigint").alias("hash_before"),
+        F.col("hash").alias("hash_after"),
+    )
+
+
+@rule(ROWS, inline=True)
+def recorded_rows(records: DataFrame) -> DataFrame:
+    """Return the instances that the table had according to its `records`."""
+    return records.where(_is_in_table()).select("key", F.coalesce("hash", hash_in_key()).alias("hash"))
+
+
+@rule(POSITIONS, inline=True)
+def without_concurrent_edits(after: DataFrame, *, before: DataFrame, base: DataFrame) -> DataFrame:
+    """Return the rows that a table would have `after` a write if no user had changed it from `base` to `before`."""
+    return with_positions(after.unionAll(base).exceptAll(before))

@@ -1,0 +1,11 @@
+"""Replicate all Delta tables of a schema. Each table gets the pass of `pfspark.sync.table`, and shares the reads of the lake.
+
+| Module | Job |
+|---|---|
+| `schema_sync` | The lock, the rounds and the watch around the calls |
+| `call` | One call: find the tables and their folders, and make their passes |
+| `member` | One table within a call: its recorded pass and its result |
+| `discovery` | The schema and its tables |
+| `keys` | The key of a table that is new to its folder |
+| `lifecycle` | Tables that were rebuilt or dropped |
+"""

@@ -1,0 +1,68 @@
+"""A directory of tables at each of several hosts, for the tests of `replicate`."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+from pfspark.lake.syncs import Syncs
+from tests.support.hosts import Sites
+from tests.support.output_validation import assert_declared
+from tests.support.table_sync import Copy
+
+
+class Schema:
+    """The tables of one host. `problems` has those of its last call, by table."""
+
+    def __init__(self, sites: Sites, host: str) -> None:
+        self.sites, self.host, self.problems = sites, host, {}
+        self.path = sites.path(host).with_name(f"{host} data") / "sales"
+
+    @property
+    def lake(self):
+        return self.sites[self.host]
+
+    def __getitem__(self, table: str) -> Copy:
+        return Copy(self.lake, self.host, self.path / table, f"/sales/{table}")
+
+    def drop(self, table: str) -> None:
+        shutil.rmtree(self.path / table)
+
+    def replicate(self, **options) -> dict[str, dict[str, int]]:
+        """Make a call, and return the counts that are not zero of the tables that have any."""
+        results = self.lake.replicate(self.path, **options)
+        self.problems = {name: problem for name, each in results.items() if (problem := each.pop("problem"))}
+        counts = {name: {key: count for key, count in each.items() if count} for name, each in results.items()}
+        return {name: each for name, each in counts.items() if each}
+
+    def contents(self) -> dict[str, list[tuple]]:
+        return {each.parent.name: self[each.parent.name].rows() for each in self.path.glob("*/_delta_log")}
+
+    def status(self) -> dict[str, dict]:
+        """Return the `sync_status` record of the schema and of each table, by the last name in its folder's path."""
+        records = Syncs(self.lake).status()
+        for each in records:
+            assert_declared(each)
+        return {each["folder"].rpartition("/")[2]: each for each in records}
+
+
+@contextmanager
+def schemas(spark, root: Path, *hosts: str, **policy) -> Iterator[list[Schema]]:
+    """Yield a schema without tables for each host of a new organization that declares no stores. No round has run."""
+    declared = {"profile": "modern", "policy": policy, "hosts": {each: {"lake": str(root / each)} for each in hosts}}
+    with Sites(spark, declared, datetime.now(UTC)) as sites:
+        for each in hosts:
+            sites.init(each)
+        yield [Schema(sites, each) for each in hosts]
+
+
+def settle(*sites: Schema, **options) -> None:
+    """Let the hosts take turns until a turn of all changes no table and no lake."""
+    for _ in range(8):
+        before = [each.lake._context.version() for each in sites]
+        if not any([each.replicate(**options) for each in sites]) and before == [each.lake._context.version() for each in sites]:
+            return
+    raise AssertionError("The hosts do not come to rest.")
