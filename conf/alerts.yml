@@ -42,6 +42,10 @@ groups:
         expr: pfspark_sync_problem_seconds{problem="skipped"} > 86400
         annotations:
           summary: "The sync of {{ $labels.target }} at {{ $labels.store }} has been skipping entries for a day. Run `pfspark syncs list`."
+      - alert: PfsparkTableLag
+        expr: pfspark_table_lag_seconds > 3600
+        annotations:
+          summary: "Table {{ $labels.target }} at {{ $labels.store }} lacks a change that is an hour old. Run `pfspark syncs list`."
       - alert: PfsparkSyncsUnknown
         expr: pfspark_sync_problems unless pfspark_sync_problem_seconds
         for: 15m

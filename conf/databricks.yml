@@ -1,16 +1,16 @@
-# Databricks asset bundle with the wheel and four jobs: rounds, nightly maintenance, the sync of a table and the tutorial
-# notebooks. Copy this file to the repository root before deploying. See `pfspark docs databricks`.
+# Databricks asset bundle with the wheel and four jobs: rounds, nightly maintenance, the replication of a schema and the
+# tutorial notebooks. Copy this file to the repository root before deploying. See `pfspark docs databricks`.
 #
 #   export BUNDLE_VAR_catalog=CATALOG                 # required; `SELECT current_catalog()` shows the workspace's default
 #   databricks bundle deploy                          # target dev: serverless compute, a per-user lake, schedules paused
 #   databricks bundle run rounds --params until=2d    # run once; for another lake, also set `lake` and `published`
-#   databricks bundle run table --params table=sales.products,key=sku,store=PFS1,folder=/Products
+#   databricks bundle run replicate --params schema=main.sales
 #   databricks bundle run notebooks                   # run the notebooks in separate schemas
 #   databricks bundle deploy --target prod            # serverless compute
 #   databricks bundle deploy --target classic         # a cluster for each run
 #
 # A nonzero exit code fails the task and notifies the `alert` address:
-#   1  The operation was rejected, `publish` failed, or `sync` left rows out. See the error message.
+#   1  The operation was rejected, `publish` failed, or `replicate` has a problem with a table. See the error message.
 #   2  `run` could not find the lake or the results volume.
 #   3  `check` found overdue work, or `audit` found a violated invariant. Investigate these.
 #   4  Another writer was active during `run` or `maintain`. The next run catches up.
@@ -23,6 +23,9 @@ variables:
   schema:
     description: Schema of the lake. Create the lake with `pfspark init --lake CATALOG.SCHEMA` or from a notebook.
     default: pfspark
+  replicated:
+    description: Schema whose tables the `replicate` job keeps equal to those of the other sites.
+    default: sales
   until:
     description: When to stop running rounds. A timestamp, a duration after the last round, or `now`.
     default: now
@@ -129,45 +132,53 @@ resources:
             package_name: pfspark
             entry_point: pfspark
             parameters: [audit, "--lake={{job.parameters.lake}}"]
-    # One pass over a table. The rounds job carries its batches. To replicate a table regularly, set the defaults of these
-    # parameters and unpause the schedule. Copy the task for each further table.
-    table:
-      name: pfspark table
+    # Replicates all tables of a schema, and runs the rounds. Unpause it, and pause the rounds job. A table's key is its primary
+    # key or its property `pfspark.key`.
+    replicate:
+      name: pfspark replicate
       max_concurrent_runs: 1
       queue:
         enabled: false
       parameters:
         - name: lake
           default: ${var.catalog}.${var.schema}
-        - name: table
-          default: ${var.catalog}.default.products
-        - name: key
-          default: id
-        - name: store
-          default: PFS1
-        - name: folder
-          default: /Products
+        - name: published
+          default: ${var.catalog}.${var.schema}_published
+        - name: schema
+          default: ${var.catalog}.${var.replicated}
+        - name: exclude
+          default: tmp_*
       schedule:
-        quartz_cron_expression: 0 10/15 * * * ?  # five minutes before each run of the rounds job
+        quartz_cron_expression: 0 0/5 * * * ?
         timezone_id: UTC
         pause_status: PAUSED
       email_notifications: *told
       notification_settings: *not_of_skipped
       tasks:
-        - task_key: sync
+        - task_key: replicate
           python_wheel_task:
             package_name: pfspark
             entry_point: pfspark
             parameters:
-              - sync
-              - "{{job.parameters.table}}"
-              - --as=table
-              - --key={{job.parameters.key}}
-              - --store={{job.parameters.store}}
-              - --folder={{job.parameters.folder}}
-              - --direction=both
-              - --delete
+              - replicate
+              - "{{job.parameters.schema}}"
+              - --exclude={{job.parameters.exclude}}
               - --lake={{job.parameters.lake}}
+        - task_key: check_lag
+          depends_on:
+            - task_key: replicate
+          python_wheel_task:
+            package_name: pfspark
+            entry_point: pfspark
+            parameters: [status, --check, "--max-age=${var.max_age}", "--lake={{job.parameters.lake}}"]
+        - task_key: publish_lag
+          depends_on:
+            - task_key: replicate
+          run_if: ALL_DONE  # dashboards must show the problems too
+          python_wheel_task:
+            package_name: pfspark
+            entry_point: pfspark
+            parameters: [publish, "{{job.parameters.published}}", "--lake={{job.parameters.lake}}"]
     # Each notebook installs pfspark from its checkout. Notebooks that need a lake use their own schema, whose name starts
     # with the `course` parameter.
     notebooks:
@@ -247,10 +258,16 @@ targets:
             - task_key: audit
               environment_key: pfspark
               disable_auto_optimization: true
-        table:
+        replicate:
           environments: *environments
           tasks:
-            - task_key: sync
+            - task_key: replicate
+              environment_key: pfspark
+              disable_auto_optimization: true
+            - task_key: check_lag
+              environment_key: pfspark
+              disable_auto_optimization: true
+            - task_key: publish_lag
               environment_key: pfspark
               disable_auto_optimization: true
         notebooks:  # without an environment, a notebook task may get one that is too old
@@ -321,10 +338,16 @@ targets:
             - task_key: audit
               job_cluster_key: pfspark
               libraries: *wheel
-        table:
+        replicate:
           job_clusters: *clusters
           tasks:
-            - task_key: sync
+            - task_key: replicate
+              job_cluster_key: pfspark
+              libraries: *wheel
+            - task_key: check_lag
+              job_cluster_key: pfspark
+              libraries: *wheel
+            - task_key: publish_lag
               job_cluster_key: pfspark
               libraries: *wheel
         notebooks:

@@ -94,7 +94,7 @@ def received(as_of: int | None = None) -> dict[str, str]:
 with step("create"):
     lake = Lake.create(schema, spark)
     stores = {"PFS1": {"site": "Redmond"}, "PFS2": {"site": "Redmond"}}
-    folders = {path: {"replicas": [*stores]} for path in ("/Sales", "/Products")}
+    folders = {"/Sales": {"replicas": [*stores]}}
     lake.apply({"profile": "modern", "start": at(0), "stores": stores, "folders": folders}, at=at(0))
 
 # COMMAND ----------
@@ -171,27 +171,35 @@ with step("stream"), tempfile.TemporaryDirectory() as files:
 
 # COMMAND ----------
 # MAGIC %md
-# MAGIC ## Replicate a table
+# MAGIC ## Replicate a schema
 # MAGIC
-# MAGIC A pass at PFS1 sends the rows of a table, and one at PFS2 creates a copy. An update and a deletion in the copy then travel
-# MAGIC back. The sync recognizes its own `MERGE` by a marker in the table's history, which must therefore show it. A pass
-# MAGIC dates its edits by the system clock, so the simulated time ends here.
+# MAGIC PFS1 sends the table of one schema, and PFS2 creates a copy with the same layout in another. An update and a deletion in the
+# MAGIC copy then travel back. A pass recognizes its own `MERGE` by a marker in the table's history, which must therefore show it.
+# MAGIC It dates its edits by the system clock, so the simulated time ends here.
 
 # COMMAND ----------
 
 with step("table"):
-    source, copy = f"{schema}.products", f"{schema}.products_copy"
-    rows = "VALUES ('chair', 45), ('desk', 120) AS products(sku, price)"
-    spark.sql(f"CREATE TABLE {source} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {rows}")
-    lake.sync_table(source, "PFS1", "/Products", key="sku")
-    lake.run(flush=True)
-    lake.sync_table(copy, "PFS2", "/Products", direction="push")
+    schemas = {store: f"{schema}_{store.lower()}" for store in ("PFS1", "PFS2")}
+    source, copy = (f"{each}.products" for each in schemas.values())
+    for name in schemas.values():
+        spark.sql(f"CREATE SCHEMA {name}")
+        created.append(name)
+
+    def replicate(*stores: str, verify: bool = False) -> None:
+        for store in stores:
+            result = lake.replicate(schemas[store], keys={"products": "sku"}, store=store, folder="/Products", verify=verify)
+            expect(result["products"]["problem"], None)
+
+    spark.sql(f"CREATE TABLE {source} (sku STRING NOT NULL, price INT) USING delta CLUSTER BY (sku)")
+    spark.sql(f"INSERT INTO {source} VALUES ('chair', 45), ('desk', 120)")
+    replicate("PFS1", "PFS2")
+    expect(spark.sql(f"DESCRIBE DETAIL {copy}").first()["clusteringColumns"], ["sku"])
     spark.sql(f"UPDATE {copy} SET price = 110 WHERE sku = 'desk'")
     spark.sql(f"DELETE FROM {copy} WHERE sku = 'chair'")
-    lake.sync_table(copy, "PFS2", "/Products", delete=True)
-    lake.run(flush=True)
-    lake.sync_table(source, "PFS1", "/Products", direction="push", delete=True)
+    replicate("PFS2", "PFS1")
     expect(dict(spark.table(source).collect()), {"desk": 110})
+    replicate("PFS1", verify=True)
     merges = spark.sql(f"DESCRIBE HISTORY {source}").where("operation = 'MERGE'").collect()
     expect(["pfspark-sync-" in str(each["operationParameters"]) for each in merges], [True])
 

@@ -3,7 +3,7 @@
 # MAGIC # Replicating a table
 # MAGIC
 # MAGIC You will learn to keep a Delta table equal at two sites that both write to it: through an outage, a conflict and a mistake
-# MAGIC that `RESTORE` undoes. Each site has its own table and its own lake. See `pfspark docs table-sync`.
+# MAGIC that `RESTORE` undoes. Each site has its own schema and its own lake. See `pfspark docs replicate`.
 
 # COMMAND ----------
 
@@ -34,49 +34,40 @@ from pfspark.query.reporting.plots import picture, show
 from pfspark.spark.session import open_session
 
 spark = open_session()
-STORES = {"redmond": "PFS1", "paris": "PFS2"}
-if "dbutils" in globals():  # drop and recreate one catalog schema per site
+SITES = ("redmond", "paris")
+if "dbutils" in globals():  # drop and recreate two catalog schemas per site
     dbutils.widgets.text("course", f"`{spark.catalog.currentCatalog()}`.pfspark_course")
-    locations = {site: dbutils.widgets.get("course") + f"_table_{site}" for site in STORES}
-    tables = {site: f"{location}.products" for site, location in locations.items()}
-    for location in locations.values():
-        spark.sql(f"DROP SCHEMA IF EXISTS {location} CASCADE")
+    locations = {site: dbutils.widgets.get("course") + f"_table_{site}" for site in SITES}
+    schemas = {site: f"{location}_sales" for site, location in locations.items()}
+    tables = {site: f"{schema}.products" for site, schema in schemas.items()}
+    for name in *locations.values(), *schemas.values():
+        spark.sql(f"DROP SCHEMA IF EXISTS {name} CASCADE")
+    spark.sql(f"CREATE SCHEMA {schemas['redmond']}")
 else:
     directory = Path(tempfile.mkdtemp())
-    locations = {site: str(directory / site) for site in STORES}
-    tables = {site: f"delta.`{directory}/products_{site}`" for site in STORES}
+    locations = {site: str(directory / site / "lake") for site in SITES}
+    schemas = {site: str(directory / site / "sales") for site in SITES}
+    tables = {site: f"delta.`{schema}/products`" for site, schema in schemas.items()}
 
 # COMMAND ----------
 # MAGIC %md
 # MAGIC ## Make the first copy
 # MAGIC
-# MAGIC A *pass* compares a site's table with a folder of its lake. It sends the table's changes as batches of rows, and writes those
-# MAGIC of the other sites. Rounds carry the batches between the lakes. Paris has no table yet, so its first pass creates one.
+# MAGIC A call of `replicate` receives what the other site has sent, makes a *pass* over each table of the schema, and sends. A pass
+# MAGIC turns a table's changes into batches of rows, and writes those of the other site. Paris has no table yet, so it gets one.
 
 # COMMAND ----------
 
-organization = {
-    "profile": "modern",
-    "hosts": {site: {"lake": location} for site, location in locations.items()},
-    "stores": {store: {"site": site, "host": site} for site, store in STORES.items()},
-    "folders": {"/Products": {"replicas": [*STORES.values()]}},
-}
+organization = {"profile": "modern", "hosts": {site: {"lake": location} for site, location in locations.items()}}
 lakes = {site: Lake.create(location, spark) for site, location in locations.items()}
 for site, lake in lakes.items():
     lake.apply(organization, host=site)
 
 
-def sync(site: str) -> dict[str, int]:
-    """Make one pass. The lake's rounds send and receive nothing meanwhile."""
-    return lakes[site].sync_table(tables[site], STORES[site], "/Products", key="sku", direction="both", delete=True)["/Products"]
-
-
-def exchange(*sites: str) -> None:
-    """Let each site in turn receive, make a pass and send."""
+def replicate(*sites: str, rounds: bool = True) -> None:
+    """Make a call at each site in turn. Without rounds, it neither receives nor sends."""
     for site in sites:
-        lakes[site].run(flush=True)
-        sync(site)
-        lakes[site].run(flush=True)
+        lakes[site].replicate(schemas[site], keys={"products": "sku"}, folder="/sales", rounds=rounds)
 
 
 def prices() -> dict[str, dict[str, int]]:
@@ -85,7 +76,7 @@ def prices() -> dict[str, dict[str, int]]:
 
 rows = "VALUES ('chair', 45), ('desk', 120), ('lamp', 30) AS products(sku, price)"
 spark.sql(f"CREATE TABLE {tables['redmond']} USING delta TBLPROPERTIES (delta.enableChangeDataFeed = true) AS {rows}")
-exchange("redmond", "paris")
+replicate("redmond", "paris")
 copied = prices()
 copied
 
@@ -93,7 +84,7 @@ copied
 # MAGIC %md
 # MAGIC ## Write at both sites during an outage
 # MAGIC
-# MAGIC While the link is down, neither site pulls from the other. Both keep working, and both change the price of the desk.
+# MAGIC While the link is down, neither site receives from the other. Both keep working, and both change the price of the desk.
 
 # COMMAND ----------
 
@@ -101,15 +92,14 @@ spark.sql(f"UPDATE {tables['redmond']} SET price = 130 WHERE sku = 'desk'")
 spark.sql(f"INSERT INTO {tables['redmond']} VALUES ('shelf', 80)")
 spark.sql(f"UPDATE {tables['paris']} SET price = 110 WHERE sku = 'desk'")
 spark.sql(f"DELETE FROM {tables['paris']} WHERE sku = 'lamp'")
-for site in STORES:
-    sync(site)
-lakes["redmond"].run(flush=True)
+replicate("redmond")
+replicate("paris", rounds=False)
 apart = prices()
 held = {
-    site: lake.state().where(f"folder = '/Products' AND store = '{STORES[site]}'").first()["applied"]
+    site: lake.state().where(f"folder = '/sales/products' AND store = '{site}'").first()["applied"]
     for site, lake in lakes.items()
 }
-show(picture({site: cntext.parse(applied) for site, applied in held.items()}, title="The batches of /Products in the outage"))
+show(picture({site: cntext.parse(applied) for site, applied in held.items()}, title="The batches of the table in the outage"))
 apart
 
 # COMMAND ----------
@@ -121,9 +111,9 @@ apart
 
 # COMMAND ----------
 
-exchange("paris", "redmond")
+replicate("paris", "redmond")
 merged = prices()
-conflicts = lakes["redmond"].row_conflicts("PFS1", "/Products").toPandas()
+conflicts = lakes["redmond"].row_conflicts("redmond", "/sales/products").toPandas()
 conflicts
 
 # COMMAND ----------
@@ -136,10 +126,10 @@ conflicts
 
 good_version = spark.sql(f"DESCRIBE HISTORY {tables['paris']} LIMIT 1").first()["version"]
 spark.sql(f"UPDATE {tables['paris']} SET price = 0")
-exchange("paris", "redmond")
+replicate("paris", "redmond")
 mistaken = prices()
 spark.sql(f"RESTORE TABLE {tables['paris']} TO VERSION AS OF {good_version}")
-exchange("paris", "redmond")
+replicate("paris", "redmond")
 restored = prices()
 for lake in lakes.values():
     lake.close()

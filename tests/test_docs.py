@@ -112,12 +112,12 @@ def test_examples_without_spark(page: str, monkeypatch: pytest.MonkeyPatch, caps
 def test_readme_examples(
     spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The price from Paris reaches Redmond only through the `spark-submit` job, which downloads Delta from Maven Central."""
+    """The new price reaches `eu` only through the `spark-submit` job, which downloads Delta from Maven Central."""
     (tmp_path / "conf").symlink_to(conf_folder())
     monkeypatch.chdir(tmp_path)
     try:
         run_examples("README", monkeypatch, capsys)
-        for table in ("example.redmond", "example.paris"):
+        for table in (f"delta.`{tmp_path / site}/sales/products`" for site in ("eu", "us")):
             assert sorted(map(tuple, spark.table(table).collect())) == [("chair", 45), ("desk", 110)]
     finally:
         spark.sql("DROP SCHEMA IF EXISTS example CASCADE")

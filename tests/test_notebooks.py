@@ -109,7 +109,7 @@ def test_table_notebook_merges_an_outage_and_undoes_a_mistake(spark: SparkSessio
     assert [prices["desk"] for prices in namespace["apart"].values()] == [130, 110]
     assert [*namespace["merged"].values()] == [*namespace["restored"].values()] == [merged] * 2
     assert [*namespace["mistaken"].values()] == [dict.fromkeys(merged, 0)] * 2
-    assert namespace["conflicts"][["sku", "price", "_store"]].values.tolist() == [["desk", 130, "PFS1"]]
+    assert namespace["conflicts"][["sku", "price", "_store"]].values.tolist() == [["desk", 130, "redmond"]]
 
 
 def test_every_notebook_has_goals_and_two_exercises() -> None:

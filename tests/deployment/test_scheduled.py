@@ -175,13 +175,13 @@ def test_bundle_matches_published_models_and_has_valid_commands(target: str) -> 
     for volume in bundle["resources"]["volumes"].values():
         Volume.from_dict(volume)
     tasks = dict(wheel_task_args(bundle))
-    assert list(tasks) == ["run", "check", "publish", "maintain", "audit", "sync"]
+    assert list(tasks) == ["run", "check", "publish", "maintain", "audit", "replicate", "check_lag", "publish_lag"]
     schema = "pfspark_somebody" if target == "dev" else "pfspark"
     assert {parse_args(args)["lake"] for args in tasks.values()} == {f"workspace.{schema}"}
     assert parse_args(tasks["run"])["until"] == "now"
     assert parse_args(tasks["run"])["publish"] == parse_args(tasks["publish"])["target"] == f"workspace.{schema}_published"
     assert parse_args(tasks["check"])["check"]
-    assert parse_args(tasks["sync"])["kind"] == "table"
+    assert parse_args(tasks["replicate"])["schema"] == "workspace.sales"
     for name, job in jobs(bundle).items():
         assert name == "notebooks" or (job.schedule and job.email_notifications and job.max_concurrent_runs == 1)
     for text in re.findall(r"\$\{.+?\}", BUNDLE):

@@ -7,13 +7,14 @@ import pytest
 
 from tests.support import units
 from tests.support.processes import environment
-from tests.support.units import BACKUP, LAKE, SHARE, STATE
+from tests.support.units import BACKUP, LAKE, SHARE, STATE, TABLES
 from tests.support.unprivileged import IS_ROOT, temporary_home
 
 pytestmark = [pytest.mark.integration, pytest.mark.skipif(not IS_ROOT or sys.platform != "linux", reason="needs root on Linux")]
 
 WRITABLE = {
     "pfspark-sync": [LAKE, SHARE, STATE],
+    "pfspark-replicate": [LAKE, TABLES, STATE],
     "pfspark-maintain": [LAKE, STATE],
     "pfspark-backup": [LAKE, STATE, BACKUP],
     "pfspark": [LAKE, STATE],
@@ -40,7 +41,7 @@ __main__.main()
 def test_unit_writes_only_its_own_directories(name):
     unit = units.settings(f"{name}.service")
     assert all(map(unit.getboolean, ("PrivateDevices", "ProtectKernelTunables", "ProtectControlGroups", "NoNewPrivileges")))
-    candidates = [LAKE, SHARE, STATE, BACKUP, f"{STATE}/.ssh", "srv/pfspark", "home", "opt/jars", "."]
+    candidates = [LAKE, SHARE, TABLES, STATE, BACKUP, f"{STATE}/.ssh", "srv/pfspark", "home", "opt/jars", "."]
     script = 'cd "$0"; for each; do if touch "$each/new"; then echo "$each"; fi; done'
     with temporary_home() as root:
         units.install(root)
