@@ -6,7 +6,6 @@ A catalog may keep these files to itself. Each function then logs the cause and 
 from __future__ import annotations
 
 import json
-import logging
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
@@ -15,12 +14,9 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from pfspark.spark.data.conversion import to_records
-from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.spark.runtime.requirements import STRICT_READ
-from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
+from pfspark.sync.table.fallbacks import try_read
 from pfspark.sync.table.user_table import UserTable
-
-logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 GENERATION_EXPRESSION = "delta.generationExpression"
@@ -77,11 +73,4 @@ def path_in_log(table: UserTable, pattern: str) -> str:
 
 def attempt(table: UserTable, read: Callable[[], T]) -> T | None:
     """Return the result of a function that reads files of the table by name, or log why it has failed and return None."""
-    try:
-        with suppress_error_logs():
-            return read()
-    except SPARK_ERRORS as error:
-        if is_process_failure(error):
-            raise
-        logger.info("Cannot read the files of %s by name: %s", table.name.shown, short_cause(error))
-        return None
+    return try_read(read, f"Cannot read the files of {table.name.shown} by name")

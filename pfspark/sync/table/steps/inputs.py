@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
@@ -13,9 +12,8 @@ from pfspark.rules.row_decisions import CHANGED, REFUSED, ROWS, SETTINGS, TARGET
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
-from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table.batches import BatchReader, open_batches
+from pfspark.sync.table.fallbacks import try_read
 from pfspark.sync.table.key_filter import KeyFilter, key_filter
 from pfspark.sync.table.keyless import Multiset, pack_appended, read_multiset
 from pfspark.sync.table.packed_rows import PackedRows
@@ -25,8 +23,6 @@ from pfspark.sync.table.sizing import is_bulk, lazy, materialized, planned, reus
 from pfspark.sync.table.steps.plan import Plan
 from pfspark.sync.table.steps.scope import Scope, unless_unreadable
 from pfspark.sync.table.steps.situation import NUMBERS_PER_COMMIT
-
-logger = logging.getLogger(__name__)
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -169,17 +165,14 @@ def _rows_after_unrecorded_pass(plan: Plan, versions: Relation, records: Relatio
     table, evaluator, version = plan.observed.table, plan.observed.lookup.evaluator, _version_after_unrecorded_pass(plan)
     if table is None or version is None:
         return None
-    try:
-        with suppress_error_logs():
-            if plan.columns.key:
-                return evaluator.run(lazy(table.hashed_rows(plan.columns.key, version), ROWS, table.estimated_rows).node)
-            multiset = read_multiset(evaluator, table, plan.new_keys, version)
-            return evaluator.run(multiset.keyed_hashes(records.node, versions.node, pairs=True))
-    except SPARK_ERRORS as error:
-        if is_process_failure(error):
-            raise
-        logger.info("Pairing rows by content, because the table cannot be read as the last pass left it: %s", short_cause(error))
-        return None
+
+    def read() -> Relation:
+        if plan.columns.key:
+            return evaluator.run(lazy(table.hashed_rows(plan.columns.key, version), ROWS, table.estimated_rows).node)
+        multiset = read_multiset(evaluator, table, plan.new_keys, version)
+        return evaluator.run(multiset.keyed_hashes(records.node, versions.node, pairs=True))
+
+    return try_read(read, f"Pairing the rows of {table.name.shown} by content, because version {version} cannot be read")
 
 
 def _proven_versions(plan: Plan, versions: Relation, synchronized: Relation | None, settings: Relation) -> DataFrame:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
@@ -15,17 +14,14 @@ from pfspark.rules.row_decisions import CHANGED, Situation, Wait
 from pfspark.spark.data.conversion import struct
 from pfspark.spark.data.relation import Relation
 from pfspark.spark.graph.dag import rule
-from pfspark.spark.runtime.quiet_logging import suppress_error_logs
-from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
 from pfspark.sync.table import columns, data_files
+from pfspark.sync.table.fallbacks import try_read
 from pfspark.sync.table.history import LoggedCommit
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.sizing import is_bulk, lazy, materialized
 from pfspark.sync.table.steps.plan import Plan
 from pfspark.sync.table.steps.situation import NUMBERS_PER_COMMIT
 from pfspark.sync.table.user_table import UserTable
-
-logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -90,14 +86,7 @@ def _changed_count(plan: Plan, table: UserTable) -> int:
 
 def unless_unreadable(table: UserTable, read: Callable[[], T]) -> T | None:
     """Return the result of a function that reads the table's changes, or log why that has failed and return None."""
-    try:
-        with suppress_error_logs():
-            return read()
-    except SPARK_ERRORS as error:
-        if is_process_failure(error):
-            raise
-        logger.info("Comparing all rows of %s, because its change feed cannot be read: %s", table.name.shown, short_cause(error))
-        return None
+    return try_read(read, f"Comparing all rows of {table.name.shown}, because its change feed cannot be read")
 
 
 def _changed_keys(plan: Plan) -> Relation | None:

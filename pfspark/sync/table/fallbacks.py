@@ -1,0 +1,26 @@
+"""Try a read of a user's table for which a pass has a slower alternative."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TypeVar
+
+from pfspark.spark.runtime.quiet_logging import suppress_error_logs
+from pfspark.storage.failures import SPARK_ERRORS, is_process_failure, short_cause
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+def try_read(read: Callable[[], T], consequence: str) -> T | None:
+    """Return the result of `read`. If Spark cannot compute it, log the `consequence` with the cause, and return None."""
+    try:
+        with suppress_error_logs():
+            return read()
+    except SPARK_ERRORS as error:
+        if is_process_failure(error):
+            raise
+        logger.info("%s: %s", consequence, short_cause(error))
+        return None
