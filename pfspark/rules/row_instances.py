@@ -45,7 +45,7 @@ def with_positions_in_place(rows: DataFrame, repeated: DataFrame | None) -> Data
 @rule(HASHES)
 def repeated_hashes(rows: DataFrame) -> DataFrame:
     """Return the hashes that several rows have."""
-    return rows.groupBy("hash").count().where("count > 1").select("hash")
+    return rows.groupBy("hash").agg(F.count(F.lit(1)).alias("copies")).where("copies > 1").select("hash")
 
 
 def _is_in_table() -> Column:

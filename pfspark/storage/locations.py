@@ -184,6 +184,11 @@ def absolute_path(spark: SparkSession, text: str) -> str:
     return path
 
 
+def listable_directory(spark: SparkSession, path: str) -> Path | None:
+    """Return the directory of an `absolute_path` if this process sees the same files there as the session."""
+    return Path(normalize_path(path)) if path.startswith("file:") and files_are_local(spark) else None
+
+
 def require_persistent_table(spark: SparkSession, table: str) -> None:
     """Raise `LakeError` if a catalog table would be stored in this process's temporary directory (`require_persistent`).
 

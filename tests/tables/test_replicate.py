@@ -224,9 +224,10 @@ def test_facts_reach_the_commands_the_metrics_the_report_and_a_publication(hosts
     run("report", str(tmp_path / "report.html"), *lake, stderr="report.html")
     assert "Replicated tables" in (tmp_path / "report.html").read_text()
 
-    assert us["products"].sync(verify=True) == {"known": 1}
-    alter_file(us["products"], "sku", "sofa")
-    assert us["products"].sync(verify=True)["differing"] == 2 and "sku=desk; sku=sofa" in us["products"].notices[0]
+    copy = us["products"]
+    assert copy.sync(verify=True) == {"known": 1}
+    alter_file(copy, "sku", "sofa")
+    assert copy.sync(verify=True)["differing"] == 2 and "sku=desk; sku=sofa" in copy.notices[0]
     Syncs(us.lake).forget(us.status()["sales"]["sync"])
     assert us.status() == {}
 

@@ -288,6 +288,10 @@ class TableIO(WithAliases):
             return None
         return next((str(row[1]) for row in described if row[0] == "Collation" and row[1]), None)
 
+    def absolute_path(self) -> str | None:
+        """Return the `locations.absolute_path` of the lake's directory, or None if the lake is a schema."""
+        return None if self.in_schema else locations.absolute_path(self.spark, self.where)
+
     def name(self, table: str) -> str:
         """Return the quoted SQL identifier of a table."""
         return (

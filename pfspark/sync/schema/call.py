@@ -62,12 +62,12 @@ class CallResult:
     """What a call has done so far.
 
     Attributes:
-        tables: The result of each table by its lower-case name.
+        by_table: The result of each table by its lower-case name.
         ignored: Why each of the other names in the schema is not replicated.
         has_edits: Whether it has submitted any.
     """
 
-    tables: dict[str, TableResult] = field(default_factory=dict)
+    by_table: dict[str, TableResult] = field(default_factory=dict)
     ignored: dict[str, str] = field(default_factory=dict)
     has_edits: bool = False
 
@@ -86,7 +86,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
             for done, (member, outcome) in enumerate(zip(group, pool.map(process, group), strict=True), first + 1):
                 result.has_edits |= outcome.has_edits
                 if outcome.result:
-                    result.tables[member.name] = outcome.result
+                    result.by_table[member.name] = outcome.result
                 if outcome.result and not outcome.result["problem"]:
                     completed.add(member.sync_id)
                 reports.progress(done, len(members))
@@ -98,7 +98,7 @@ def make_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, re
     written_round = snapshot.row.round if request.options.pushes else 0
     call = Call(at=datetime.now(UTC), round=written_round, left_out=sorted(left_out), ignored=sorted(result.ignored))
     _give_sign_of_life(request, recorder, call)
-    result.tables = dict(sorted(result.tables.items()))
+    result.by_table = dict(sorted(result.by_table.items()))
     return result
 
 
@@ -141,10 +141,10 @@ def _find_members(
     unreplicated = {name: each.store.root for name, each in folders.items() if each.folder is None}
     if request.options.verify or options.dry_run:
         problem = "the table cannot be verified yet. Run the same command without --verify" if request.options.verify else None
-        result.tables |= {name: table_result({"pulled": new.get(name, 0)}, problem) for name in (*new, *unreplicated)}
+        result.by_table |= {name: table_result({"pulled": new.get(name, 0)}, problem) for name in (*new, *unreplicated)}
     elif new and (lag := site.hierarchy_lag()):
         problem = f"the table waits for a folder, because {lag}, which may have one for it. Keep replicating at all sites"
-        result.tables |= {name: table_result(problem=problem) for name in new}
+        result.by_table |= {name: table_result(problem=problem) for name in new}
     elif new or unreplicated:
         shared.renew()
         site.add_folders([*new], [*unreplicated.values()])
@@ -162,8 +162,8 @@ def _local_names(request: SchemaRequest, listed: Sequence[str], result: CallResu
             result.ignored[name] = "It is a part of the lake."
         elif (other := names.setdefault(name.lower(), name)) != name:
             problem = f"the directories {other} and {name} differ only in their letter case. Rename one of them"
-            result.tables[name.lower()] = table_result(problem=problem)
-    return {name: each for name, each in names.items() if name not in result.tables}
+            result.by_table[name.lower()] = table_result(problem=problem)
+    return {name: each for name, each in names.items() if name not in result.by_table}
 
 
 def _warn_about_unknown_names(request: SchemaRequest, names: set[str], *, exists: bool) -> None:
@@ -188,7 +188,7 @@ def _examine(request: SchemaRequest, name: str, result: CallResult) -> int | Non
     except NotDeltaError as error:
         result.ignored[name] = str(error)
     except PfsparkError as error:
-        result.tables[name.lower()] = table_result(problem=str(error))
+        result.by_table[name.lower()] = table_result(problem=str(error))
     return None
 
 
@@ -196,7 +196,7 @@ def _members(
     request: SchemaRequest, folders: Mapping[str, TableFolder], local: Mapping[str, str], result: CallResult
 ) -> Iterator[Member]:
     for name, each in sorted(folders.items()):
-        if name in result.tables or each.folder is None:
+        if name in result.by_table or each.folder is None:
             continue
         try:
             if request.schema.is_lake_table(name):
@@ -205,7 +205,7 @@ def _members(
                 )
             table = request.schema.table(local.get(name, name))
         except PfsparkError as error:
-            result.tables[name] = table_result(problem=str(error))
+            result.by_table[name] = table_result(problem=str(error))
         else:
             of_table = Request(each.store, table, None, request.options, request.options.verify, request.is_policy_exempt)
             yield Member(name, of_table, each.folder, request.keys.get(name), each.is_own, each.superseded)

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
-from pathlib import Path
 from urllib.parse import unquote
 
 from pyspark.sql import SparkSession
 
 from pfspark.errors import LakeError, UsageError
 from pfspark.model.schemas import OPTIONAL_TABLES, TABLES
-from pfspark.spark.runtime.file_systems import files_are_local
 from pfspark.spark.runtime.quiet_logging import suppress_error_logs
 from pfspark.storage import locations, scratch
 from pfspark.storage.delta.quoting import identifier
@@ -74,7 +72,7 @@ def resolve_schema(lake: Tables, schema: str | os.PathLike[str]) -> Schema:
         named = locations.split_schema(text)
         parts = tuple(each.lower() for each in (named if len(named) > 1 else [spark.catalog.currentCatalog(), *named]))
         return Schema(text, parts, is_lake=lake.name(LEDGER).lower() == identifier(*parts, LEDGER))
-    path, lake_path = locations.absolute_path(spark, text), "" if lake.in_schema else locations.absolute_path(spark, lake.where)
+    path, lake_path = locations.absolute_path(spark, text), lake.absolute_path() or ""
     parent, _, name = lake_path.rpartition("/")
     return Schema(text, path=path, is_lake=path == lake_path, lake_directory=name if parent == path else None)
 
@@ -96,8 +94,8 @@ def list_names(spark: SparkSession, schema: Schema) -> list[str] | None:
             if schema.path is None:
                 listed = spark.sql(f"SHOW TABLES IN {identifier(*schema.parts)}").collect()
                 return sorted(row["tableName"] for row in listed if not row["isTemporary"])
-            if schema.path.startswith("file:") and files_are_local(spark):
-                entries = Path(locations.normalize_path(schema.path)).iterdir()
+            if directory := locations.listable_directory(spark, schema.path):
+                entries = directory.iterdir()
                 return sorted(each.name for each in entries if each.is_dir() and not each.name.startswith((".", "_")))
             return _directories_with_logs(spark, schema.path)
     except FileNotFoundError:

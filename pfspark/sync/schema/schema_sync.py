@@ -57,7 +57,7 @@ def _call_once(
     finally:
         if runs_rounds:
             site.runner.release_writer()
-    return result.tables
+    return result.by_table
 
 
 def _recorded_call(request: SchemaRequest, recorder: HealthRecorder, renew: Renew, reports: Reports) -> CallResult:
@@ -111,11 +111,11 @@ class _WatchedSchema:
     def run(self, reports: Reports, _deferred: Deferred) -> Outcome:
         began = time.monotonic()
         result = _recorded_call(self._request, self._recorder, self._renew, reports)
-        is_idle = not any(any(each[name] for name in CHANGES) for each in result.tables.values())
+        is_idle = not any(any(each[name] for name in CHANGES) for each in result.by_table.values())
         # Idle calls take at most half of the time, however many tables there are.
         self._next_call = time.monotonic() + max(MIN_PAUSE_S, time.monotonic() - began if is_idle else 0)
-        for name, each in result.tables.items():
+        for name, each in result.by_table.items():
             if each["problem"]:
                 reports.left_out(name, each["problem"])
-        self._on_pass(result.tables)
+        self._on_pass(result.by_table)
         return Outcome({}, result.has_edits)
