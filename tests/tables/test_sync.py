@@ -4,12 +4,15 @@ import json
 import logging
 import re
 import shutil
+from pathlib import Path
 
+import pyarrow.parquet as pq
 import pytest
 
 from pfspark.errors import OtherWriterError, RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
+from pfspark.storage.delta import table_io
 from pfspark.sync.table import compaction, encoding, records, sizing
 from tests.support.lakes import failed_checks
 from tests.support.syncs import Killed, held, problems, watching
@@ -219,6 +222,17 @@ def test_compaction_changes_nothing_for_sites_that_are_current_away_or_new(copie
     assert c.conflicts() == [(1, "b", "B", False)]
     a.lake.maintain()
     assert failed_checks(a.lake) == set() and a.sync() == {"known": 11}
+
+
+@pytest.mark.exhaustive
+def test_each_file_of_many_records_has_its_own_range_of_keys(copies, monkeypatch):
+    monkeypatch.setattr(sizing, "BULK_ROWS", 0)  # so that the plans are those of a large table
+    monkeypatch.setattr(table_io, "RECORDS_PER_FILE", 100)
+    [a] = copies[0].in_new_folder("tokens", "A")
+    a.create("SELECT md5(string(id)) AS token FROM range(0, 1000, 1, 4)").sync(key="token")
+    files = (pq.read_table(each)["key"].drop_null() for each in Path(a.lake.where, "table_records").glob("*.parquet"))
+    keys = [key for each in sorted(each.to_pylist() for each in files) for key in each]
+    assert len(keys) == 1000 and keys == sorted(keys)
 
 
 @pytest.mark.exhaustive

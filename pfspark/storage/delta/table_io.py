@@ -581,7 +581,8 @@ class TableIO(WithAliases):
                 except DeltaRsUnsupportedError as error:
                     logger.info("Appending to %s with Spark, because delta-rs cannot write it: %s", name, error)
             options = {} if round is None else {"userMetadata": str(round), "maxRecordsPerFile": str(MAX_ROWS_PER_FILE)}
-            options |= {"maxRecordsPerFile": str(RECORDS_PER_FILE)} if name == TABLE_RECORDS else {}
+            if name == TABLE_RECORDS:  # an optimized write would shuffle the rows, which are in the order of their keys
+                options |= {"maxRecordsPerFile": str(RECORDS_PER_FILE), "optimizeWrite": "false"}
             is_read_back = name in USER_TABLES and not _has_bodies(name) and not isinstance(rows, DataFrame)
             with self.known_commits.appending(name, self.conform(name, rows, None)) if is_read_back else contextlib.nullcontext():
                 self.save(name, self.to_dataframe(name, rows, round), "append", options, round)

@@ -36,7 +36,7 @@ from pfspark.sync.table.generations import Generation
 from pfspark.sync.table.history import Commit
 from pfspark.sync.table.listing import Folder, Position
 from pfspark.sync.table.notices import Notice
-from pfspark.sync.table.sizing import materialized
+from pfspark.sync.table.sizing import is_bulk, materialized
 from pfspark.sync.table.user_table import Detail, Known
 
 MIN_SUPERSEDED = 1_000
@@ -246,7 +246,9 @@ class Records:
         stamp = {"pair": self.pair, "step": state.step, "at": datetime.now(UTC)}
         rows = Relation.of([stamp | {"state": state.model_dump_json()}], schema_of(TABLE_RECORDS))
         if records is not None and not records.is_empty:
-            rows = self.evaluator.view(_stamped(records.node, stamp=Relation.of([stamp], _STAMP).node)).union(rows)
+            are_many = is_bulk(records.estimated_rows)
+            stamped = _stamped(records.node, stamp=Relation.of([stamp], _STAMP).node, are_many=are_many)
+            rows = self.evaluator.view(stamped).union(rows)
         if not self.states and not table_creation.has_optional(self.tables, TABLE_RECORDS):
             table_creation.add_tables(self.tables, [TABLE_RECORDS])
         self.tables.append(TABLE_RECORDS, self.evaluator.writable(rows))
@@ -348,7 +350,12 @@ def _current_of(*keys: DataFrame, stored: DataFrame) -> DataFrame:
 
 
 @rule(OPTIONAL_TABLES[TABLE_RECORDS].ddl, inline=True)
-def _stamped(records: DataFrame, *, stamp: DataFrame) -> DataFrame:
-    """Return the rows to store. In the order of their keys, the statistics of files and pages show which have a key."""
-    stamped = records.select(*RECORD_COLUMNS).sortWithinPartitions("key").crossJoin(F.broadcast(stamp))
-    return stamped.withColumn("state", F.lit(None).cast("string")).select(*OPTIONAL_TABLES[TABLE_RECORDS].names)
+def _stamped(records: DataFrame, *, stamp: DataFrame, are_many: bool) -> DataFrame:
+    """Return the rows to store. In the order of their keys, the statistics of files and pages show which have a key.
+
+    Many rows are first divided by range. Otherwise each task would write a file that spans any given key.
+    """
+    selected = records.select(*RECORD_COLUMNS)
+    divided = selected.repartitionByRange("key") if are_many else selected
+    stamped = divided.crossJoin(F.broadcast(stamp)).withColumn("state", F.lit(None).cast("string"))
+    return stamped.select(*OPTIONAL_TABLES[TABLE_RECORDS].names).sortWithinPartitions("key")  # Spark drops a sort below a join
