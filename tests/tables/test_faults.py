@@ -11,6 +11,7 @@ from pfspark.errors import LakeError
 from pfspark.spark.execution.small import shared_child_session
 from pfspark.spark.runtime.tuning import BULK_SETTINGS
 from pfspark.sync.table import encoding, table_writes
+from pfspark.sync.table.key_filter import KeyFilter
 from pfspark.sync.table.row_identity import RowIdentity
 from pfspark.sync.table.user_table import TableName, read_table
 from tests.support.hosts import TWO, Sites, declaration
@@ -44,7 +45,7 @@ def test_write_checks_only_matching_rows_with_all_optimizer_rules(spark, tmp_pat
     identity = RowIdentity(table.schema, ("id",))
     [expected] = table.rows().where("c0 = 1").selectExpr(identity.hash).first()
     rows = f"VALUES ('1', {expected}L, false, 1, 'new'), ('5', NULL, false, 5, 'new') AS w(key, expected, is_removal, c0, c1)"
-    writes = table_writes.Writes(session.sql(rows), table.schema, ("id",), "marker")
+    writes = table_writes.Writes(session.sql(rows), 2, table.schema, ("id",), "marker", KeyFilter())
     table_writes.merge(table, writes)
     assert dict(session.table(name).collect()) == {0: "old", 1: "new", 2: "old", 5: "new"}
     with pytest.raises(table_writes.TableChangedError):

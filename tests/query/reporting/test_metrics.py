@@ -18,7 +18,7 @@ from pfspark import cntext
 from pfspark.errors import UsageError
 from pfspark.lake import Lake
 from pfspark.query.reporting import overview
-from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, STALE_AFTER, SYNC_GAUGES, Metrics, samples
+from pfspark.query.reporting.metrics import GAUGES, PEER_GAUGES, STALE_AFTER, SYNC_GAUGES, TABLE_GAUGES, Metrics, samples
 from pfspark.replication.state import ReplicationState, times
 from tests.support.output_validation import assert_declared
 
@@ -106,7 +106,7 @@ def test_metrics_are_served_on_localhost(lake: Lake) -> None:
 @pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])
 def test_alerts_and_dashboard_use_existing_gauges(file: str) -> None:
     text = (ROOT / "conf" / file).read_text()
-    assert {name for name in re.findall(r"pfspark_(\w+)", text)} <= {*GAUGES, *PEER_GAUGES, *SYNC_GAUGES}
+    assert {name for name in re.findall(r"pfspark_(\w+)", text)} <= {*GAUGES, *PEER_GAUGES, *SYNC_GAUGES, *TABLE_GAUGES}
     if file.endswith(".json"):
         assert len(json.loads(text)["panels"]) == 7
 
