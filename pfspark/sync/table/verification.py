@@ -90,7 +90,7 @@ def verify(observed: Observation) -> Verification:
 
 
 def record_verification(request: Request, verification: Verification) -> None:
-    """Add the checksum to the table's health. Only a running sync may write that, so it is then just logged."""
+    """Add the checksum to the table's health. While a sync is watching, only it may write that, so the checksum is logged."""
     store, snapshot = request.store, request.store.runner.last_snapshot()
     if not ((health := read_health(store, request.name.sql)) and health.table):
         return
