@@ -1,7 +1,9 @@
-r"""Exchange public folder replication on Apache Spark and Delta Lake.
+r"""Replicate Delta tables, mail and documents between sites, with Exchange public folder replication on Apache Spark.
 
 Stores hold replicas of folders, and every replica accepts writes. Stores exchange sets of change numbers to detect missing
 changes and backfill them from the best source. Replication runs in rounds on a lake: a directory or schema of Delta tables.
+
+To keep the tables of a schema equal at several sites, see `Lake.replicate` and `pfspark docs replicate`.
 
 Create a lake with two stores and a replicated folder:
 
