@@ -4,7 +4,7 @@
 # MAGIC
 # MAGIC You will learn to stream the rows of a Delta table into one site, keep an ordinary Delta table current at another site,
 # MAGIC edit rows by key, resolve a conflict, undo a deletion and query a mailbox as a table.
-# MAGIC See `pfspark docs dataframes` and `pfspark docs search`.
+# MAGIC See `pfspark docs dataframes` and `pfspark docs mail-archives`.
 
 # COMMAND ----------
 

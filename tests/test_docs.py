@@ -18,12 +18,13 @@ import typer
 from pyspark.sql import SparkSession
 
 from pfspark import cli
-from pfspark.cli.commands.docs import TOPIC_GROUPS, TOPICS
+from pfspark.cli.commands.docs import FORMER_TOPICS, TOPIC_GROUPS, TOPICS
 from pfspark.cli.options import parse_values
 from pfspark.config.policy import OPTIONS, load_profile, override
 from pfspark.config.resources import conf_folder
 from pfspark.model.schemas import STORED_TABLES
 from pfspark.replication.pipeline import picture
+from pfspark.storage.rounds.ledger import FORMAT
 from tests.support.processes import environment
 
 ROOT = Path(__file__).parents[1]
@@ -34,6 +35,18 @@ FENCED = re.compile(
 )
 WITHOUT_SPARK = ("concepts", "architecture")
 SERVER_LOG = "Event ID: 3017\nDescription:\nOutgoing message type 0x10\nMessage ID: 1-61ADB\nFolders: (1-1) IPM_SUBTREE\n"
+RELEASED_TOPICS = {
+    "architecture": "Architecture", "backups": "Back up a lake", "benchmarks": "Benchmarks", "concepts": "Concepts",
+    "configuration": "Configuration", "databricks": "Databricks", "dataframes": "DataFrames", "deployment": "Deployment",
+    "directories": "Shared directories", "documents": "Documents", "event-logs": "Exchange event logs", "hosts": "Hosts",
+    "imap": "Shared folders", "import-export": "Import mail", "large-files": "Large files", "mail-export": "Export mail",
+    "operations": "Operations", "outlook": "Outlook", "outlook-items": "Contacts", "performance": "Performance",
+    "permissions": "Permissions", "python-api": "Python API", "recovery": "Restore a backup", "replicate": "Replicate a schema",
+    "scenarios": "Run a scenario", "search": "Search mail", "spark-submit": "Run with spark-submit", "sql": "SQL",
+    "synchronization": "Synchronization", "table-sync": "How a table", "tables": "State tables", "testing": "Tests",
+    "time-travel": "Time travel", "troubleshooting": "Troubleshooting", "tutorial": "Tutorial", "two-sites": "Connect two sites",
+}  # fmt: skip
+"""The topics of version 0.1.0, each with the start of a heading that it must print."""
 
 
 class Block(NamedTuple):
@@ -195,19 +208,39 @@ def test_every_extra_is_listed() -> None:
     assert set(re.findall(r"^\| `([\w-]+)` \|", table, re.MULTILINE)) == set(extras)
 
 
-def test_every_page_is_a_topic_and_listed_in_the_readme() -> None:
+def test_every_page_is_a_topic_and_listed_in_the_index() -> None:
     assert {file.stem for file in MANUAL.glob("*.md")} == set(TOPICS)
-    listed = re.findall(r"^\| (?:\*\*(.+)\*\* )?\| \[([\w-]+)\]\(pfspark/docs/\2\.md\)", prose(PAGES["README"]), re.MULTILINE)
-    assert listed == [(group if topic == topics[0] else "", topic) for group, topics in TOPIC_GROUPS.items() for topic in topics]
+    listed = re.findall(r"^\| (?:\*\*(.+)\*\* )?\| \[([\w-]+)\]\(\2\.md\)", prose(PAGES["index"]), re.MULTILINE)
+    groups = {group: [topic for topic in topics if topic != "index"] for group, topics in TOPIC_GROUPS.items()}
+    assert listed == [(group if topic == topics[0] else "", topic) for group, topics in groups.items() for topic in topics]
 
 
-def test_spark_submit_page_has_the_options_that_the_readme_runs() -> None:
+@pytest.mark.parametrize(("topic", "heading"), RELEASED_TOPICS.items())
+def test_released_topic_prints_its_subject(topic: str, heading: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.run(["docs", topic]) == 0
+    assert re.search(rf"^#+ {heading}", capsys.readouterr().out, re.MULTILINE)
+
+
+def test_former_topics_hide_no_page_and_are_not_cited() -> None:
+    assert not set(FORMER_TOPICS) & set(TOPICS)
+    files = [file for folder in ("conf", "notebooks", "pfspark") for file in (ROOT / folder).rglob("*") if file.is_file()]
+    texts = [file.read_text(errors="replace") for file in files if file.suffix != ".pyc"]
+    assert not set(re.findall(r"pfspark docs ([\w-]+)", "\n".join(texts))) & set(FORMER_TOPICS)
+
+
+def test_manual_names_the_present_version_and_format() -> None:
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert f"| {version} | 1 to {FORMAT} | {FORMAT} |" in prose(PAGES["upgrades"])
+    assert f"pfspark-{version}-py3-none-any.whl" in prose(PAGES["databricks"])
+
+
+def test_deployment_page_has_the_options_that_the_readme_runs() -> None:
     [tested] = [block.text for block in blocks("README") if block.text.startswith("spark-submit ") and not block.mark]
-    assert blocks("spark-submit")[0].text.startswith(tested.partition("submit.py")[0])
+    assert any(block.text.startswith(tested.partition("submit.py")[0]) for block in blocks("deployment"))
 
 
 def test_every_table_is_listed_with_its_key() -> None:
-    rows = re.findall(r"^\| `(\w+)` \| .+ \| (.+) \|$", prose(PAGES["tables"]), re.MULTILINE)
+    rows = re.findall(r"^\| `(\w+)` \| .+ \| (.+) \|$", prose(PAGES["lake-tables"]), re.MULTILINE)
     assert dict(rows) == {name: ", ".join(table.key) for name, table in STORED_TABLES.items()}
 
 

@@ -8,7 +8,7 @@ from pfspark.errors import EventLogError, UsageError
 
 EXPORT_HINT = (
     "Save the log as CSV or text in Event Viewer, or run `wevtutil qe Application /f:text /uni:true > log.txt` on the "
-    "Exchange server. For a saved log, replace `Application` with `FILE.evtx /lf:true`. See `pfspark docs event-logs`."
+    "Exchange server. For a saved log, replace `Application` with `FILE.evtx /lf:true`. See `pfspark docs troubleshooting`."
 )
 # UTF-32 comes first because its little-endian mark starts with that of UTF-16.
 _BYTE_ORDER_MARKS = {

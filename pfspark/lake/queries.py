@@ -248,7 +248,7 @@ class DataFrameQueries:
             org: Limit the result to this organization. Required with other filters if the lake has several.
             bodies: Add the column `body`, verified against `hash`. It is null for a deleted item, and for an item of a
                 scenario, which has no hash. If a body is missing or corrupt, the action that reads it fails and names the item.
-                For a file above 64 MiB, `body` is null too, and the column `blocks` lists its parts (`pfspark docs large-files`).
+                For a file above 64 MiB, `body` is null too, and the column `blocks` lists its parts (`pfspark docs documents`).
             since: Return only the items that changed after this round, up to and including `as_of`. 0 returns all items. Prefer
                 a `token` of `rounds` to a number, which a lake that was restored from a backup uses again.
 
@@ -264,7 +264,7 @@ class DataFrameQueries:
         return query_items(self._context, store, folder, as_of, org=org, bodies=bodies, since=since)
 
     def mail(self, store: str, folder: str | None = None, as_of: When = None, *, org: str | None = None) -> DataFrame:
-        """Parse the items at a store as mail. See `pfspark docs search`.
+        """Parse the items at a store as mail. See `pfspark docs mail-archives`.
 
         The result is lazy and keeps reading the same round. Parsing runs on the executors, which must be able to import pfspark.
         An item that is not mail, or that exceeds a parsing limit, has a reason in `unparsed` and null in the parsed columns. If

@@ -113,7 +113,7 @@ class Search:
         as_of: When = None,
         org: str | None = None,
     ) -> DataFrame:
-        """Find the mail at a store that meets all conditions. See `pfspark docs search`.
+        """Find the mail at a store that meets all conditions. See `pfspark docs mail-archives`.
 
         Texts are literal. Their case, accents, Unicode normalization, quotation marks and white space are ignored.
 

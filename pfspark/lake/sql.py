@@ -48,7 +48,7 @@ class Sql:
         State tables, such as `replica_lists`, contain their current rows, without the columns `deleted` and `round`, and so
         does `imap_mapping`. Other tables contain their committed rows. The views `current_items`, `current_mail`,
         `current_cnsets`, `current_replicas`, `pending_edits`, `folder_paths`, `sync_pairs`, `sync_entries` and `sync_trees` are
-        also available. The session's temporary views are not changed. See `pfspark docs sql`.
+        also available. The session's temporary views are not changed. See `pfspark docs time-travel`.
 
         Args:
             query: One query. Statements that change data or metadata are rejected.

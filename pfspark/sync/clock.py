@@ -32,7 +32,7 @@ class ClockWarnings:
         problems = [*_problems(store, lookup)]
         for problem in problems:
             if problem not in self._logged:
-                logger.warning('%s See "A wrong clock" in `pfspark docs synchronization`.', problem)
+                logger.warning('%s See "A wrong clock" in `pfspark docs recovery`.', problem)
         self._logged = problems
 
 

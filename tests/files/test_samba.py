@@ -51,7 +51,7 @@ def open_as(root, home):
     """A function that opens a file of the share A or B as one of the users."""
     import smbclient
 
-    [commands], [section] = ([each.text for each in blocks("permissions") if word in each.text] for word in ("chgrp", "[share]"))
+    [commands], [section] = ([each.text for each in blocks("directories") if word in each.text] for word in ("chgrp", "[share]"))
     shares, connections = "", {user: {} for user in samba.USERS}
     for store in "AB":
         (share := home / store).mkdir()

@@ -21,19 +21,32 @@ from pfspark.model.units import did_you_mean
 
 CONTRIBUTOR_TOPICS = ("architecture", "testing", "benchmarks")
 TOPIC_GROUPS = {
-    "Start": ("concepts", "tutorial"),
+    "Start": ("index", "concepts", "tutorial"),
     "Tables and DataFrames": ("replicate", "table-sync", "dataframes"),
-    "Deploy": ("spark-submit", "databricks", "deployment", "hosts", "two-sites"),
-    "Inspect": ("time-travel", "sql", "troubleshooting", "scenarios", "event-logs"),
-    "Files": ("directories", "synchronization", "permissions", "large-files", "documents"),
-    "Mail": ("import-export", "mail-export", "search", "imap", "outlook", "outlook-items"),
-    "Operate": ("operations", "backups", "recovery"),
-    "Reference": ("python-api", "configuration", "tables", "performance"),
+    "Deploy": ("deployment", "databricks", "hosts", "two-sites"),
+    "Inspect": ("time-travel", "troubleshooting", "scenarios"),
+    "Files and mail": ("directories", "imap", "synchronization", "documents", "mail-archives", "outlook"),
+    "Operate": ("operations", "recovery", "upgrades"),
+    "Reference": ("python-api", "configuration", "lake-tables", "performance"),
     "Contribute": CONTRIBUTOR_TOPICS,
 }
 """The pages in `pfspark/docs`, by the reader's task and in reading order."""
 TOPICS = tuple(topic for topics in TOPIC_GROUPS.values() for topic in topics)
 USER_TOPICS = tuple(topic for topic in TOPICS if topic not in CONTRIBUTOR_TOPICS)
+FORMER_TOPICS = {
+    "backups": "recovery",
+    "event-logs": "troubleshooting",
+    "import-export": "mail-archives",
+    "large-files": "documents",
+    "mail-export": "mail-archives",
+    "outlook-items": "outlook",
+    "permissions": "directories",
+    "search": "mail-archives",
+    "spark-submit": "deployment",
+    "sql": "time-travel",
+    "tables": "lake-tables",
+}
+"""Topics that keep working although their page was renamed or merged, and the page that each prints."""
 _GROUP_LINES = tuple(f"{group}: {', '.join(topics)}" for group, topics in TOPIC_GROUPS.items())
 TOPIC_LIST = f"The manual has these topics. {'. '.join(_GROUP_LINES)}."
 
@@ -71,8 +84,9 @@ def docs(
         if open_browser:
             typer.launch(str(start_page))
         return
-    declarations = _select(names or [])
-    for topic in (name for name in names or [] if name in TOPICS):
+    names = [FORMER_TOPICS.get(name, name) for name in names or []]
+    declarations = _select(names)
+    for topic in dict.fromkeys(name for name in names if name in TOPICS):
         if json:
             raise UsageError(f"Manual topic {topic!r} is not available as JSON. Omit --json.")
         _print_topic(topic)

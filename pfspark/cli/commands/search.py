@@ -37,7 +37,7 @@ def search(
 ) -> None:  # fmt: skip
     """Search the mail at a store, newest first.
 
-    Words and addresses are literal text. Case, accents and white space are ignored. Run `pfspark docs search` for details.
+    Words and addresses are literal text. Case, accents and white space are ignored. Run `pfspark docs mail-archives` for details.
     """
     when, first = options.round_or_time(as_of), options.optional_time(since)
     last = None if until is None else parse_last_time(until)

@@ -33,7 +33,7 @@ def sql(
 ) -> None:  # fmt: skip
     """Query the lake's tables with Spark SQL.
 
-    Run `pfspark docs sql` for the tables and views. --org selects the clock for --as-of and does not filter rows.
+    Run `pfspark docs time-travel` for the tables and views. --org selects the clock for --as-of and does not filter rows.
     """
     when, form = options.round_or_time(as_of), screen.FORMAT.get() or (Format.JSON if json else None)
     if json and form != Format.JSON:

@@ -30,7 +30,7 @@ class AccessError(OSError):
     def __init__(self, part: str, capability: str) -> None:
         remedy = f"Give the sync the capability {capability} or, on a mounted share, run it on the file server"
         problem = f"its {part} cannot be kept, which would change who may use it"
-        super().__init__(errno.EPERM, f"{problem}. {remedy} (see `pfspark docs permissions`)")
+        super().__init__(errno.EPERM, f"{problem}. {remedy} (see `pfspark docs directories`)")
 
 
 class Access(NamedTuple):
