@@ -43,7 +43,14 @@ def test_manual_lists_each_member_once_with_its_parameters() -> None:
     rows = re.findall(r"^\| `(?:Lake\.)?(\w+)\((.*?)\)` \|", PAGE.read_text(), re.MULTILINE)
     assert sorted(name for name, _ in rows) == sorted(MEMBERS)
     for name, arguments in rows:
-        assert {*re.findall(r"\w+", arguments)} <= {*inspect.signature(getattr(Lake, name)).parameters}, name
+        parameters = inspect.signature(getattr(Lake, name)).parameters
+        assert {*re.findall(r"\w+", arguments)} <= {*parameters}, name
+        positional, _, keywords = (re.findall(r"\w+|…", part) for part in re.sub(r"\*\*\w+", "", arguments).partition("*"))
+        actual = " ".join(key for key, each in parameters.items() if each.kind == each.POSITIONAL_OR_KEYWORD and key != "self")
+        assert re.match(" ".join(positional).replace("…", ".+") + r"( |$)", actual) or not positional, name
+        assert all(parameters[key].kind == inspect.Parameter.KEYWORD_ONLY for key in keywords), name
+        required = {key for key, each in parameters.items() if each.default is each.empty and each.kind != each.VAR_KEYWORD}
+        assert required - {"self"} <= {*positional, *keywords}, name
 
 
 def test_parts_of_lake_are_flat_and_share_only_the_context() -> None:
