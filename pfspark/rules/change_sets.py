@@ -2,6 +2,9 @@
 
 A *change set* is the batches that one pass submits together. It has the versions that one writer has numbered above `previous`,
 up to `number`. A sync keeps a *cursor* for each writer: the number up to which it has all versions.
+
+A large table has thousands of batches. A *summary* lets a listing read only the first batch of a complete change set: it has the
+change numbers of the others.
 """
 
 from __future__ import annotations
@@ -21,6 +24,9 @@ VERSION_COUNT = "pfspark.versions"
 """The item property that has the number of versions in one batch."""
 CURSORS = "folder string, writer string, cursor bigint"
 BATCHES = "folder string, id string, writer string, item string, hash string, versions bigint, manifest string"
+SUMMARIES = "org string, store string, folder string, id string, origin string, cn_min bigint, cn_max bigint"
+MIN_SUMMARIZED_BATCHES = 4
+"""A pass that needs the batches behind a summary lists the folder again, which costs more than reading a few."""
 _ORDERING = "previous bigint, number bigint, versions bigint"
 
 
@@ -35,15 +41,49 @@ def batches(current: DataFrame) -> DataFrame:
     )
 
 
-@rule("folder string, manifest string, is_complete boolean, is_linked boolean, is_ready boolean")
+@rule(BATCHES)
+def with_summaries(batches: DataFrame, *, summaries: DataFrame, edited: DataFrame, content: DataFrame) -> DataFrame:
+    """Credit the first batch of each summarized change set with all its versions, unless the summary is outdated.
+
+    Args:
+        batches: The batches that were listed.
+        summaries: The `SUMMARIES` whose changes were left out.
+        edited: The `folder` and `item` of the changes that were read, and of the pending edits.
+        content: The ranges that the replicas hold with content.
+    """
+    ranges = summaries.select(*REPLICA_RANGE_KEY)
+    lacking = cnset.subtract(ranges, content.select(*REPLICA_RANGE_KEY), REPLICA_ORIGIN_KEY)
+    changed = edited.withColumns(_post_of("item")).select("folder", "origin", "cn")
+    doubtful = changed.union(lacking.select("folder", "origin", "cn_min"))
+    outdated = summaries.join(doubtful, ["folder", "origin"]).where("cn between cn_min and cn_max").select("folder", "id")
+    first = summaries.join(outdated, ["folder", "id"], "left_anti").select(
+        "folder", "id", F.concat_ws(":", "origin", F.col("cn_min") - 1).alias("item"), F.lit(True).alias("is_first")
+    )
+    total = F.get_json_object("manifest", "$.versions").try_cast("bigint")
+    versions = F.when(F.col("is_first"), total).otherwise(F.col("versions"))
+    return batches.join(first, ["folder", "id", "item"], "left").withColumn("versions", versions).select(*batches.columns)
+
+
+@rule(
+    "folder string, manifest string, is_complete boolean, is_linked boolean, is_ready boolean, "
+    "summary struct<origin:string,cn_min:bigint,cn_max:bigint>"
+)
 def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
     """Return each change set of which the store has a batch.
 
     It `is_complete` if the store has all its batches. It `is_ready` if complete change sets also lead to it from the writer's
-    cursor, and it `is_linked` if they do from the start. Change sets overlap if one replaces others.
+    cursor, and it `is_linked` if they do from the start. Change sets overlap if one replaces others. A complete one gets a
+    `summary` if it has many batches, and these have consecutive change numbers.
     """
-    distinct = batches.select("folder", "manifest", "writer", "hash", "versions").distinct()  # a recovery can post a batch again
-    held = distinct.groupBy("folder", "manifest", "writer").agg(F.sum("versions").alias("held"))
+    post = F.struct(*(value.alias(name) for name, value in _post_of("item").items()))
+    by_body = batches.groupBy("folder", "manifest", "writer", "hash", "versions")  # a recovery can post a batch again
+    distinct = by_body.agg(F.when(F.count(F.lit(1)) == 1, F.min(post)).alias("post"))
+    first, last, count = F.min("post"), F.max("post"), F.count(F.lit(1))
+    are_consecutive = (F.count("post.cn") == count) & (first.origin == last.origin) & (last.cn - first.cn + 1 == count)
+    summary = F.struct(first.origin.alias("origin"), (first.cn + 1).alias("cn_min"), last.cn.alias("cn_max"))
+    held = distinct.groupBy("folder", "manifest", "writer").agg(
+        F.sum("versions").alias("held"), F.when(are_consecutive & (count >= MIN_SUMMARIZED_BATCHES), summary).alias("summary")
+    )
     sets = held.select("*", F.inline(F.array(F.from_json("manifest", _ORDERING)))).join(cursors, ["folder", "writer"], "left")
     is_complete = F.coalesce(F.col("held") == F.col("versions"), F.lit(False))
     ordered = Window.partitionBy("folder", "writer").orderBy("previous", "number", "manifest")
@@ -59,11 +99,12 @@ def in_order(batches: DataFrame, *, cursors: DataFrame) -> DataFrame:
         is_complete.alias("is_complete"),
         is_reached(F.lit(START)).alias("is_linked"),
         is_reached(F.col("cursor")).alias("is_ready"),
+        F.when(is_complete, F.col("summary")).alias("summary"),
     )
 
 
 @rule("ranges")
-def settled_ranges(applied: DataFrame, *, changes: DataFrame, content: DataFrame) -> DataFrame:
+def settled_ranges(applied: DataFrame, *, changes: DataFrame, content: DataFrame, summaries: DataFrame | None) -> DataFrame:
     """Return the applied change numbers that no later listing needs: those of deleted batches, and of other items.
 
     A deletion that has arrived before its post is not settled, because that post would then look like a batch.
@@ -72,12 +113,14 @@ def settled_ranges(applied: DataFrame, *, changes: DataFrame, content: DataFrame
         applied: The ranges that the replicas have applied.
         changes: Their changes. Those that were settled before may be left out.
         content: The ranges that they hold with content.
+        summaries: Any `SUMMARIES` whose changes are left out too. They stay unsettled, because their batches are live.
     """
+    if summaries is not None:
+        applied = cnset.subtract(applied.select(*REPLICA_RANGE_KEY), summaries.select(*REPLICA_RANGE_KEY), REPLICA_ORIGIN_KEY)
     versions = items.versions(items.held_versions(changes, applied=content))
     winners = items.winning_versions(versions)
     is_batch = F.array_contains("properties.name", ROW_BATCH)
-    post = {"origin": F.substring_index("object", ":", 1), "cn": F.substring_index("object", ":", -1).cast("bigint")}
-    deleted = winners.where("deleted").select(*ITEM_KEY).withColumns(post)
+    deleted = winners.where("deleted").select(*ITEM_KEY).withColumns(_post_of("object"))
     needed = winners.where(~F.col("deleted") & is_batch).select(*ITEM_KEY).union(
         cnset.without(deleted, applied, REPLICA_ORIGIN_KEY).select(*ITEM_KEY)
     )  # fmt: skip
@@ -90,3 +133,9 @@ def stores_with_lost_changes(gaps: DataFrame) -> DataFrame:
     """Return the stores of which a replica lacks changes that no peer can supply, and no others. Waiting for them is useless."""
     by_store = gaps.groupBy(cnset.store_of("origin").alias("store")).agg(F.bool_and("lost").alias("are_all_lost"))
     return by_store.where("are_all_lost").select("store")
+
+
+def _post_of(item: str) -> dict[str, Column]:
+    """Return the `origin` and `cn` of the post that created the item with the ID in a column. A pending post has no `cn`."""
+    cn = F.when(~F.col(item).startswith("@"), F.substring_index(item, ":", -1).try_cast("bigint"))
+    return {"origin": F.substring_index(item, ":", 1), "cn": cn}

@@ -129,3 +129,37 @@ def test_change_set_waits_for_its_batches_and_for_earlier_ones(spark):
     assert {
         manifests[row["manifest"]]: " ".join(each for each in flags if row[f"is_{each}"]) for row in rows.to_pylist()
     } == expected
+
+
+def test_summary_needs_consecutive_batches_and_ends_with_an_edit_or_a_loss(spark):
+    def batches(id, items, total):
+        manifest = json.dumps({"id": id, "previous": -1, "number": 1, "versions": total})
+        shared = {"folder": "f", "id": id, "writer": id, "versions": 1, "manifest": manifest}
+        return [shared | {"item": each, "hash": each} for each in items.split()]
+
+    def listed(node):
+        rows = Evaluator(spark).collect(change_sets.in_order(node, cursors=Relation.of([], change_sets.CURSORS).node))
+        return {json.loads(row["manifest"])["id"]: (row["is_complete"], row["summary"]) for row in rows.to_pylist()}
+
+    rows = [
+        *batches("whole", "A:8 A:9 A:10 A:11", 4), *batches("few", "A:12 A:13", 2), *batches("partial", "B:1 B:2 B:3 B:4", 5),
+        *batches("scattered", "C:1 C:2 C:3 C:5", 4), *batches("pending", "@e:1 @e:2 @e:3 @e:4", 4),
+        *batches("two origins", "D:1 D:2 E:3 E:4", 4),
+    ]  # fmt: skip
+    assert listed(Relation.of(rows, change_sets.BATCHES).node) == {
+        "whole": (True, {"origin": "A", "cn_min": 9, "cn_max": 11}),
+        "partial": (False, None),
+        **dict.fromkeys(["few", "scattered", "pending", "two origins"], (True, None)),
+    }
+
+    replica = {"org": "o", "store": "s", "folder": "f"}
+    summaries = [replica | {"id": id, "origin": id, "cn_min": 2, "cn_max": 4} for id in ("intact", "edited", "lost")]
+    held = [each | {"cn_min": 1, "cn_max": 3 if each["id"] == "lost" else 9} for each in summaries]
+    edited = [{"folder": "f", "item": each} for each in ("intact:1", "intact:5", "edited:4", "@e", None)]
+    credited = change_sets.with_summaries(
+        Relation.of([row for each in summaries for row in batches(each["id"], f"{each['id']}:1", 4)], change_sets.BATCHES).node,
+        summaries=Relation.of(summaries, change_sets.SUMMARIES).node,
+        edited=Relation.of(edited, "folder string, item string").node,
+        content=Relation.of(held, change_sets.SUMMARIES).node,
+    )
+    assert listed(credited) == {"intact": (True, None), "edited": (False, None), "lost": (False, None)}

@@ -13,7 +13,7 @@ from pfspark.errors import OtherWriterError, RefusedError, UsageError
 from pfspark.lake.syncs import Syncs
 from pfspark.model.constants import ROW_BATCH
 from pfspark.storage.delta import table_io
-from pfspark.sync.table import compaction, encoding, records, sizing
+from pfspark.sync.table import compaction, encoding, listing, records, sizing
 from tests.support.lakes import failed_checks
 from tests.support.syncs import Killed, held, problems, watching
 from tests.support.table_sync import FOLDER, OLD, Copy, commits
@@ -222,6 +222,32 @@ def test_compaction_changes_nothing_for_sites_that_are_current_away_or_new(copie
     assert c.conflicts() == [(1, "b", "B", False)]
     a.lake.maintain()
     assert failed_checks(a.lake) == set() and a.sync() == {"known": 11}
+
+
+@pytest.mark.exhaustive
+def test_pass_lists_one_batch_of_a_large_change_set_unless_it_needs_the_rows(copies, monkeypatch):
+    monkeypatch.setattr(encoding, "BATCH_BYTES", 1)
+    a, b = copies[0].in_new_folder("large", "AB")
+    a.create("SELECT id, 'old' AS v FROM range(10)").send(key="id")
+    b.sync()
+    assert len(a.batches()) == 10
+    a.sql("UPDATE $t SET v = 'a' WHERE id = 1"), a.send()
+    listed, read_contents = [], listing.read_contents
+
+    def counting(*arguments):
+        listed.append((contents := read_contents(*arguments)).batches.count)
+        return contents
+
+    monkeypatch.setattr(listing, "read_contents", counting)
+    assert (a.sync(), b.sync(), listed) == ({"known": 10}, {"pushed": 1, "known": 9}, [2, 2])
+
+    # The compaction reads and deletes all ten batches, which outdates the summaries of both sites.
+    a.sql("UPDATE $t SET v = 'new'"), a.send()
+    assert len(a.batches()) == 10
+    b.sql("INSERT INTO $t VALUES (10, 'b')"), b.send(), a.sync()
+    assert a.values() == b.values() == dict.fromkeys(range(10), "new") | {10: "b"} and not a.notices + b.notices
+    listed.clear()
+    assert (a.sync(), listed) == ({"known": 11}, [2])
 
 
 @pytest.mark.exhaustive

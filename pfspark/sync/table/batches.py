@@ -38,12 +38,14 @@ class BatchReader:
     Attributes:
         manifests: The change sets that have versions.
         schema: The portable schema in which values are returned. It includes the columns of all these change sets.
-        bodies: The `hash` and `body` of each of their batches, unread.
+        batches: Their `change_sets.BATCHES`.
+        bodies: The `hash` and `body` of each of these, unread.
     """
 
     listing: Listing
     manifests: Sequence[Manifest]
     schema: StructType
+    batches: Relation
     bodies: Relation
 
     @property
@@ -89,7 +91,7 @@ class BatchReader:
     def _decode_alike(self, manifests: Sequence[Manifest], has_values: bool) -> DataFrame:
         lookup, stored = self.listing.lookup, manifests[0].table_schema
         spark, identity = lookup.evaluator.spark, RowIdentity(stored, manifests[0].key)
-        batches = lookup.where(self.listing.batches, "id", "writer", "hash", id=[each.id for each in manifests]).frame(spark)
+        batches = lookup.where(self.batches, "id", "writer", "hash", id=[each.id for each in manifests]).frame(spark)
         wanted = batches.distinct().select(F.col("writer").alias("origin"), "hash")
         bodies = self.bodies.frame(spark).join(F.broadcast(wanted), "hash")
         positions = [*(range(len(stored)) if has_values else identity.key_fields)]
@@ -101,16 +103,16 @@ class BatchReader:
 def open_batches(listing: Listing, manifests: Collection[Manifest], schema: StructType) -> BatchReader:
     """Find the bodies of some change sets without reading them. Raise LakeError if one is missing."""
     with_versions = [each for each in manifests if each.versions]
-    bodies = _locate_bodies(listing, [each.id for each in with_versions]) if with_versions else Relation.empty(struct(_BODIES))
-    return BatchReader(listing, with_versions, schema, bodies)
+    batches = listing.batches_of(with_versions)
+    bodies = _locate_bodies(listing, batches) if with_versions else Relation.empty(struct(_BODIES))
+    return BatchReader(listing, with_versions, schema, batches, bodies)
 
 
-def _locate_bodies(listing: Listing, ids: Collection[str]) -> Relation:
-    """Return the rows of `content` for the batches of the change sets with these IDs, one for each batch."""
+def _locate_bodies(listing: Listing, batches: Relation) -> Relation:
+    """Return the rows of `content` for some batches, one for each."""
     lookup = listing.lookup
     assert lookup.snapshot is not None
     evaluator, content = lookup.evaluator, content_of(lookup.snapshot)
-    batches = lookup.where(listing.batches, "hash", id=ids)
     hashes = Relation.of(({"hash": each} for each in lookup.values(batches, "hash")), "hash string")
     stored = evaluator.matching(content.select(LOCATIONS), hashes).fetched()
     [found] = evaluator.collect(evaluator.run_few(_extent(stored.node))).to_pylist() or [{"bodies": 0}]

@@ -151,5 +151,5 @@ def delete_sets(store: Store, listing: Listing, manifests: Sequence[Manifest]) -
 
 
 def _deletions(listing: Listing, manifests: Sequence[Manifest]) -> DataFrame:
-    items = listing.lookup.where(listing.batches, "item", id=[each.id for each in manifests])
-    return items.frame(listing.lookup.evaluator.spark).withColumn("action", F.lit(str(Action.DELETE)))
+    items = listing.batches_of(manifests).frame(listing.lookup.evaluator.spark).select("item")
+    return items.withColumn("action", F.lit(str(Action.DELETE)))

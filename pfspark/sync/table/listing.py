@@ -34,6 +34,8 @@ from pfspark.sync.table.manifests import RESEED, HeldDeletions, Manifest, descri
 
 Settled = Sequence[tuple[str, int, int]]
 """The origin and the first and last change number of each of the `change_sets.settled_ranges` of a folder."""
+Summaries = Mapping[str, tuple[str, int, int]]
+"""The origin and the first and last change number of each of the `change_sets.SUMMARIES` of a folder, by its change set's ID."""
 MAX_SETTLED_RANGES = 200
 """The most ranges that are kept for one folder, and that become a filter for all folders."""
 
@@ -72,11 +74,13 @@ class Position:
     Attributes:
         cursors: The number up to which it has the versions of each writer. The change sets that follow without a gap are ready.
         settled: The changes that need not be read.
+        summaries: The batches that need not be read, unless their rows are needed.
     """
 
     folder: Folder
     cursors: Mapping[str, int] = field(default_factory=dict)
     settled: Settled = ()
+    summaries: Summaries = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -84,18 +88,25 @@ class Listing:
     """The batches of a folder at a store, after its pending edits.
 
     Attributes:
-        batches: The `change_sets.BATCHES`.
+        position: From where the folder was listed.
+        batches: The `change_sets.BATCHES`, except for those in the summaries of that position.
         all_sets: Their change sets, oldest first. Compaction keeps them few.
         generation: The generation that counts, or None before the first reseed.
-        settled: The changes that a later listing need not read.
+        settled: The changes that a later listing need not read, and `summaries` the batches.
     """
 
     lookup: Lookup
-    folder: Folder
+    position: Position
     batches: Relation
     all_sets: Sequence[ChangeSet]
     generation: Generation | None
     settled: Settled
+    summaries: Summaries
+
+    @property
+    def folder(self) -> Folder:
+        """The folder that was listed."""
+        return self.position.folder
 
     @property
     def sets(self) -> list[ChangeSet]:
@@ -142,6 +153,15 @@ class Listing:
         """The layout for a new copy. If several tables began to fill the folder at once, all sites choose the same one's."""
         announced = [each for each in self.complete if each.layout]
         return max(announced, key=lambda each: (each.writer, each.number)).layout if announced else None
+
+    def batches_of(self, manifests: Iterable[Manifest]) -> Relation:
+        """Return all `change_sets.BATCHES` of some change sets. If one is summarized, the folder is listed again."""
+        ids, summaries = {each.id for each in manifests}, self.position.summaries
+        batches = self.batches
+        if not ids.isdisjoint(summaries):
+            others = {each: summary for each, summary in summaries.items() if each not in ids}
+            batches = list_change_sets(self.lookup, replace(self.position, summaries=others)).batches
+        return self.lookup.where(batches, id=sorted(ids))
 
     def schema(self, manifests: Iterable[Manifest]) -> StructType:
         """Return the columns of some change sets, combined. Raise RefusedError if that is impossible."""
@@ -190,28 +210,34 @@ def list_change_sets(lookup: Lookup, position: Position) -> Listing:
 
 @dataclass(frozen=True)
 class Contents:
-    """The batches of some folders of one store, and the rows of `change_sets.in_order` and `settled_ranges` by folder ID."""
+    """The batches of some folders of one store, and by folder ID the position and the rows of `in_order` and `settled_ranges`."""
 
     lookup: Lookup
+    positions: Mapping[str, Position]
     batches: Relation
     sets: Mapping[str, Sequence[Mapping[str, Any]]]
     settled: Mapping[str, Settled]
 
     def listing(self, folder: Folder) -> Listing:
         """Return the change sets of one of the folders. Raise RefusedError if a manifest cannot be read."""
+        position, rows = self.positions[folder.id], self.sets.get(folder.id, ())
         try:
-            sets = [
-                ChangeSet(Manifest.model_validate_json(row["manifest"]), row["is_complete"], row["is_linked"], row["is_ready"])
-                for row in self.sets.get(folder.id, ())
-            ]
+            manifests = [Manifest.model_validate_json(row["manifest"]) for row in rows]
         except ValidationError as error:
             raise RefusedError(
                 f"Folder {folder.path} has batches of rows that cannot be read here. Upgrade pfspark and Spark at this site."
             ) from error
+        sets, summaries = [], {}
+        for manifest, row in zip(manifests, rows, strict=True):
+            sets.append(ChangeSet(manifest, row["is_complete"], row["is_linked"], row["is_ready"]))
+            if manifest.id in position.summaries and not row["is_complete"]:  # its summary is outdated
+                return list_change_sets(self.lookup, replace(position, summaries={}))
+            if summary := tuple(row["summary"].values()) if row["summary"] else position.summaries.get(manifest.id):
+                summaries[manifest.id] = summary
         sets.sort(key=lambda each: (each.manifest.commit.micros, each.manifest.number, each.manifest.id))
         generation = generations.latest(each.manifest.generation for each in sets)
         batches = self.lookup.where(self.batches, folder=folder.id)
-        return Listing(self.lookup, folder, batches, sets, generation, self.settled.get(folder.id, ()))
+        return Listing(self.lookup, position, batches, sets, generation, self.settled.get(folder.id, ()), summaries)
 
 
 def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:
@@ -225,10 +251,13 @@ def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:
     held = evaluator.run_all({"content": store_state.readable_content(state), "applied": applied})
     changes = _unsettled_changes(lookup, scope, positions)
     edits = lookup.where(pending.edits(lookup, org, store=store, action=(Action.POST, *REVISION_ACTIONS)), folder=ids)
+    content, summaries = held["content"].node, _summaries(positions)
     found = evaluator.run_all(
         {
-            "batches": _batches(changes.node, edits.node, content=held["content"].node),
-            "settled": change_sets.settled_ranges(held["applied"].node, changes=changes.node, content=held["content"].node),
+            "batches": _batches(changes.node, edits.node, content=content, summaries=summaries),
+            "settled": change_sets.settled_ranges(
+                held["applied"].node, changes=changes.node, content=content, summaries=summaries
+            ),
         }
     )
     cursors = (
@@ -243,12 +272,23 @@ def read_contents(lookup: Lookup, positions: Sequence[Position]) -> Contents:
     largest = {
         folder: sorted(ranges, key=lambda each: each[1] - each[2])[:MAX_SETTLED_RANGES] for folder, ranges in settled.items()
     }
-    return Contents(lookup, found["batches"], sets, largest)
+    return Contents(lookup, dict(zip(ids, positions, strict=True)), found["batches"], sets, largest)
+
+
+def _summaries(positions: Sequence[Position]) -> DataFrame | None:
+    """Return a node of `change_sets.SUMMARIES`, or None if there are none, which leaves the steps smaller."""
+    rows = [
+        {"org": each.folder.org, "store": each.folder.store, "folder": each.folder.id, "id": id}
+        | {"origin": origin, "cn_min": first, "cn_max": last}
+        for each in positions
+        for id, (origin, first, last) in each.summaries.items()
+    ]
+    return Relation.of(rows, change_sets.SUMMARIES).node if rows else None
 
 
 def _unsettled_changes(lookup: Lookup, scope: Relation, positions: Sequence[Position]) -> Relation:
-    """Return the changes of the folders, except for the largest settled ranges. Their number does not grow with the history."""
-    ranges = [(each.folder.id, *settled) for each in positions for settled in each.settled]
+    """Return the changes of the folders, except for the largest settled or summarized ranges, so that they stay few."""
+    ranges = [(each.folder.id, *numbers) for each in positions for numbers in (*each.settled, *each.summaries.values())]
     skipped = sorted(ranges, key=lambda each: each[2] - each[3])[:MAX_SETTLED_RANGES]
 
     def is_unsettled(column: Columns) -> Any:
@@ -265,7 +305,11 @@ def _unsettled_changes(lookup: Lookup, scope: Relation, positions: Sequence[Posi
 
 
 @rule(change_sets.BATCHES)
-def _batches(changes: DataFrame, edits: DataFrame, *, content: DataFrame) -> DataFrame:
+def _batches(changes: DataFrame, edits: DataFrame, *, content: DataFrame, summaries: DataFrame | None) -> DataFrame:
     """Return the batches that the store has after its pending `edits`. It is one step, because each takes a query."""
     versions = items.versions(items.held_versions(changes, applied=content))
-    return change_sets.batches(documents.after_edits(versions, edits, winners=items.winning_versions(versions)))
+    batches = change_sets.batches(documents.after_edits(versions, edits, winners=items.winning_versions(versions)))
+    if summaries is None:
+        return batches
+    edited = changes.selectExpr("folder", "object AS item").union(edits.select("folder", "item"))
+    return change_sets.with_summaries(batches, summaries=summaries, edited=edited, content=content)

@@ -116,6 +116,7 @@ class FolderPosition(BaseModel, frozen=True):
         cursors: For each writer, the number up to which the records have all its versions.
         generation: The reseed to which these change sets belong.
         folder: The ID of the folder, and `settled` its changes that the next pass need not read.
+        summaries: The batches that it need not read either.
         past_gaps: The IDs of the change sets that were applied although earlier ones are lost.
     """
 
@@ -125,12 +126,13 @@ class FolderPosition(BaseModel, frozen=True):
     generation: Generation | None = None
     folder: str | None = None
     settled: list[tuple[str, int, int]] = []
+    summaries: dict[str, tuple[str, int, int]] = {}
     past_gaps: list[str] = []
 
     def position_in(self, folder: Folder) -> Position:
         """Return from where the folder is listed. A replica that was filled again may have other changes under its numbers."""
         is_same = (folder.id, folder.incarnation) == (self.folder, self.incarnation)
-        return Position(folder, self.cursors, self.settled if is_same else ())
+        return Position(folder, self.cursors, self.settled, self.summaries) if is_same else Position(folder, self.cursors)
 
 
 class PassSummary(BaseModel, frozen=True):

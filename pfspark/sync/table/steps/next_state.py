@@ -36,6 +36,7 @@ def next_state(decisions: Decisions, held: Held, notices: Sequence[Notice]) -> S
         generation=observed.listing.generation,
         folder=observed.listing.folder.id,
         settled=[*observed.listing.settled],
+        summaries={**observed.listing.summaries},
         past_gaps=[each.id for each in plan.arrivals.past_gaps] if plan.reads_others else [],
         options=plan.options_digest,
         searched_sets=observed.listing.digest if totals.unavailable else "",
